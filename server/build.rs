@@ -1,5 +1,5 @@
-//! Generates client and server of the service for administration. Its messages are our own types, so that no
-//! protocol buffers compiler is needed.
+//! Generates the gRPC client and server of the Admin service. Its messages are handwritten `prost`
+//! types, so the build does not need `protoc`.
 
 use tonic_build::manual::{Builder, Method, Service};
 

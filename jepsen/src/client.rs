@@ -1,8 +1,9 @@
-//! What a workload asks of a database, whichever way it is reached.
+//! The database interface of the workloads, independent of how the database is reached.
 //!
-//! Every table has the same shape, `(k bigint PRIMARY KEY, v bigint NOT NULL)`, some with a secondary
-//! index on `v`, one without the primary key, one with lists in `v`. The drivers: SQL text in a session of the simulated node, the same text over a
-//! socket, and bare `cairn_txn` transactions that keep the index themselves.
+//! Every table has the shape `(k bigint PRIMARY KEY, v bigint NOT NULL)`. Some have a secondary
+//! index on `v`, one has no primary key, and one stores lists in `v`. There are three drivers: SQL
+//! text in a session of a simulated node, the same text over a socket, and raw `cairn_txn`
+//! transactions that maintain the index themselves.
 
 use std::fmt;
 use std::future::Future;
@@ -12,29 +13,29 @@ use std::future::Future;
 pub enum Table {
     /// Bank: account → balance.
     Accounts,
-    /// Bank: transfer → who, whom, how much.
+    /// Bank: transfer id → source, destination and amount.
     Ledger,
     /// Register workload.
     Registers,
     /// Set workload.
     Items,
-    /// Random transactions.
+    /// Random read-write transactions.
     Cells,
     /// Load workload: row → batch.
     Loads,
-    /// Load workload: the same without a key.
+    /// Load workload: like `Loads`, without a primary key.
     Heap,
     /// Append workload: key → list, as text.
     Lists,
-    /// Queue workload: jobs that wait.
+    /// Queue workload: pending jobs.
     Jobs,
-    /// Queue workload: a number → the job that was done.
+    /// Queue workload: unique number → completed job.
     Done,
     /// References workload: child → parent.
     Children,
     /// Long-fork workload: groups of rows.
     Forks,
-    /// Sequential workload: the same.
+    /// Sequential workload: groups of rows.
     Chains,
     /// Monotonic workload: counter → its value.
     Counters,
@@ -43,8 +44,8 @@ pub enum Table {
 }
 
 impl Table {
-    /// Those that are always there.
-    pub const USUAL: [Table; 10] = [
+    /// The tables that every run creates.
+    pub const STANDARD: [Table; 10] = [
         Table::Accounts,
         Table::Ledger,
         Table::Registers,
@@ -57,18 +58,19 @@ impl Table {
         Table::Done,
     ];
 
-    /// Whether it has an index on `v`. Writes of an index entry are blind, so a transaction that
-    /// makes one commits at a timestamp of its own; where there is none it may commit at its snapshot.
+    /// Returns true if the table has an index on `v`. Index entries are written blindly, so a
+    /// transaction that writes one commits at a new timestamp. Other transactions may commit at
+    /// their snapshot.
     pub const fn is_indexed(self) -> bool {
         matches!(self, Table::Accounts | Table::Items | Table::Loads | Table::Children)
     }
 
-    /// Whether `k` is its primary key.
+    /// Returns true if `k` is the primary key.
     pub const fn has_key(self) -> bool {
         !matches!(self, Table::Heap)
     }
 
-    /// Type of `v` in SQL.
+    /// Returns the SQL type of `v`.
     pub const fn value_type(self) -> &'static str {
         match self {
             Table::Lists => "text",
@@ -76,7 +78,7 @@ impl Table {
         }
     }
 
-    /// Name in SQL.
+    /// Returns the SQL name.
     pub const fn name(self) -> &'static str {
         match self {
             Table::Accounts => "accounts",
@@ -101,133 +103,98 @@ impl Table {
 /// One statement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Op {
-    /// The value at a key; `lock` reads it FOR UPDATE where the driver can.
+    /// Reads the value at a key.
     Get {
-        /// Table.
         table: Table,
-        /// Key.
         key: i64,
-        /// Lock the row.
+        /// Lock the row with FOR UPDATE, if the driver supports it.
         lock: bool,
     },
     /// `v = v + delta`.
     Add {
-        /// Table.
         table: Table,
-        /// Key.
         key: i64,
-        /// Added to the value.
         delta: i64,
     },
     /// `v = value`.
     Set {
-        /// Table.
         table: Table,
-        /// Key.
         key: i64,
-        /// New value.
         value: i64,
     },
-    /// `v = new` where `v = old`.
+    /// `v = new` if `v = old`.
     CompareAndSet {
-        /// Table.
         table: Table,
-        /// Key.
         key: i64,
-        /// Value that must be there.
         old: i64,
-        /// New value.
         new: i64,
     },
-    /// A new row.
     Insert {
-        /// Table.
         table: Table,
-        /// Key.
         key: i64,
-        /// Value.
         value: i64,
     },
-    /// Removes a row.
     Delete {
-        /// Table.
         table: Table,
-        /// Key.
         key: i64,
     },
-    /// `amount` from one account to another, in one statement.
+    /// Moves `amount` from one account to another in a single statement.
     Transfer {
-        /// From this account.
         from: i64,
-        /// To this one.
         to: i64,
-        /// This much.
         amount: i64,
     },
-    /// Rows by COPY: keys from `first` on, all with the same value.
+    /// Loads `count` rows with COPY. They have consecutive keys from `first`, and the same value.
     Load {
-        /// Table.
         table: Table,
-        /// First key.
         first: i64,
-        /// Number of rows.
         count: i64,
-        /// Value.
         value: i64,
     },
-    /// All rows with a value get another one, or go.
-    Change {
-        /// Table.
+    /// Updates or deletes all rows that have `value`.
+    UpdateByValue {
         table: Table,
-        /// Their value.
         value: i64,
-        /// Their new value; none: they are deleted.
+        /// The new value; `None` deletes the rows.
         new: Option<i64>,
     },
-    /// An element at the end of a list, which is there.
+    /// Appends an element to an existing list.
     Append {
-        /// Key of the list.
         key: i64,
-        /// The element.
         element: i64,
     },
-    /// A list.
-    List {
-        /// Its key.
+    /// Reads a list.
+    ReadList {
         key: i64,
     },
-    /// The first row that nobody else has locked, which it locks (SKIP LOCKED).
-    Take {
-        /// Table.
+    /// Locks and returns the first row that is not locked by another transaction (SKIP LOCKED).
+    LockFirst {
         table: Table,
     },
-    /// All rows in order of keys.
+    /// Reads all rows in key order.
     Scan {
-        /// Table.
         table: Table,
     },
-    /// The rows with a value, by the secondary index if there is one, in order of keys.
-    ByValue {
-        /// Table.
+    /// Reads the rows that have `value` in key order, using the secondary index if there is one.
+    ScanByValue {
         table: Table,
-        /// Value.
         value: i64,
     },
-    /// Any statement, for workloads that are about SQL. A query answers with rows of two numbers, one at least.
+    /// An arbitrary statement, for SQL-specific workloads. A query must return rows of two
+    /// integers; an empty result is reported as 0 changed rows.
     Sql(String),
 }
 
 impl Op {
-    /// Whether it changes nothing.
     pub const fn is_read(&self) -> bool {
-        matches!(self, Op::Get { .. } | Op::List { .. } | Op::Scan { .. } | Op::ByValue { .. })
+        matches!(self, Op::Get { .. } | Op::ReadList { .. } | Op::Scan { .. } | Op::ScanByValue { .. })
     }
 }
 
-/// What a statement answered.
+/// The result of a statement.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
-    /// Rows as key and value (a `Get`: at most one).
+pub enum OpResult {
+    /// Rows as (key, value); at most one for `Get`.
     Rows(Vec<(i64, i64)>),
     /// Number of rows written.
     Changed(u64),
@@ -235,89 +202,87 @@ pub enum Answer {
     Elements(Vec<i64>),
 }
 
-impl Answer {
-    /// The rows of a query.
+impl OpResult {
+    /// Returns the rows of a query. Panics for any other result.
     pub fn rows(self) -> Vec<(i64, i64)> {
         match self {
-            Answer::Rows(rows) => rows,
-            _ => panic!("a query answers with rows"),
+            OpResult::Rows(rows) => rows,
+            _ => panic!("expected rows"),
         }
     }
 
-    /// The rows of a query in [`Op::Sql`] that may have none.
+    /// Returns the rows of an [`Op::Sql`] query, which may be empty.
     pub fn rows_if_any(self) -> Vec<(i64, i64)> {
-        if matches!(self, Answer::Changed(0)) { Vec::new() } else { self.rows() }
+        if matches!(self, OpResult::Changed(0)) { Vec::new() } else { self.rows() }
     }
 
-    /// The elements of a list.
+    /// Returns the elements of a list. Panics for any other result.
     pub fn elements(self) -> Vec<i64> {
         match self {
-            Answer::Elements(elements) => elements,
-            _ => panic!("a list is asked for"),
+            OpResult::Elements(elements) => elements,
+            _ => panic!("expected a list"),
         }
     }
 
-    /// The value of a `Get`.
+    /// Returns the value read by a `Get`, if the row exists.
     pub fn value(self) -> Option<i64> {
         self.rows().first().map(|(_, value)| *value)
     }
 
-    /// Whether a write found its row.
+    /// Returns true if a write affected at least one row.
     pub fn changed(self) -> bool {
-        matches!(self, Answer::Changed(n) if n > 0)
+        matches!(self, OpResult::Changed(n) if n > 0)
     }
 }
 
-/// Why a statement or commit failed.
+/// The reason why a statement or commit failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Failure {
-    /// A conflict (40001, 40P01) or a cancellation (57014): certainly without effect.
+pub enum OpError {
+    /// A conflict (40001, 40P01) or a cancellation (57014). The transaction had no effect.
     Retry(String),
-    /// A duplicate key (23505): certainly without effect.
+    /// A unique violation (23505). The transaction had no effect.
     Duplicate,
-    /// Something would refer to what is not there (23503): certainly without effect.
-    Dangling,
-    /// The snapshot asked for is no longer kept (72000).
+    /// A foreign key violation (23503). The transaction had no effect.
+    ForeignKey,
+    /// The requested snapshot is no longer retained (72000).
     TooOld,
     /// The outcome is unknown (40003, connection lost, node stopped).
     Unknown(String),
-    /// Anything else: no workload expects it.
-    Broken(String),
+    /// Any other error. No workload expects one.
+    Unexpected(String),
 }
 
-impl fmt::Display for Failure {
+impl fmt::Display for OpError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Failure::Retry(reason) => write!(f, "conflict: {reason}"),
-            Failure::Duplicate => f.write_str("duplicate key"),
-            Failure::Dangling => f.write_str("dangling reference"),
-            Failure::TooOld => f.write_str("snapshot too old"),
-            Failure::Unknown(reason) => write!(f, "outcome unknown: {reason}"),
-            Failure::Broken(reason) => write!(f, "unexpected error: {reason}"),
+            OpError::Retry(reason) => write!(f, "conflict: {reason}"),
+            OpError::Duplicate => f.write_str("duplicate key"),
+            OpError::ForeignKey => f.write_str("dangling reference"),
+            OpError::TooOld => f.write_str("snapshot too old"),
+            OpError::Unknown(reason) => write!(f, "outcome unknown: {reason}"),
+            OpError::Unexpected(reason) => write!(f, "unexpected error: {reason}"),
         }
     }
 }
 
-/// A connection.
+/// A database connection.
 pub trait Client: Send {
-    /// Tells its node from the others of a cluster.
+    /// Identifies the node that this client is connected to.
     fn gateway(&self) -> u64 {
         0
     }
     /// Creates the tables and their indexes.
-    fn create_tables(&mut self) -> impl Future<Output = Result<(), Failure>> + Send;
-    /// Begins a transaction; without one each statement commits itself.
-    fn begin(&mut self) -> impl Future<Output = Result<(), Failure>> + Send;
-    /// Begins a transaction with a snapshot per statement.
-    fn begin_read_committed(&mut self) -> impl Future<Output = Result<(), Failure>> + Send;
-    /// Begins a read-only transaction in the past, at what [`Client::past`] gave.
-    fn begin_as_of(&mut self, past: &str) -> impl Future<Output = Result<(), Failure>> + Send;
-    /// Names the present for [`Client::begin_as_of`]; asked outside a transaction.
-    fn past(&mut self) -> impl Future<Output = Result<String, Failure>> + Send;
-    /// Runs a statement.
-    fn execute(&mut self, op: &Op) -> impl Future<Output = Result<Answer, Failure>> + Send;
-    /// Commits.
-    fn commit(&mut self) -> impl Future<Output = Result<(), Failure>> + Send;
-    /// Rolls back; also after a failure.
+    fn create_tables(&mut self) -> impl Future<Output = Result<(), OpError>> + Send;
+    /// Begins a transaction. Outside of one, each statement commits automatically.
+    fn begin(&mut self) -> impl Future<Output = Result<(), OpError>> + Send;
+    /// Begins a READ COMMITTED transaction.
+    fn begin_read_committed(&mut self) -> impl Future<Output = Result<(), OpError>> + Send;
+    /// Begins a historical read-only transaction at a time returned by [`Client::current_time`].
+    fn begin_as_of(&mut self, past: &str) -> impl Future<Output = Result<(), OpError>> + Send;
+    /// Returns the current time for a later [`Client::begin_as_of`]. Call it outside a transaction.
+    fn current_time(&mut self) -> impl Future<Output = Result<String, OpError>> + Send;
+    fn execute(&mut self, op: &Op) -> impl Future<Output = Result<OpResult, OpError>> + Send;
+    fn commit(&mut self) -> impl Future<Output = Result<(), OpError>> + Send;
+    /// Rolls back the transaction. Also valid after an error.
     fn rollback(&mut self) -> impl Future<Output = ()> + Send;
 }

@@ -1,7 +1,8 @@
-//! What clients asked and what they were told, for the checkers.
+//! The histories that workloads record for the checkers.
 //!
-//! An invocation is recorded before its request leaves, its outcome after the answer has come. What
-//! has no outcome at the end was in flight at a crash: it may have happened or not.
+//! An invocation is recorded before its request is sent, and its outcome after the response
+//! arrives. An operation that has no outcome at the end was in flight during a fault, and may or
+//! may not have taken effect.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,263 +10,261 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::check::catch::Facts;
-use crate::check::group::Group;
-use crate::check::linear::Operation;
-use crate::check::monotonic::Counts;
-use crate::check::serial::Transaction;
-use crate::client::{Failure, Table};
+use crate::check::catch::FactHistory;
+use crate::check::group::GroupHistory;
+use crate::check::linearizability::Operation;
+use crate::check::monotonic::CounterHistory;
+use crate::check::serializability::VersionedTxn;
+use crate::client::{OpError, Table};
 
-/// What became of a transaction.
+/// The outcome of a transaction, as seen by its client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// No answer: in flight at a crash.
+    /// No definite response, for example because of a crash.
     Unknown,
-    /// Acknowledged.
+    /// The commit was acknowledged.
     Committed,
-    /// Certainly without effect.
+    /// The transaction definitely had no effect.
     Aborted,
 }
 
-/// When a transaction was begun and answered, and what became of it.
+/// The timing and outcome of one transaction.
 #[derive(Clone, Debug)]
-pub struct Course {
-    /// Event number of the beginning.
+pub struct Execution {
+    /// Event number of the invocation.
     pub invoked: u64,
-    /// Event number of the answer that it was committed.
-    pub answered: Option<u64>,
-    /// What became of it.
+    /// Event number of the commit acknowledgement, if there was one.
+    pub acknowledged: Option<u64>,
     pub outcome: Outcome,
-    /// The node that its client talked to.
+    /// The node that the client was connected to.
     pub gateway: u64,
 }
 
-/// Of which transactions one that was answered before another began has to come first.
+/// The real-time guarantee to check: which transactions must be ordered before those that start
+/// after their acknowledgement.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum RealTime {
-    /// Of all: there is one leaseholder.
+pub enum RealTimeOrder {
+    /// All transactions. This holds with a single leaseholder.
     #[default]
-    Everywhere,
-    /// Of those that share a key or a gateway: all that several leaseholders promise.
-    WhereShared,
+    Global,
+    /// Only transactions that share a key or a gateway. This is the guarantee with several
+    /// leaseholders.
+    SharedKeyOrGateway,
 }
 
-impl Course {
-    /// Of one that begins.
-    pub fn begun(invoked: u64, gateway: u64) -> Course {
-        Course { invoked, answered: None, outcome: Outcome::Unknown, gateway }
+impl Execution {
+    /// Creates the record of a transaction that is starting.
+    pub fn start(invoked: u64, gateway: u64) -> Execution {
+        Execution { invoked, acknowledged: None, outcome: Outcome::Unknown, gateway }
     }
 
-    /// It was answered. Neither a conflict nor a violated key leaves anything of it.
-    pub fn end(&mut self, answered: u64, result: &Result<(), Failure>) {
+    /// Records the result. A conflict or a constraint violation means that the transaction aborted.
+    pub fn end(&mut self, acknowledged: u64, result: &Result<(), OpError>) {
         self.outcome = match result {
             Ok(()) => Outcome::Committed,
-            Err(Failure::Retry(_) | Failure::Duplicate | Failure::Dangling) => Outcome::Aborted,
+            Err(OpError::Retry(_) | OpError::Duplicate | OpError::ForeignKey) => Outcome::Aborted,
             Err(_) => Outcome::Unknown,
         };
-        self.answered = (self.outcome == Outcome::Committed).then_some(answered);
+        self.acknowledged = (self.outcome == Outcome::Committed).then_some(acknowledged);
     }
 }
 
 /// A transfer of the bank workload.
 #[derive(Clone, Copy, Debug)]
 pub struct Transfer {
-    /// From this account.
+    /// Source account.
     pub from: i64,
-    /// To this one.
+    /// Destination account.
     pub to: i64,
-    /// This much.
     pub amount: i64,
-    /// What became of it.
     pub outcome: Outcome,
 }
 
-/// A batch of the load workload: rows whose value is its number.
+/// A batch of the load workload: consecutive rows whose value is the batch number.
 #[derive(Clone, Copy, Debug)]
 pub struct Batch {
-    /// Where it is loaded to.
     pub table: Table,
     /// Key of its first row.
     pub first: i64,
-    /// Rows.
+    /// Number of rows.
     pub count: i64,
-    /// What became of it: `Aborted`, it is not there, or no more.
+    /// `Aborted` means that the batch is absent: it was never loaded, or has since been removed.
     pub outcome: Outcome,
 }
 
-/// The life of an element of the set workload.
+/// The history of one element of the set workload.
 #[derive(Clone, Copy, Debug)]
 pub struct Element {
-    /// What became of its insertion.
+    /// Outcome of its insert.
     pub inserted: Outcome,
-    /// What became of its deletion, if one was tried.
+    /// Outcome of its delete, if one was attempted.
     pub deleted: Option<Outcome>,
-    /// Insertions of the same key again that may have taken effect.
+    /// Number of further inserts of the same key that may have taken effect.
     pub reinsertions: u32,
 }
 
 /// A job of the queue workload.
 #[derive(Clone, Copy, Debug)]
 pub struct Job {
-    /// What became of its insertion.
+    /// Outcome of its insert.
     pub added: Outcome,
-    /// A worker was given it, whatever became of that.
+    /// A worker has locked it, whatever the outcome of that transaction.
     pub is_taken: bool,
-    /// A worker was told that it has done it.
+    /// Its completion was acknowledged to a worker.
     pub is_done: bool,
 }
 
-/// Workers of the queue workload that look for a job.
+/// Counts the queue workers' attempts to lock a job.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Searches {
-    /// How many have ever begun.
-    pub begun: u64,
-    /// Of how many it is known what they were given.
+pub struct DequeueCounts {
+    /// Attempts that have started.
+    pub started: u64,
+    /// Attempts whose result is known.
     pub ended: u64,
 }
 
 /// All histories of one run.
 #[derive(Default)]
 pub struct Histories {
-    /// What they have to keep of it.
-    pub real_time: RealTime,
+    /// The real-time guarantee that the histories must satisfy.
+    pub real_time: RealTimeOrder,
     /// Register workload.
     pub operations: Vec<Operation>,
-    /// Random transactions.
-    pub transactions: Vec<Transaction>,
+    /// Random read-write transactions.
+    pub transactions: Vec<VersionedTxn>,
     /// Append workload.
-    pub appends: Vec<crate::check::append::Transaction>,
+    pub appends: Vec<crate::check::append::AppendTxn>,
     /// Bank workload, by transfer.
     pub transfers: BTreeMap<i64, Transfer>,
     /// Load workload, by number.
     pub batches: BTreeMap<i64, Batch>,
     /// Queue workload, by number.
     pub jobs: BTreeMap<i64, Job>,
-    /// Who looks for one.
-    pub searches: Searches,
+    pub dequeues: DequeueCounts,
     /// Set workload, by key.
     pub elements: BTreeMap<i64, Element>,
     /// Long-fork and sequential workloads: the groups of each table, by number.
-    pub groups: BTreeMap<Table, Vec<Group>>,
+    pub groups: BTreeMap<Table, Vec<GroupHistory>>,
     /// Monotonic workload.
-    pub counts: Counts,
+    pub counters: CounterHistory,
     /// Catch workload.
-    pub facts: Facts,
-    /// Whole accounts tables as read at a snapshot, for time travel.
+    pub facts: FactHistory,
+    /// Full reads of the accounts table with their times, to be repeated as historical reads.
     pub snapshots: Vec<(String, Vec<(i64, i64)>)>,
-    /// What a client saw that it must not have seen.
+    /// Anomalies that clients detected directly.
     pub violations: Vec<String>,
 }
 
-/// Shared by all clients of a run.
+/// Records the histories and counters of a run. Shared by all its clients.
 pub struct Recorder {
     events: AtomicU64,
     commits: AtomicU64,
-    /// Commits at which `enough` is told.
-    awaited: AtomicU64,
-    enough: Notify,
+    /// The commit count at which `enough` is notified.
+    commit_target: AtomicU64,
+    target_reached: Notify,
     conflicts: AtomicU64,
     unknown: AtomicU64,
     next_id: AtomicU64,
-    is_powered: Box<dyn Fn() -> bool + Send + Sync>,
+    is_node_up: Box<dyn Fn() -> bool + Send + Sync>,
     histories: Mutex<Histories>,
 }
 
 impl Recorder {
-    /// An empty history. `is_powered` says whether an answer that comes now has really been given.
-    pub fn new(is_powered: impl Fn() -> bool + Send + Sync + 'static) -> Recorder {
+    /// Creates an empty history. `is_node_up` returns false once the node has crashed; responses
+    /// that arrive then would never have reached a real client, and are ignored.
+    pub fn new(is_node_up: impl Fn() -> bool + Send + Sync + 'static) -> Recorder {
         Recorder {
             events: AtomicU64::new(0),
             commits: AtomicU64::new(0),
-            awaited: AtomicU64::new(u64::MAX),
-            enough: Notify::new(),
+            commit_target: AtomicU64::new(u64::MAX),
+            target_reached: Notify::new(),
             conflicts: AtomicU64::new(0),
             unknown: AtomicU64::new(0),
             next_id: AtomicU64::new(1),
-            is_powered: Box::new(is_powered),
+            is_node_up: Box::new(is_node_up),
             histories: Mutex::default(),
         }
     }
 
-    /// Order of invocations and answers: one number each.
-    pub fn event(&self) -> u64 {
+    /// Returns the next event number, which orders invocations and responses.
+    pub fn next_event(&self) -> u64 {
         self.events.fetch_add(1, Ordering::SeqCst)
     }
 
-    /// A number never used before, for keys and values.
+    /// Returns a new unique number for use as a key or a value.
     pub fn unique(&self) -> i64 {
         self.next_id.fetch_add(1, Ordering::SeqCst) as i64
     }
 
-    /// Changes the histories by an invocation.
+    /// Records an invocation.
     pub fn invoke<T>(&self, record: impl FnOnce(&mut Histories) -> T) -> T {
         record(&mut self.histories.lock())
     }
 
-    /// Changes the histories by an answer, unless the node was dead when it came.
-    pub fn answer(&self, record: impl FnOnce(&mut Histories)) {
-        if (self.is_powered)() {
+    /// Records a response, unless the node has crashed.
+    pub fn respond(&self, record: impl FnOnce(&mut Histories)) {
+        if (self.is_node_up)() {
             record(&mut self.histories.lock());
         }
     }
 
-    /// Counts an acknowledged transaction that wrote.
-    pub fn committed(&self) {
-        if (self.is_powered)() {
+    /// Counts an acknowledged writing transaction.
+    pub fn count_commit(&self) {
+        if (self.is_node_up)() {
             let commits = self.commits.fetch_add(1, Ordering::SeqCst) + 1;
-            if commits == self.awaited.load(Ordering::SeqCst) {
-                self.enough.notify_one();
+            if commits == self.commit_target.load(Ordering::SeqCst) {
+                self.target_reached.notify_one();
             }
         }
     }
 
-    /// From now on [`Recorder::enough`] waits for `commits` in all.
-    pub fn await_commits(&self, commits: u64) {
-        self.awaited.store(commits, Ordering::SeqCst);
+    /// Sets the total number of commits that [`Recorder::enough`] waits for.
+    pub fn set_commit_target(&self, commits: u64) {
+        self.commit_target.store(commits, Ordering::SeqCst);
     }
 
-    /// Completes when the awaited number of commits is reached, perhaps before.
-    pub async fn enough(&self) {
-        self.enough.notified().await;
+    /// Completes when the commit target is reached. May complete early.
+    pub async fn wait_for_commit_target(&self) {
+        self.target_reached.notified().await;
     }
 
-    /// Counts a conflict shown to a client.
-    pub fn conflict(&self) {
+    /// Counts a conflict reported to a client.
+    pub fn count_conflict(&self) {
         self.conflicts.fetch_add(1, Ordering::SeqCst);
     }
 
-    /// Counts an outcome that a client did not get to know.
-    pub fn unknown(&self) {
+    /// Counts a transaction with an unknown outcome.
+    pub fn count_unknown(&self) {
         self.unknown.fetch_add(1, Ordering::SeqCst);
     }
 
-    /// Acknowledged transactions that wrote.
+    /// Returns the number of acknowledged writing transactions.
     pub fn commits(&self) -> u64 {
         self.commits.load(Ordering::SeqCst)
     }
 
-    /// Conflicts shown to clients.
+    /// Returns the number of conflicts reported to clients.
     pub fn conflicts(&self) -> u64 {
         self.conflicts.load(Ordering::SeqCst)
     }
 
-    /// Outcomes that clients did not get to know.
+    /// Returns the number of transactions with an unknown outcome.
     pub fn unknowns(&self) -> u64 {
         self.unknown.load(Ordering::SeqCst)
     }
 
-    /// Reports what must not be.
-    pub fn violation(&self, what: String) {
-        self.answer(|h| h.violations.push(what));
+    /// Records an anomaly.
+    pub fn report_violation(&self, message: String) {
+        self.respond(|h| h.violations.push(message));
     }
 
-    /// Whether something was reported.
+    /// Returns true if an anomaly was recorded.
     pub fn is_violated(&self) -> bool {
         !self.histories.lock().violations.is_empty()
     }
 
-    /// The histories, for the checkers.
-    pub fn with<T>(&self, look: impl FnOnce(&Histories) -> T) -> T {
-        look(&self.histories.lock())
+    /// Gives read access to the histories.
+    pub fn with<T>(&self, read: impl FnOnce(&Histories) -> T) -> T {
+        read(&self.histories.lock())
     }
 }

@@ -1,8 +1,12 @@
-//! How Cairn is known to work: the simulator's driver, real processes under kill -9, benchmarks
-//! beside PostgreSQL.
+//! Correctness testing of Cairn in the style of Jepsen: clients run workloads while faults are
+//! injected, and checkers verify the recorded histories.
 //!
-//! Reading order: [`client`] (what a workload asks of a database), [`workload`], [`history`] and
-//! [`check`] (what must hold), [`sim`] (a node in one thread from one seed), [`real`] (a cluster of processes).
+//! Suggested reading order:
+//! - [`client`]: the operations that a workload can run against a database.
+//! - [`workload`], [`history`] and [`check`]: what clients do, what is recorded, and what must
+//!   hold.
+//! - [`sim`]: deterministic simulation of a node or a cluster, in one thread and from one seed.
+//! - [`real`]: the same workloads against a cluster of real processes.
 
 pub mod check;
 pub mod client;

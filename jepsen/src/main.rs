@@ -1,4 +1,5 @@
-//! `cairn-jepsen`: simulation, and clusters of real processes under fault.
+//! The `cairn-jepsen` binary: runs simulations, and clusters of real processes with fault
+//! injection.
 
 use std::process::ExitCode;
 
@@ -6,33 +7,34 @@ use clap::{Parser, Subcommand};
 
 mod command;
 
-/// The server's allocator.
+/// The same allocator as in the server.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Tests Cairn from outside: simulation from a seed, real crashes, benchmarks beside PostgreSQL.
+/// Tests Cairn under injected faults, in deterministic simulation or with real processes.
 #[derive(Parser)]
 #[command(name = "cairn-jepsen", version)]
-struct Arguments {
+struct Cli {
     #[command(subcommand)]
     command: Command,
 }
 
 #[derive(Subcommand)]
 enum Command {
-    /// Runs a node in one thread with virtual time, crashes and workloads, all from a seed.
-    Sim(command::sim::Arguments),
-    /// Runs a cluster of nodes so, with a network that cuts and loses.
-    Cluster(command::cluster::Arguments),
-    /// Runs a cluster of real processes under faults, with workloads and a probe.
-    Real(command::real::Arguments),
-    /// Runs one node of such a cluster, which takes orders on standard input.
+    /// Simulate one node in one thread, with virtual time, crashes and workloads derived from a
+    /// seed.
+    Sim(command::sim::SimArgs),
+    /// Simulate a cluster in the same way, with network partitions and message loss.
+    Cluster(command::cluster::ClusterArgs),
+    /// Run a cluster of real processes with injected faults, workloads and an availability probe.
+    Real(command::real::RealArgs),
+    /// Run one node of a real cluster. It reads control commands from standard input.
     #[command(hide = true)]
-    Node(command::node::Arguments),
+    Node(command::node::NodeArgs),
 }
 
 fn main() -> ExitCode {
-    match Arguments::parse().command {
+    match Cli::parse().command {
         Command::Sim(arguments) => command::sim::run(&arguments),
         Command::Cluster(arguments) => command::cluster::run(&arguments),
         Command::Real(arguments) => command::real::run(&arguments),

@@ -1,26 +1,25 @@
-//! The workloads' statements as SQL text, and what to make of the answers: shared by the sessions
-//! of the simulated node and by connections over sockets.
+//! Translates workload operations to SQL text, and results and errors back. Shared by the sessions
+//! of simulated nodes and by socket connections.
 
-use crate::client::{Answer, Failure, Op, Table};
+use crate::client::{Op, OpError, OpResult, Table};
 
-/// The statements that create the tables that are always there.
+/// Returns the statements that create the standard tables and their indexes.
 pub fn create_tables() -> Vec<String> {
     let table = |table: Table| {
         let name = table.name();
         let index = table.is_indexed().then(|| format!("CREATE INDEX {name}_v ON {name} (v)"));
         [create_table(table)].into_iter().chain(index)
     };
-    Table::USUAL.into_iter().flat_map(table).collect()
+    Table::STANDARD.into_iter().flat_map(table).collect()
 }
 
-/// The statement that creates a table, without its index.
+/// Returns the statement that creates a table, without its index.
 pub fn create_table(table: Table) -> String {
     let key = if table.has_key() { "PRIMARY KEY" } else { "NOT NULL" };
     format!("CREATE TABLE {} (k bigint {key}, v {} NOT NULL)", table.name(), table.value_type())
 }
 
-/// A statement as text.
-pub fn text(op: &Op) -> String {
+pub fn to_sql(op: &Op) -> String {
     match op {
         Op::Get { table, key, lock } => {
             let lock = if *lock { " FOR UPDATE" } else { "" };
@@ -40,82 +39,87 @@ pub fn text(op: &Op) -> String {
             -amount
         ),
         Op::Load { table, .. } => format!("COPY {} (k, v) FROM STDIN", table.name()),
-        Op::Change { table, value, new: Some(new) } => {
+        Op::UpdateByValue { table, value, new: Some(new) } => {
             format!("UPDATE {} SET v = {new} WHERE v = {value}", table.name())
         }
-        Op::Change { table, value, new: None } => format!("DELETE FROM {} WHERE v = {value}", table.name()),
+        Op::UpdateByValue { table, value, new: None } => {
+            format!("DELETE FROM {} WHERE v = {value}", table.name())
+        }
         Op::Append { key, element } => format!("UPDATE lists SET v = v || ' {element}' WHERE k = {key}"),
-        Op::List { key } => format!("SELECT k, v FROM lists WHERE k = {key}"),
-        Op::Take { table } => {
+        Op::ReadList { key } => format!("SELECT k, v FROM lists WHERE k = {key}"),
+        Op::LockFirst { table } => {
             format!("SELECT k, v FROM {} ORDER BY k LIMIT 1 FOR UPDATE SKIP LOCKED", table.name())
         }
         Op::Scan { table } => format!("SELECT k, v FROM {} ORDER BY k", table.name()),
-        Op::ByValue { table, value } => {
+        Op::ScanByValue { table, value } => {
             format!("SELECT k, v FROM {} WHERE v = {value} ORDER BY k", table.name())
         }
         Op::Sql(text) => text.clone(),
     }
 }
 
-/// The data of a COPY.
+/// Returns the COPY input for `count` rows with consecutive keys and the same value.
 pub fn copy_data(first: i64, count: i64, value: i64) -> String {
     (first..first + count).map(|key| format!("{key}\t{value}\n")).collect()
 }
 
-/// The answer to a statement from its rows or its command tag's count.
-pub fn answer(op: &Op, rows: &[&[Option<String>]], changed: u64) -> Result<Answer, Failure> {
-    if let Op::List { key } = op {
+/// Builds an operation's result from the returned rows or the command tag's row count.
+pub fn parse_result(op: &Op, rows: &[&[Option<String>]], changed: u64) -> Result<OpResult, OpError> {
+    if let Op::ReadList { key } = op {
         let list = match rows {
-            [[_, Some(list)]] => elements(list),
+            [[_, Some(list)]] => parse_list(list),
             _ => None,
         };
-        return list.map(Answer::Elements).ok_or_else(|| Failure::Broken(format!("list {key} is {rows:?}")));
+        return list
+            .map(OpResult::Elements)
+            .ok_or_else(|| OpError::Unexpected(format!("list {key} is {rows:?}")));
     }
     let is_query = match op {
-        Op::Get { .. } | Op::Take { .. } | Op::Scan { .. } | Op::ByValue { .. } => true,
+        Op::Get { .. } | Op::LockFirst { .. } | Op::Scan { .. } | Op::ScanByValue { .. } => true,
         Op::Sql(_) => !rows.is_empty(),
         _ => false,
     };
     if !is_query {
-        return Ok(Answer::Changed(changed));
+        return Ok(OpResult::Changed(changed));
     }
     let row = |row: &[Option<String>]| match row {
         [Some(key), Some(value)] => Some((key.parse().ok()?, value.parse().ok()?)),
         _ => None,
     };
     rows.iter()
-        .map(|r| row(r).ok_or_else(|| Failure::Broken(format!("not a row of two numbers: {r:?}"))))
+        .map(|r| row(r).ok_or_else(|| OpError::Unexpected(format!("not a row of two numbers: {r:?}"))))
         .collect::<Result<_, _>>()
-        .map(Answer::Rows)
+        .map(OpResult::Rows)
 }
 
-/// The elements of a list from its text, which begins with 0.
-fn elements(list: &str) -> Option<Vec<i64>> {
+/// Parses the text of a list, skipping the initial placeholder 0.
+fn parse_list(list: &str) -> Option<Vec<i64>> {
     list.split_whitespace().skip(1).map(|element| element.parse().ok()).collect()
 }
 
-/// The time from the rows of `SELECT clock_timestamp()`.
-pub fn past(rows: &[&[Option<String>]]) -> Result<String, Failure> {
+/// Extracts the time from the result of `SELECT clock_timestamp()`.
+pub fn parse_time(rows: &[&[Option<String>]]) -> Result<String, OpError> {
     match rows {
         [[Some(now)]] => Ok(now.clone()),
-        other => Err(Failure::Broken(format!("clock_timestamp() gave {other:?}"))),
+        other => Err(OpError::Unexpected(format!("clock_timestamp() gave {other:?}"))),
     }
 }
 
-/// What a SQLSTATE that `sql` was answered with means for a workload; `in_past`: in a transaction that reads the past.
-pub fn failure(state: &str, message: &str, sql: &str, in_past: bool) -> Failure {
+/// Classifies the SQLSTATE that `sql` failed with. `is_historical` is true in a historical
+/// transaction.
+pub fn classify_error(state: &str, message: &str, sql: &str, is_historical: bool) -> OpError {
     let message = format!("{message} ({sql})");
     match state {
-        // Undefined table, or a past that lies in the future after a clock was set back.
-        "42P01" | "22023" if in_past => Failure::TooOld,
-        // Conflicts, and a canceled statement.
-        "40001" | "40P01" | "57014" => Failure::Retry(message),
-        "23505" => Failure::Duplicate,
-        "23503" => Failure::Dangling,
-        "72000" => Failure::TooOld,
-        // Unknown outcome, connection trouble, shutdown, storage failure.
-        "40003" | "57P01" | "57P02" | "57P03" | "58030" => Failure::Unknown(message),
-        state if state.starts_with("08") => Failure::Unknown(message),
-        state => Failure::Broken(format!("{state} {message}")),
+        // The table did not exist yet, or the time is in the future because a clock was set back.
+        "42P01" | "22023" if is_historical => OpError::TooOld,
+        // A conflict or a canceled statement.
+        "40001" | "40P01" | "57014" => OpError::Retry(message),
+        "23505" => OpError::Duplicate,
+        "23503" => OpError::ForeignKey,
+        "72000" => OpError::TooOld,
+        // Unknown outcome, shutdown or storage failure.
+        "40003" | "57P01" | "57P02" | "57P03" | "58030" => OpError::Unknown(message),
+        state if state.starts_with("08") => OpError::Unknown(message),
+        state => OpError::Unexpected(format!("{state} {message}")),
     }
 }

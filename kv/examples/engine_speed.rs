@@ -1,7 +1,8 @@
-//! Times the engine's hot paths: `cargo run --release -p cairn-kv --example engine_speed [ROWS]`.
+//! Benchmarks the engine's hot paths: `cargo run --release -p cairn-kv --example engine_speed
+//! [ROWS]`.
 //!
-//! Loads rows of about 100 bytes, then reads points and scans from the memtable, and again from
-//! flushed and compacted tables with a warm cache.
+//! Loads rows of about 100 bytes, then times point reads and scans, first from the memtable and
+//! then from compacted SST files with a warm cache.
 
 use std::time::Instant;
 

@@ -1,8 +1,11 @@
-//! Effects: what a replicated command does to the column families. Commands are evaluated once, at
-//! the leaseholder, into effects; applying them is deterministic (DESIGN §3).
+//! The writes of a replicated command, and the code that applies them to the column families.
 //!
-//! Encoded with protocol buffers, so that fields can be added; `format` refuses what a binary does
-//! not know.
+//! The leaseholder evaluates a command once and replicates the result as [`Effects`]. Every replica
+//! then applies them deterministically with an [`Applier`]. This corresponds to proposer-evaluated
+//! KV in CockroachDB.
+//!
+//! Effects are encoded with protocol buffers so that fields can be added. The `format` field makes
+//! a binary reject effects that it cannot apply.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, Range};
@@ -11,20 +14,21 @@ use bytes::{Buf, Bytes};
 use hashbrown::HashMap;
 use prost::Message;
 
-use crate::engine::{Ascending, Cf, Engine, Take, WriteBatch, WriteOp};
-use crate::growth::Growth;
+use crate::engine::{AscendingReader, Cf, Engine, EntrySink, WriteBatch, WriteOp};
 use crate::mvcc::{self, SeqNum, Strength, TxnId, block};
+use crate::stats::StatsDelta;
 use crate::thresholds::{self, Thresholds};
 use crate::version::{self, escape, in_span};
 use crate::{Error, Result, Timestamp, local_keys};
 
-/// Format of effects, save those that the following ones are for.
+/// Base format, for effects that have neither bulk loads nor intent blocks.
 pub const EFFECTS_FORMAT: u32 = 1;
 
-/// Format of effects with a [`Load`].
+/// Format of effects with a [`BulkLoad`].
 pub const LOAD_FORMAT: u32 = 2;
 
-/// Format of effects that lay intents in blocks ([`mvcc::block`]): the newest that this binary applies.
+/// Format of effects that write intent blocks ([`mvcc::block`]). This is the newest format that
+/// this binary can apply.
 pub const BLOCKS_FORMAT: u32 = 3;
 
 /// A committed version of a key.
@@ -39,86 +43,93 @@ pub struct VersionWrite {
     /// The value; absent for a tombstone.
     #[prost(bytes = "bytes", optional, tag = "3")]
     pub value: Option<Bytes>,
-    /// `data` holds no version of this key (neither value nor tombstone, save one that is garbage already), so apply
-    /// need not look.
+    /// True if `data` holds no version of this key, apart from a tombstone that is already garbage.
+    /// Apply then skips the lookup.
     #[prost(bool, tag = "4")]
     pub fresh: bool,
-    /// The newest version that `data` holds of this key, if the proposer says it: apply need not look then either.
+    /// The key's current version in `data`, if the proposer supplies it. Apply then skips the
+    /// lookup.
     #[prost(message, optional, tag = "5")]
-    pub supersedes: Option<Superseded>,
+    pub supersedes: Option<SupersededVersion>,
 }
 
-/// A version that gives way to a newer one.
+/// The version that a write replaces.
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Superseded {
-    /// Its commit timestamp.
+pub struct SupersededVersion {
+    /// Commit timestamp.
     #[prost(uint64, tag = "1")]
     pub ts: u64,
-    /// Its value; absent for a tombstone.
+    /// The value, or `None` for a tombstone.
     #[prost(bytes = "bytes", optional, tag = "2")]
     pub value: Option<Bytes>,
 }
 
-/// Sets or removes a raw key of the `lock` or `local` family.
+/// A put or delete of a raw key in the `lock` or `local` column family.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RawWrite {
     /// Key within the family.
     #[prost(bytes = "bytes", tag = "1")]
     pub key: Bytes,
-    /// New value; absent removes.
+    /// The new value, or `None` to delete the key.
     #[prost(bytes = "bytes", optional, tag = "2")]
     pub value: Option<Bytes>,
 }
 
-/// Resolves every intent and lock of one transaction in a span: moves the provisional values to
-/// `data` (and what they supersede to `history`) when committed, drops them when aborted.
+/// Resolves all intents and locks of one transaction in a span. On commit, the provisional values
+/// move to `data` and the versions they replace move to `history`. On abort, they are discarded.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ResolveSpan {
-    /// First user key.
+    /// Inclusive start key.
     #[prost(bytes = "bytes", tag = "1")]
     pub start: Bytes,
-    /// First user key not resolved.
+    /// Exclusive end key.
     #[prost(bytes = "bytes", tag = "2")]
     pub end: Bytes,
-    /// Transaction.
     #[prost(bytes = "bytes", tag = "3")]
     pub txn_id: Bytes,
     /// Commit timestamp; zero when aborted.
     #[prost(uint64, tag = "4")]
     pub commit_ts: u64,
-    /// Rolled-back sequence number intervals, as pairs first, last.
+    /// Rolled-back sequence numbers, as flattened inclusive `(first, last)` pairs.
     #[prost(uint32, repeated, tag = "5")]
     pub ignored_seqs: Vec<u32>,
 }
 
-/// Removes everything in a span of user keys: every version of every key, without tombstones or
-/// history. Whoever proposes it knows that no read can want any of it, at whatever timestamp (the
-/// span belonged to an object whose removal lies below the threshold of garbage collection), that
-/// the span has no intents, and that nothing will be written there again.
+/// Removes every version of every key in a span, leaving neither tombstones nor history.
+///
+/// The proposer must guarantee that:
+/// - no read at any timestamp needs the data (the span belonged to an object that was dropped below
+///   the GC threshold);
+/// - the span has no intents;
+/// - the span will never be written again.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ClearSpan {
-    /// First user key.
+    /// Inclusive start key.
     #[prost(bytes = "bytes", tag = "1")]
     pub start: Bytes,
-    /// First user key that stays; never empty.
+    /// Exclusive end key. Must not be empty.
     #[prost(bytes = "bytes", tag = "2")]
     pub end: Bytes,
 }
 
-/// New keys of a span that nobody reads yet and into which only loads write (R5), as those of an index that is being built.
-/// They are durable as soon as they are applied, and applied again where what was applied with them is not.
+/// A bulk load of new keys into a span that is not yet readable and is written only by bulk loads
+/// (invariant `write-above-latest`), such as an index under construction.
+///
+/// The keys bypass the write batch and are durable as soon as they are applied. If a crash loses
+/// the accompanying batch, log replay applies the load again.
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Load {
+pub struct BulkLoad {
     /// Timestamp of the versions.
     #[prost(uint64, tag = "1")]
     pub ts: u64,
-    /// Entries, ascending, end to end: the lengths of key and value, four bytes each, the key, the value.
+    /// Concatenated entries in ascending key order. Each has a 4-byte key length, a 4-byte value
+    /// length, the key and the value.
     #[prost(bytes = "bytes", tag = "2")]
     pub entries: Bytes,
 }
 
-impl Load {
-    /// Appends an entry to those of a load.
+impl BulkLoad {
+    /// Appends an entry to a buffer in the format of [`BulkLoad::entries`].
     #[inline]
     pub fn pack(entries: &mut Vec<u8>, key: &[u8], value: &[u8]) {
         for part in [key, value] {
@@ -129,25 +140,28 @@ impl Load {
         entries.extend_from_slice(value);
     }
 
-    /// Does what takes time of applying it before its turn. Blocks for long. [`Load::forget`] has to follow.
+    /// Performs the slow part of applying the load ahead of time. May block for a long time. The
+    /// caller must call [`BulkLoad::discard_prepared`] afterwards.
     pub fn prepare(&self, engine: &dyn Engine) -> Result<()> {
-        engine.prepare_load(&self.name(), Cf::Data, &mut |put| self.put_versions(put))
+        engine.prepare_load(&self.unique_name(), Cf::Data, &mut |put| self.put_versions(put))
     }
 
-    /// Leaves nothing behind of what was prepared, if it was not applied.
-    pub fn forget(&self, engine: &dyn Engine) {
-        engine.forget_prepared(&self.name());
+    /// Discards the result of [`BulkLoad::prepare`] if the load was not applied.
+    pub fn discard_prepared(&self, engine: &dyn Engine) {
+        engine.discard_prepared(&self.unique_name());
     }
 
-    /// What no other load has: loads of one time have different keys. Of a load that was cut, the first part begins alike.
-    fn name(&self) -> Vec<u8> {
+    /// Returns an identifier that is unique to this load. Loads with the same timestamp have
+    /// different keys, so the first key tells them apart. The length is included because the first
+    /// part of a partitioned load has the same first key as the whole.
+    fn unique_name(&self) -> Vec<u8> {
         let len = self.entries.first_chunk().map_or(0, |len| u32::from_le_bytes(*len) as usize);
         let first = self.entries.get(8..).and_then(|rest| rest.get(..len)).unwrap_or_default();
         [&self.ts.to_be_bytes()[..], &self.entries.len().to_be_bytes(), first].concat()
     }
 
-    /// Hands over the entries as `data` stores them.
-    fn put_versions(&self, put: &mut Take<'_>) -> Result<()> {
+    /// Passes each entry to `put`, encoded for the `data` column family.
+    fn put_versions(&self, put: &mut EntrySink<'_>) -> Result<()> {
         let mut stored = Vec::new();
         self.for_each(|key, value| {
             stored.clear();
@@ -158,7 +172,7 @@ impl Load {
 
     /// Calls `visit` with key and value of each entry.
     pub fn for_each(&self, mut visit: impl FnMut(&[u8], &[u8]) -> Result<()>) -> Result<()> {
-        let bad = || Error::Corruption("effects: a load ends within an entry".into());
+        let bad = || Error::Corruption("effects: truncated bulk load entry".into());
         let mut rest = &self.entries[..];
         while !rest.is_empty() {
             let ([a, b, c, d, e, f, g, h], tail) = rest.split_first_chunk().ok_or_else(bad)?;
@@ -172,38 +186,39 @@ impl Load {
     }
 }
 
-/// A range's thresholds (R3, [`crate::thresholds`]); zero leaves one as it is; they only rise.
+/// Raises a range's garbage collection thresholds (invariant `tombstone-threshold`); see
+/// [`crate::thresholds`]. Thresholds never decrease, so zero leaves one unchanged.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ThresholdUpdate {
-    /// Reads below it fail.
+    /// Reads below this timestamp fail.
     #[prost(uint64, tag = "1")]
     pub gc: u64,
-    /// Reads below it merge history for dropped tombstones.
+    /// Reads below this timestamp must also consult `history`, because tombstones may have been
+    /// dropped.
     #[prost(uint64, tag = "2")]
     pub tombstone: u64,
-    /// Commit markers below it are gone.
+    /// Commit markers at or below this timestamp may be dropped.
     #[prost(uint64, tag = "3")]
     pub marker: u64,
-    /// First key of the range.
+    /// Start key of the range.
     #[prost(bytes = "bytes", tag = "4")]
     pub start: Bytes,
 }
 
 impl ThresholdUpdate {
-    /// As far as they rise.
     pub fn thresholds(&self) -> Thresholds {
         let ThresholdUpdate { gc, tombstone, marker, .. } = *self;
         Thresholds { gc: Timestamp(gc), tombstone: Timestamp(tombstone), marker: Timestamp(marker) }
     }
 }
 
-/// Everything one command does, applied in field order.
+/// All writes of one command, applied in field order.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Effects {
-    /// [`EFFECTS_FORMAT`] of the writer.
+    /// The format version: [`EFFECTS_FORMAT`], [`LOAD_FORMAT`] or [`BLOCKS_FORMAT`].
     #[prost(uint32, tag = "1")]
     pub format: u32,
-    /// Committed versions; keys distinct.
+    /// Committed versions. Each key appears at most once.
     #[prost(message, repeated, tag = "2")]
     pub writes: Vec<VersionWrite>,
     /// Raw writes to `lock`.
@@ -215,25 +230,23 @@ pub struct Effects {
     /// Raw writes to `local` (records, markers).
     #[prost(message, repeated, tag = "5")]
     pub local: Vec<RawWrite>,
-    /// Threshold changes.
     #[prost(message, optional, tag = "6")]
     pub thresholds: Option<ThresholdUpdate>,
     /// Spans to clear.
     #[prost(message, repeated, tag = "7")]
     pub clears: Vec<ClearSpan>,
-    /// What is loaded into spans of its own.
     #[prost(message, repeated, tag = "8")]
-    pub loads: Vec<Load>,
+    pub loads: Vec<BulkLoad>,
 }
 
 impl Effects {
-    /// Encodes with this binary's format.
+    /// Encodes the effects as a protocol buffer.
     pub fn encode(&self) -> Vec<u8> {
         debug_assert_eq!(self.format == LOAD_FORMAT, !self.loads.is_empty());
         self.encode_to_vec()
     }
 
-    /// Decodes; keys and values share `bytes`' memory.
+    /// Decodes effects and checks their format. Keys and values share the memory of `bytes`.
     pub fn decode_checked(bytes: impl Buf) -> Result<Effects> {
         let effects =
             Effects::decode(bytes).map_err(|error| Error::Corruption(format!("effects: {error}")))?;
@@ -250,135 +263,139 @@ impl Effects {
     }
 }
 
-/// Adds what `effects` does, against the present state of `engine`, to `batch`. The batch must be
-/// written before the next effects are applied: apply reads the versions it moves to `history`.
-/// An error here stops the node.
+/// Evaluates `effects` against the current state of `engine` and appends the resulting writes to
+/// `batch`.
+///
+/// The caller must write the batch before applying further effects, because apply reads the
+/// versions that it moves to `history`. An error is fatal to the node.
 pub fn apply(engine: &dyn Engine, effects: &Effects, batch: &mut WriteBatch) -> Result<()> {
-    let mut applier = Applier::onto(engine, std::mem::take(batch));
+    let mut applier = Applier::with_batch(engine, std::mem::take(batch));
     let result = applier.apply(effects);
     *batch = applier.into_batch();
     result
 }
 
-/// Applies several effects into one batch: each sees what those before it have done, though nothing
-/// is written yet. For the replay of the log and for group commit.
+/// Applies a sequence of effects to one write batch, for log replay and group commit. Each sees the
+/// writes of its predecessors, although the batch has not reached the engine yet.
 pub struct Applier<'a> {
     engine: &'a dyn Engine,
     batch: WriteBatch,
-    /// Operations of the batch that what follows knows of.
-    known: usize,
-    /// Operations of earlier effects. Effects name a key once, so they never have to look at what they do
-    /// themselves.
-    earlier: usize,
-    /// What the known operations do to `data`: the stored form of a key's newest version, and how many
-    /// spans were cleared before it.
+    /// Number of batch operations that are reflected in the lookup structures below.
+    indexed_ops: usize,
+    /// Number of batch operations that belong to earlier effects. One [`Effects`] names each key at
+    /// most once, so it never needs to read its own operations.
+    earlier_ops: usize,
+    /// Indexed writes to `data`: for each key, the number of spans cleared before the write, and
+    /// the encoded newest version.
     data: HashMap<Bytes, (usize, Bytes)>,
-    /// Spans of `data` that they clear, in order.
+    /// Spans of `data` that the indexed operations clear, in batch order.
     cleared: Vec<(Bytes, Bytes)>,
-    /// What they do to `lock`, in key order, behind the spans that they clear there.
+    /// Indexed writes to `lock`. They take precedence over the spans in `cleared_locks`.
     locks: BTreeMap<Bytes, Option<Bytes>>,
     cleared_locks: Vec<(Bytes, Bytes)>,
-    /// As the batch leaves them, by the range's first key.
+    /// Thresholds after this batch, by range start key.
     thresholds: BTreeMap<Bytes, Thresholds>,
-    /// Rows that resolution has put into tables.
-    loaded: usize,
-    growth: Growth,
+    /// Number of rows that intent resolution has ingested directly as SST files.
+    ingested_rows: usize,
+    stats_delta: StatsDelta,
     scratch: Vec<u8>,
 }
 
-/// A transaction's lock found in a span.
-struct OwnLock {
-    stored: Bytes,
+/// A `lock` entry of the transaction that is being resolved.
+struct LockEntry {
+    raw_key: Bytes,
     value: Bytes,
-    /// Equal numbers: no lock of another transaction lies between, nor one that the batch writes or
-    /// removes.
+    /// Locks with the same run number are adjacent: no lock of another transaction lies between
+    /// them, nor one that the batch writes or deletes.
     run: usize,
 }
 
-/// What a transaction has written to a key, as it is committed.
-struct Intended {
+/// The final value of a key written by a committing transaction.
+struct CommittedIntent {
     key: Bytes,
     seq: SeqNum,
     value: Option<Bytes>,
     fresh: bool,
 }
 
-/// How to find the newest version of a key to write.
-enum Newest<'r, 'a> {
-    /// There is none.
-    Nothing,
-    /// It is this one.
-    Known(&'r Superseded),
-    /// By a look into the engine.
+/// How to find the current version of a key that is about to be written.
+enum VersionLookup<'r, 'a> {
+    /// The key has no version.
+    Absent,
+    /// The proposer supplied the version.
+    Supplied(&'r SupersededVersion),
+    /// Use a point lookup in the engine.
     Engine,
-    /// The same; keys come in order.
-    Ascending(&'r mut Ascending<'a>),
+    /// Use a shared iterator, because keys arrive in ascending order.
+    Ascending(&'r mut AscendingReader<'a>),
 }
 
-/// The fewest locks in a row that are removed as a span: readers pass a few removed keys faster than
-/// they find their way in very many spans.
-const SPAN_OF_LOCKS: usize = 32;
+/// Minimum number of adjacent locks to remove with a range deletion. Readers skip a few point
+/// tombstones faster than they search many range tombstones.
+const MIN_LOCKS_FOR_DELETE_RANGE: usize = 32;
 
-/// Locks with so many bytes on average are not: much of these may lie apart from the keys.
+/// Locks of at least this average size are deleted one by one, because the engine may keep their
+/// values in blob files.
 const LARGE_LOCK_BYTES: usize = 2 << 10;
 
 impl<'a> Applier<'a> {
-    /// Begins with an empty batch against the present state of `engine`.
+    /// Creates an applier with an empty batch on the current state of `engine`.
     pub fn new(engine: &'a dyn Engine) -> Applier<'a> {
-        Applier::onto(engine, WriteBatch::default())
+        Applier::with_batch(engine, WriteBatch::default())
     }
 
-    fn onto(engine: &'a dyn Engine, batch: WriteBatch) -> Applier<'a> {
+    fn with_batch(engine: &'a dyn Engine, batch: WriteBatch) -> Applier<'a> {
         Applier {
             engine,
-            known: batch.ops.len(),
-            earlier: batch.ops.len(),
+            indexed_ops: batch.ops.len(),
+            earlier_ops: batch.ops.len(),
             batch,
             data: HashMap::new(),
             cleared: Vec::new(),
             locks: BTreeMap::new(),
             cleared_locks: Vec::new(),
             thresholds: BTreeMap::new(),
-            loaded: 0,
-            growth: Growth::default(),
+            ingested_rows: 0,
+            stats_delta: StatsDelta::default(),
             scratch: Vec::new(),
         }
     }
 
-    /// The batch so far: to add an applied index to, or to look at its size.
+    /// Returns the batch so far, for example to add the applied index or to check its size.
     pub fn batch(&mut self) -> &mut WriteBatch {
         &mut self.batch
     }
 
-    /// Rows that are in the engine already, apart from the batch: after a crash they are looked at again.
-    pub fn loaded(&self) -> usize {
-        self.loaded
+    /// Returns the number of rows ingested directly into the engine, bypassing the batch. Log
+    /// replay examines them again after a crash.
+    pub fn ingested_rows(&self) -> usize {
+        self.ingested_rows
     }
 
-    /// What the effects so far do to the size of all rows.
-    pub fn growth(&self) -> Growth {
-        self.growth
+    /// Returns the change in live bytes caused by the effects so far.
+    pub fn stats_delta(&self) -> StatsDelta {
+        self.stats_delta
     }
 
-    /// The batch, to be written before the engine is read again.
+    /// Returns the batch. The caller must write it before reading the engine again.
     pub fn into_batch(self) -> WriteBatch {
         self.batch
     }
 
-    /// Adds what `effects` does. An error stops the node.
+    /// Appends the writes of `effects` to the batch. An error is fatal to the node.
     pub fn apply(&mut self, effects: &Effects) -> Result<()> {
         effects.check_format()?;
-        self.earlier = self.batch.ops.len();
+        self.earlier_ops = self.batch.ops.len();
         self.batch.ops.reserve(2 * effects.writes.len() + effects.locks.len() + effects.local.len() + 1);
         for write in &effects.writes {
             let newest = match &write.supersedes {
-                _ if write.fresh => Newest::Nothing,
-                Some(known) => Newest::Known(known),
-                None => Newest::Engine,
+                _ if write.fresh => VersionLookup::Absent,
+                Some(supplied) => VersionLookup::Supplied(supplied),
+                None => VersionLookup::Engine,
             };
             let ts = Timestamp(write.ts);
             self.supersede(&write.key, ts, newest)?;
-            self.growth.gains(&write.key, write.value.as_deref());
+            self.stats_delta.add_version(&write.key, write.value.as_deref());
             self.batch.put(Cf::Data, write.key.clone(), version::encode(ts, write.value.as_deref()));
         }
         for write in &effects.locks {
@@ -388,8 +405,8 @@ impl<'a> Applier<'a> {
             }
         }
         for span in &effects.resolves {
-            self.earlier = self.batch.ops.len();
-            self.learn();
+            self.earlier_ops = self.batch.ops.len();
+            self.index_earlier_ops();
             self.resolve(span)?;
         }
         for write in &effects.local {
@@ -403,18 +420,18 @@ impl<'a> Applier<'a> {
         }
         for span in &effects.clears {
             self.clear(span)?;
-            self.growth.has_cleared = true;
+            self.stats_delta.has_cleared = true;
         }
         for load in &effects.loads {
             self.load(load)?;
-            self.growth.bytes += load.entries.len() as i64;
+            self.stats_delta.bytes += load.entries.len() as i64;
         }
         Ok(())
     }
 
-    /// Takes notice of what earlier effects have added to the batch.
-    fn learn(&mut self) {
-        for op in &self.batch.ops[self.known..self.earlier] {
+    /// Adds the batch operations of earlier effects to the lookup structures.
+    fn index_earlier_ops(&mut self) {
+        for op in &self.batch.ops[self.indexed_ops..self.earlier_ops] {
             match op {
                 WriteOp::Put { cf: Cf::Data, key, value } => {
                     self.data.insert(key.clone(), (self.cleared.len(), value.clone()));
@@ -438,12 +455,13 @@ impl<'a> Applier<'a> {
                 _ => {}
             }
         }
-        self.known = self.earlier;
+        self.indexed_ops = self.earlier_ops;
     }
 
-    /// Apart from the batch: nothing else of it, nor of what is read, lies in such a span.
-    fn load(&self, load: &Load) -> Result<()> {
-        if self.engine.load_prepared(&load.name())? {
+    /// Ingests a bulk load, bypassing the batch. This is safe because neither the batch nor any
+    /// read touches the load's span.
+    fn load(&self, load: &BulkLoad) -> Result<()> {
+        if self.engine.load_prepared(&load.unique_name())? {
             return Ok(());
         }
         self.engine.load(Cf::Data, &mut |put| load.put_versions(put))
@@ -451,7 +469,7 @@ impl<'a> Applier<'a> {
 
     fn clear(&mut self, span: &ClearSpan) -> Result<()> {
         if span.end.is_empty() {
-            return Err(Error::Corruption("effects: a span to clear has an end".into()));
+            return Err(Error::Corruption("effects: span to clear has no end key".into()));
         }
         for cf in [Cf::Data, Cf::History] {
             self.batch.delete_range(cf, span.start.clone(), span.end.clone());
@@ -459,20 +477,20 @@ impl<'a> Applier<'a> {
         Ok(())
     }
 
-    /// A version at `ts` is about to become the newest of its key: the one it supersedes goes to
-    /// `history`, unless it is a tombstone (R3).
-    fn supersede(&mut self, key: &Bytes, ts: Timestamp, newest: Newest<'_, 'a>) -> Result<()> {
+    /// Moves the current version of `key` to `history`, because a version at `ts` is about to
+    /// replace it. Tombstones are not moved (invariant `tombstone-threshold`).
+    fn supersede(&mut self, key: &Bytes, ts: Timestamp, newest: VersionLookup<'_, 'a>) -> Result<()> {
         let newest = match newest {
-            Newest::Nothing => {
-                debug_assert!(self.is_newest(key, None)?, "a fresh key has no version");
+            VersionLookup::Absent => {
+                debug_assert!(self.is_newest(key, None)?, "key marked as fresh already has a version");
                 return Ok(());
             }
-            Newest::Known(known) => {
-                debug_assert!(self.is_newest(key, Some(known))?, "what is superseded is the newest version");
-                check_above(key, ts, Timestamp(known.ts));
-                if let Some(value) = &known.value {
-                    self.growth.loses(key, value);
-                    let history_key = version::history_key(key, Timestamp(known.ts));
+            VersionLookup::Supplied(supplied) => {
+                debug_assert!(self.is_newest(key, Some(supplied))?, "superseded version is not the newest");
+                assert_above_newest(key, ts, Timestamp(supplied.ts));
+                if let Some(value) = &supplied.value {
+                    self.stats_delta.remove_version(key, value);
+                    let history_key = version::history_key(key, Timestamp(supplied.ts));
                     self.batch.put(Cf::History, history_key, version::encode(ts, Some(value)));
                 }
                 return Ok(());
@@ -482,9 +500,9 @@ impl<'a> Applier<'a> {
         let mut old = std::mem::take(&mut self.scratch);
         if self.find_newest(key, newest, &mut old)? {
             let header = version::header(key, &old)?;
-            check_above(key, ts, header.ts);
+            assert_above_newest(key, ts, header.ts);
             if !header.tombstone {
-                self.growth.loses(key, &old[version::HEADER_LEN..]);
+                self.stats_delta.remove_version(key, &old[version::HEADER_LEN..]);
                 version::supersede(&mut old, ts);
                 let history_key = version::history_key(key, header.ts);
                 self.batch.put(Cf::History, history_key, Bytes::copy_from_slice(&old));
@@ -494,10 +512,10 @@ impl<'a> Applier<'a> {
         Ok(())
     }
 
-    /// Puts the stored form of the newest version of a key, as it is behind this batch, into `out`; false if there
-    /// is none.
-    fn find_newest(&mut self, key: &[u8], newest: Newest<'_, 'a>, out: &mut Vec<u8>) -> Result<bool> {
-        self.learn();
+    /// Copies the encoded newest version of `key` into `out`, taking the batch into account.
+    /// Returns false if there is none.
+    fn find_newest(&mut self, key: &[u8], newest: VersionLookup<'_, 'a>, out: &mut Vec<u8>) -> Result<bool> {
+        self.index_earlier_ops();
         match self.data.get(key) {
             Some((cleared, stored)) if !self.is_cleared(key, *cleared) => {
                 out.clear();
@@ -506,19 +524,19 @@ impl<'a> Applier<'a> {
             }
             _ if self.is_cleared(key, 0) => Ok(false),
             _ => match newest {
-                Newest::Ascending(data) => data.get(key, out),
+                VersionLookup::Ascending(data) => data.get(key, out),
                 _ => self.engine.get(Cf::Data, key, out),
             },
         }
     }
 
-    /// Whether a key's newest version is what the proposer knew it to be. Another replica may have collected a
-    /// tombstone that it had, or still have one that it had collected.
-    fn is_newest(&mut self, key: &[u8], known: Option<&Superseded>) -> Result<bool> {
+    /// Returns whether the key's newest version matches the one the proposer saw. A tombstone
+    /// counts as no version, because replicas garbage-collect tombstones at different times.
+    fn is_newest(&mut self, key: &[u8], supplied: Option<&SupersededVersion>) -> Result<bool> {
         let mut found = Vec::new();
-        let exists = self.find_newest(key, Newest::Engine, &mut found)?;
+        let exists = self.find_newest(key, VersionLookup::Engine, &mut found)?;
         let stored = exists.then(|| version::header(key, &found)).transpose()?.filter(|h| !h.tombstone);
-        Ok(match known.and_then(|known| known.value.as_ref().map(|value| (known.ts, value))) {
+        Ok(match supplied.and_then(|supplied| supplied.value.as_ref().map(|value| (supplied.ts, value))) {
             None => stored.is_none(),
             Some((ts, value)) => {
                 stored.is_some_and(|h| h.ts.0 == ts) && found[version::HEADER_LEN..] == value[..]
@@ -526,64 +544,66 @@ impl<'a> Applier<'a> {
         })
     }
 
-    /// Whether the batch clears a span with `key`, not counting the first few.
+    /// Returns whether the batch clears a span that contains `key`, ignoring the first `first`
+    /// cleared spans.
     fn is_cleared(&self, key: &[u8], first: usize) -> bool {
         self.cleared[first..].iter().any(|(start, end)| in_span(key, start, end))
     }
 
     fn resolve(&mut self, span: &ResolveSpan) -> Result<()> {
         let txn_id = TxnId::try_from(&span.txn_id[..])
-            .map_err(|_| Error::Corruption("effects: a transaction id has 16 bytes".into()))?;
+            .map_err(|_| Error::Corruption("effects: transaction id is not 16 bytes long".into()))?;
         let (ignored, odd) = span.ignored_seqs.as_chunks::<2>();
         if !odd.is_empty() {
-            return Err(Error::Corruption("effects: ignored sequences come in pairs".into()));
+            return Err(Error::Corruption("effects: odd number of ignored sequence bounds".into()));
         }
-        let locks = self.locks_of(&span.start, &span.end, &txn_id)?;
+        let locks = self.find_txn_locks(&span.start, &span.end, &txn_id)?;
         if span.commit_ts != 0 {
             self.commit_intents(&locks, Timestamp(span.commit_ts), ignored)?;
         }
-        // Where nobody else's locks lie between they go as a span: one operation instead of one per lock,
-        // which memtables and compactions would have to carry along. Both leave the same.
-        // Large ones, as blocks are, go one by one: it takes removed keys to make the engine free values that lie apart from them.
+        // Remove a run of adjacent locks with one range deletion, so that memtables and compactions
+        // need not carry a tombstone per lock. The result is the same. Large locks, such as intent
+        // blocks, are deleted one by one, because the engine needs point deletions to free values
+        // in blob files.
         for run in locks.chunk_by(|a, b| a.run == b.run) {
             let bytes: usize = run.iter().map(|lock| lock.value.len()).sum();
-            if run.len() < SPAN_OF_LOCKS || bytes >= run.len() * LARGE_LOCK_BYTES {
+            if run.len() < MIN_LOCKS_FOR_DELETE_RANGE || bytes >= run.len() * LARGE_LOCK_BYTES {
                 for lock in run {
-                    self.batch.delete(Cf::Lock, lock.stored.clone());
+                    self.batch.delete(Cf::Lock, lock.raw_key.clone());
                 }
             } else {
-                let end = [&run[run.len() - 1].stored[..], &[0]].concat();
-                self.batch.delete_range(Cf::Lock, run[0].stored.clone(), end);
+                let end = [&run[run.len() - 1].raw_key[..], &[0]].concat();
+                self.batch.delete_range(Cf::Lock, run[0].raw_key.clone(), end);
             }
         }
         Ok(())
     }
 
-    /// Moves what is committed of a transaction's intents, in key order, to `data`.
+    /// Writes a transaction's committed intents to `data`, in key order.
     fn commit_intents(
         &mut self,
-        locks: &[OwnLock],
+        locks: &[LockEntry],
         commit_ts: Timestamp,
         ignored: &[[u32; 2]],
     ) -> Result<()> {
-        let intents = intended(locks, commit_ts, ignored)?;
+        let intents = committed_intents(locks, commit_ts, ignored)?;
         let (Some(first), Some(last)) = (intents.first(), intents.last()) else { return Ok(()) };
         for intent in &intents {
-            self.growth.gains(&intent.key, intent.value.as_deref());
+            self.stats_delta.add_version(&intent.key, intent.value.as_deref());
         }
-        if self.load_intents(&intents, commit_ts)? {
+        if self.ingest_intents(&intents, commit_ts)? {
             return Ok(());
         }
-        let mut data = Ascending::new(self.engine, Cf::Data, &first.key, &last.key);
+        let mut data = AscendingReader::new(self.engine, Cf::Data, &first.key, &last.key);
         let (mut written, mut versions) = (Vec::with_capacity(intents.len()), Vec::new());
         let before = self.batch.ops.len();
-        for Intended { key, value, fresh, .. } in &intents {
-            let newest = if *fresh { Newest::Nothing } else { Newest::Ascending(&mut data) };
+        for CommittedIntent { key, value, fresh, .. } in &intents {
+            let newest = if *fresh { VersionLookup::Absent } else { VersionLookup::Ascending(&mut data) };
             self.supersede(key, commit_ts, newest)?;
             version::put(&mut versions, commit_ts, value.as_deref());
             written.push((key.clone(), versions.len()));
         }
-        self.load_history(before)?;
+        self.ingest_history(before)?;
         let versions = Bytes::from(versions);
         self.batch.ops.reserve(written.len() + 1);
         let mut start = 0;
@@ -594,28 +614,30 @@ impl<'a> Applier<'a> {
         Ok(())
     }
 
-    /// Puts many new rows into a table of their own, which costs a fraction of passing them through memory and merging them
-    /// with others. False: it has to be done otherwise.
+    /// Ingests many new rows as an SST file, which is much cheaper than passing them through the
+    /// memtable and compactions. Returns false if the caller must write them to the batch instead.
     ///
-    /// The table outlives a crash that takes back what was applied around it, and then meets the commands that are applied
-    /// again. So nothing may lie between the rows, not even in the batch: then no command that is not flushed has written there,
-    /// and all that come before this one find what they found the first time.
-    fn load_intents(&mut self, intents: &[Intended], commit_ts: Timestamp) -> Result<bool> {
+    /// The ingested file survives a crash that loses the surrounding unflushed writes, so replayed
+    /// commands can see it early. To keep replay deterministic, no other key may lie between the
+    /// rows, either in the engine or in the batch. Then no unflushed command has written to that
+    /// span, and every earlier command reads the same state during replay as it did originally.
+    fn ingest_intents(&mut self, intents: &[CommittedIntent], commit_ts: Timestamp) -> Result<bool> {
         let [first, .., last] = intents else { return Ok(false) };
         let sizes =
             intents.iter().map(|intent| intent.key.len() + intent.value.as_ref().map_or(0, Bytes::len));
-        let is_worth_it = self.engine.is_worth_a_load(intents.len(), sizes.sum());
-        if !is_worth_it || !intents.iter().all(|intent| intent.fresh) {
+        let should_ingest = self.engine.should_bulk_load(intents.len(), sizes.sum());
+        if !should_ingest || !intents.iter().all(|intent| intent.fresh) {
             return Ok(false);
         }
         let stored = &mut self.scratch;
         if self.engine.get(Cf::Data, &first.key, stored)? {
-            // This very table, from before a crash: it is there as a whole.
+            // This file was already ingested before a crash. Ingestion is atomic, so all rows are
+            // present.
             return Ok(version::header(&first.key, stored)?.ts == commit_ts);
         }
         let end = [&last.key[..], &[0]].concat();
-        let meets_others = self.data.keys().any(|key| in_span(key, &first.key, &end)); // order: whether there is one
-        if !self.cleared.is_empty() || meets_others {
+        let overlaps_batch = self.data.keys().any(|key| in_span(key, &first.key, &end)); // order: whether there is one
+        if !self.cleared.is_empty() || overlaps_batch {
             return Ok(false);
         }
         let mut between = self.engine.iter(Cf::Data, &first.key, &end)?;
@@ -632,23 +654,26 @@ impl<'a> Applier<'a> {
                 put(&intent.key, stored)
             })
         })?;
-        self.loaded += intents.len();
+        self.ingested_rows += intents.len();
         Ok(true)
     }
 
-    /// The same of what the batch adds to `history` from its operation `first` on, where nothing lies between. What a crash leaves
-    /// of it is what the commands that are applied again add, and nobody looks for a version there that is still in `data`.
-    fn load_history(&mut self, first: usize) -> Result<()> {
+    /// Ingests the batch's `history` writes from operation `first` onwards as an SST file, if no
+    /// existing key lies between them.
+    ///
+    /// This is crash-safe: the file contains exactly what log replay writes again, and readers do
+    /// not search `history` for a version that is still in `data`.
+    fn ingest_history(&mut self, first: usize) -> Result<()> {
         let puts = self.batch.ops[first..].iter().map(|op| match op {
             WriteOp::Put { cf: Cf::History, key, value } => (key, value),
-            _ => unreachable!("superseding adds to history alone"),
+            _ => unreachable!("supersede writes only to history"),
         });
         let (count, sizes) = (puts.len(), puts.clone().map(|(key, value)| key.len() + value.len()));
         let (Some((low, _)), Some((high, _))) = (puts.clone().next(), puts.clone().next_back()) else {
             return Ok(());
         };
-        let is_worth_it = self.engine.is_worth_a_load(count, sizes.sum());
-        if !is_worth_it || !puts.clone().is_sorted_by(|a, b| a.0 < b.0) {
+        let should_ingest = self.engine.should_bulk_load(count, sizes.sum());
+        if !should_ingest || !puts.clone().is_sorted_by(|a, b| a.0 < b.0) {
             return Ok(());
         }
         let mut between = self.engine.iter(Cf::History, low, &[&high[..], &[0]].concat())?;
@@ -660,27 +685,28 @@ impl<'a> Applier<'a> {
         drop(between);
         self.engine
             .load(Cf::History, &mut |put| puts.clone().try_for_each(|(key, value)| put(key, value)))?;
-        self.loaded += count;
+        self.ingested_rows += count;
         self.batch.ops.truncate(first);
         Ok(())
     }
 
-    /// A range is about to end before `at`: blocks that go beyond it become two, one for each side. None of these begins before `from`;
-    /// all intents in between are read.
+    /// Prepares a range split at `at` by dividing each intent block that crosses the split key in
+    /// two. The caller guarantees that no such block starts before `from`. Reads all intents in
+    /// `[from, at)`.
     pub fn split_blocks(&mut self, from: &[u8], at: &[u8]) -> Result<()> {
-        let Some(common) = at.get(..block::COMMON) else { return Ok(()) };
+        let Some(common) = at.get(..block::COMMON_PREFIX_LEN) else { return Ok(()) };
         let from = from.max(common);
         if from >= at {
             return Ok(());
         }
-        self.earlier = self.batch.ops.len();
-        self.learn();
+        self.earlier_ops = self.batch.ops.len();
+        self.index_earlier_ops();
         let written = self.locks.range::<[u8], _>((Bound::Included(from), Bound::Excluded(at)));
         let written = written.filter(|(stored, _)| is_block(stored));
         let mut blocks: Vec<(Bytes, Bytes)> =
             written.filter_map(|(stored, value)| Some((stored.clone(), value.clone()?))).collect();
         mvcc::for_each_lock(self.engine, from, at, &mut |_, strength, _, stored, value| {
-            if strength == Strength::Block && self.has_lock(stored) {
+            if strength == Strength::Block && self.is_lock_unchanged(stored) {
                 blocks.push((Bytes::copy_from_slice(stored), Bytes::copy_from_slice(value)));
             }
             Ok(true)
@@ -695,17 +721,17 @@ impl<'a> Applier<'a> {
         Ok(())
     }
 
-    /// Whether a lock of the engine is still as it was before the batch.
-    fn has_lock(&self, stored: &[u8]) -> bool {
+    /// Returns whether the batch leaves this lock in the engine unchanged.
+    fn is_lock_unchanged(&self, stored: &[u8]) -> bool {
         !self.locks.contains_key(stored)
             && !self.cleared_locks.iter().any(|(start, end)| in_span(stored, start, end))
     }
 
-    /// A transaction's locks in a span, in order, as they are behind this batch.
-    fn locks_of(&self, start: &[u8], end: &[u8], txn_id: &TxnId) -> Result<Vec<OwnLock>> {
-        // All of them share their memory.
+    /// Returns a transaction's locks in a span in key order, taking the batch into account.
+    fn find_txn_locks(&self, start: &[u8], end: &[u8], txn_id: &TxnId) -> Result<Vec<LockEntry>> {
+        // All returned locks share this buffer.
         let mut bytes = Vec::new();
-        let mut places: Vec<(Range<usize>, Range<usize>, usize)> = Vec::new();
+        let mut offsets: Vec<(Range<usize>, Range<usize>, usize)> = Vec::new();
         let mut run = 0;
         mvcc::for_each_lock(self.engine, start, end, &mut |_, _, holder, stored, value| {
             if self.cleared_locks.iter().any(|(start, end)| in_span(stored, start, end)) {
@@ -718,15 +744,15 @@ impl<'a> Applier<'a> {
                 bytes.extend_from_slice(stored);
                 bytes.extend_from_slice(value);
                 let value_at = at + stored.len();
-                places.push((at..value_at, value_at..bytes.len(), run));
+                offsets.push((at..value_at, value_at..bytes.len(), run));
             }
             Ok(true)
         })?;
         let bytes = Bytes::from(bytes);
-        let mut found: Vec<OwnLock> = places
+        let mut found: Vec<LockEntry> = offsets
             .into_iter()
-            .map(|(stored, value, run)| OwnLock {
-                stored: bytes.slice(stored),
+            .map(|(stored, value, run)| LockEntry {
+                raw_key: bytes.slice(stored),
                 value: bytes.slice(value),
                 run,
             })
@@ -742,11 +768,11 @@ impl<'a> Applier<'a> {
                 && holder == *txn_id
                 && in_span(key, start, end)
             {
-                found.push(OwnLock { stored: stored.clone(), value: value.clone(), run: 0 });
+                found.push(LockEntry { raw_key: stored.clone(), value: value.clone(), run: 0 });
             }
         }
         if is_touched {
-            found.sort_unstable_by(|a, b| a.stored.cmp(&b.stored));
+            found.sort_unstable_by(|a, b| a.raw_key.cmp(&b.raw_key));
             for (position, lock) in found.iter_mut().enumerate() {
                 lock.run = position;
             }
@@ -760,15 +786,17 @@ impl<'a> Applier<'a> {
         Ok(())
     }
 
-    /// The range that begins with `left` gives its keys from `right` on to a new one, which inherits its thresholds.
+    /// Copies thresholds for a split: the new range at `right` inherits those of the range at
+    /// `left`.
     pub fn copy_thresholds(&mut self, left: &Bytes, right: &Bytes) -> Result<()> {
         let thresholds = self.thresholds_of(left)?;
         self.set_thresholds(right.clone(), thresholds);
         Ok(())
     }
 
-    /// The range that begins with `left` takes in the one that begins with `right`. Both were raised by one leaseholder, which had
-    /// looked after the keys of both each time: so the higher ones do for both.
+    /// Combines thresholds when the range at `left` absorbs the range at `right`. Taking the
+    /// maximum is safe because the same leaseholder raised both, and it accounted for the keys of
+    /// both ranges each time.
     pub fn merge_thresholds(&mut self, left: &Bytes, right: &Bytes) -> Result<()> {
         let merged = self.thresholds_of(left)?.max(self.thresholds_of(right)?);
         self.set_thresholds(left.clone(), merged);
@@ -780,7 +808,7 @@ impl<'a> Applier<'a> {
     fn thresholds_of(&self, start: &Bytes) -> Result<Thresholds> {
         match self.thresholds.get(start) {
             Some(thresholds) => Ok(*thresholds),
-            None => thresholds::of_range(self.engine, start),
+            None => thresholds::read_for_range(self.engine, start),
         }
     }
 
@@ -790,22 +818,26 @@ impl<'a> Applier<'a> {
     }
 }
 
-/// Whether a key of `lock` is that of a block.
+/// Returns whether a `lock` key belongs to an intent block.
 fn is_block(stored: &[u8]) -> bool {
     matches!(mvcc::parse_lock_key(stored), Ok((_, Strength::Block, _)))
 }
 
-/// What locks of one transaction, in order, leave when it commits at `commit_ts`: of each key the last value that was not
-/// rolled back, ascending.
-fn intended(locks: &[OwnLock], commit_ts: Timestamp, ignored: &[[u32; 2]]) -> Result<Vec<Intended>> {
+/// Returns the values that a transaction commits at `commit_ts`, in key order: for each key, the
+/// last write that was not rolled back. `locks` must be sorted.
+fn committed_intents(
+    locks: &[LockEntry],
+    commit_ts: Timestamp,
+    ignored: &[[u32; 2]],
+) -> Result<Vec<CommittedIntent>> {
     let is_ignored = |seq: u32| ignored.iter().any(|[first, last]| (*first..=*last).contains(&seq));
     let mut intents = Vec::with_capacity(locks.len());
     for lock in locks {
-        let (key, strength, _) = mvcc::parse_lock_key(&lock.stored)?;
+        let (key, strength, _) = mvcc::parse_lock_key(&lock.raw_key)?;
         if strength < Strength::Intent {
             continue;
         }
-        let intent = mvcc::decode_lock_value(&lock.stored, lock.value.clone())?;
+        let intent = mvcc::decode_lock_value(&lock.raw_key, lock.value.clone())?;
         assert!(
             intent.write_ts <= commit_ts.0,
             "an intent of {} written at {} cannot commit at {commit_ts}",
@@ -819,29 +851,29 @@ fn intended(locks: &[OwnLock], commit_ts: Timestamp, ignored: &[[u32; 2]]) -> Re
             }
             for row in block.rows() {
                 let (key, value) = row?;
-                intents.push(Intended { key, seq: block.seq, value, fresh });
+                intents.push(CommittedIntent { key, seq: block.seq, value, fresh });
             }
             continue;
         }
         let seen = intent.values.into_iter().filter(|value| !is_ignored(value.seq));
         let Some(last) = seen.max_by_key(|value| value.seq) else { continue };
-        let key = lock.stored.slice(..key.len());
-        intents.push(Intended { key, seq: last.seq, value: last.value, fresh });
+        let key = lock.raw_key.slice(..key.len());
+        intents.push(CommittedIntent { key, seq: last.seq, value: last.value, fresh });
     }
-    // Keys in a block may have intents of their own.
+    // A key in an intent block may also have a separate intent. Keep the later write.
     if !intents.is_sorted_by(|a, b| a.key < b.key) {
         intents.sort_by(|a, b| a.key.cmp(&b.key).then(b.seq.cmp(&a.seq)));
         intents.dedup_by(|earlier, last| {
-            let is_one = earlier.key == last.key;
-            last.fresh |= is_one && earlier.fresh;
-            is_one
+            let same_key = earlier.key == last.key;
+            last.fresh |= same_key && earlier.fresh;
+            same_key
         });
     }
     Ok(intents)
 }
 
-/// R5.
-fn check_above(key: &[u8], ts: Timestamp, newest: Timestamp) {
+/// Asserts that a new version is above the one it replaces (invariant `write-above-latest`).
+fn assert_above_newest(key: &[u8], ts: Timestamp, newest: Timestamp) {
     assert!(
         newest < ts,
         "a version of {} at {ts} must be above the newest one, which is at {newest} (R5)",

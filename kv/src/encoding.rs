@@ -1,24 +1,27 @@
-//! Order-preserving, prefix-free encoding of tuples: the order of the bytes is the order of the
-//! values, and no encoding is a prefix of another. NULLs sort last ascending, first descending, as
-//! in PostgreSQL, unless the column says otherwise.
+//! Order-preserving (memcomparable), prefix-free encoding of tuples.
 //!
-//! Every element begins with a marker byte that orders NULL against values and carries type and
-//! direction, so that a decoder needs no schema to skip an element. A descending element is the
-//! complement of the ascending one, marker included; so markers below 0x80 are ascending.
+//! Encoded keys compare bytewise in the same order as their values, and no encoded element is a
+//! prefix of another. As in PostgreSQL, NULLs sort last in ascending order and first in descending
+//! order, unless the column specifies otherwise.
+//!
+//! Every element starts with a marker byte that orders NULL relative to other values and gives the
+//! type and direction. A decoder can therefore skip an element without a schema. A descending
+//! element is the bitwise complement of the ascending one, including the marker, so markers below
+//! 0x80 are ascending.
 //!
 //! | marker | element |
 //! |---|---|
 //! | 0x01, 0xfe | NULL first, NULL last |
 //! | 0x02 | float: 8 bytes |
-//! | 0x03 | byte string: 0x00 escaped as 0x00 0xff, ended by 0x00 0x01 |
-//! | 0x04 | decimal: class, and for finite numbers exponent, digits in pairs, end |
+//! | 0x03 | byte string: 0x00 escaped as 0x00 0xff, terminated by 0x00 0x01 |
+//! | 0x04 | decimal: class, then for finite numbers exponent, digit pairs, terminator |
 //! | 0x10–0x17 | negative integer in 8–1 bytes |
 //! | 0x18–0x77 | the integers −16 to 79 |
 //! | 0x78–0x7f | positive integer in 1–8 bytes |
 //!
-//! Every value has exactly one encoding; a decoder refuses any other, so that two keys are equal
-//! exactly when their bytes are. 0x00 and 0xff never begin an element: 0x00 behind a key makes its
-//! successor, and every encoding has a [`prefix_end`].
+//! Every value has exactly one encoding and the decoder rejects any other, so two keys are equal if
+//! and only if their bytes are. No element starts with 0x00 or 0xff. Appending 0x00 to a key
+//! therefore gives its successor, and every encoded key has a [`prefix_end`].
 
 use std::borrow::Cow;
 
@@ -41,8 +44,9 @@ const INLINE_MAX: i64 = 79;
 const ESCAPE: u8 = 0x00;
 const ESCAPED_ZERO: u8 = 0xff;
 const TERMINATOR: u8 = 0x01;
-/// Bytes that end a byte string: without them its encoding begins those of all strings that it begins.
-pub const BYTES_END: usize = 2;
+/// Length of a byte string's terminator. Without the terminator, the encoding of a string is a
+/// prefix of the encodings of all strings that start with it.
+pub const BYTES_TERMINATOR_LEN: usize = 2;
 
 const DECIMAL_NEGATIVE_INFINITY: u8 = 0x01;
 const DECIMAL_NEGATIVE: u8 = 0x02;
@@ -56,7 +60,6 @@ const DIGITS_END: u8 = 0x00;
 /// Direction of an element's order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Direction {
-    /// Ascending.
     Asc,
     /// Descending: the bytes of the value are complemented.
     Desc,
@@ -66,16 +69,12 @@ pub enum Direction {
 /// zero digit; zero has no digits.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decimal {
-    /// Sorts above all.
+    /// Sorts above all other values.
     NaN,
-    /// Infinity, negative or not.
     Infinity {
-        /// Sign.
         negative: bool,
     },
-    /// A finite number.
     Finite {
-        /// Sign.
         negative: bool,
         /// Power of ten.
         exponent: i32,
@@ -87,15 +86,10 @@ pub enum Decimal {
 /// An element as decoded by [`take`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum Element {
-    /// NULL.
     Null,
-    /// An integer.
     Int(i64),
-    /// A float.
     Float(f64),
-    /// A byte string.
     Bytes(Vec<u8>),
-    /// A decimal.
     Decimal(Decimal),
 }
 
@@ -116,7 +110,7 @@ pub fn put_i64(out: &mut Vec<u8>, value: i64, direction: Direction) {
             out.push(INT_POSITIVE + len as u8 - 1);
             out.extend_from_slice(&bytes[8 - len..]);
         } else {
-            // The bytes that are all ones carry no information: the marker says how many.
+            // Omit leading 0xff bytes. The marker gives the length.
             let len = 8 - (value.leading_ones() / 8) as usize;
             out.push(INT_FIRST + 8 - len as u8);
             out.extend_from_slice(&bytes[8 - len..]);
@@ -125,7 +119,7 @@ pub fn put_i64(out: &mut Vec<u8>, value: i64, direction: Direction) {
     complement(&mut out[start..], direction);
 }
 
-/// Appends a float; -0.0 equals 0.0, NaN sorts above all and equals itself.
+/// Appends a float. -0.0 equals 0.0. NaN equals itself and sorts above all other values.
 pub fn put_f64(out: &mut Vec<u8>, value: f64, direction: Direction) {
     let start = out.len();
     let value = if value.is_nan() {
@@ -172,7 +166,7 @@ pub fn put_decimal(out: &mut Vec<u8>, value: &Decimal, direction: Direction) {
         Decimal::Finite { negative, exponent, digits } => {
             assert!(
                 digits.first() != Some(&0) && digits.last() != Some(&0) && digits.iter().all(|d| *d <= 9),
-                "a decimal is normalized before it is encoded"
+                "decimal must be normalized before encoding"
             );
             out.push(if *negative { DECIMAL_NEGATIVE } else { DECIMAL_POSITIVE });
             let magnitude = out.len();
@@ -190,7 +184,7 @@ pub fn put_decimal(out: &mut Vec<u8>, value: &Decimal, direction: Direction) {
     complement(&mut out[start..], direction);
 }
 
-/// Decodes the element at the front of `input` and moves `input` behind it.
+/// Decodes the first element of `input` and advances past it.
 pub fn take(input: &mut &[u8]) -> Result<Element> {
     let mut reader = Reader::new(input)?;
     let element = match reader.marker {
@@ -209,7 +203,7 @@ pub fn take(input: &mut &[u8]) -> Result<Element> {
     Ok(element)
 }
 
-/// Decodes an integer at the front (`None`: NULL) without the detour of [`Element`].
+/// Decodes a leading integer without building an [`Element`]. Returns `None` for NULL.
 pub fn take_i64(input: &mut &[u8]) -> Result<Option<i64>> {
     let mut reader = Reader::new(input)?;
     let value = match reader.marker {
@@ -221,7 +215,7 @@ pub fn take_i64(input: &mut &[u8]) -> Result<Option<i64>> {
     Ok(value)
 }
 
-/// Decodes a float at the front (`None`: NULL).
+/// Decodes a leading float. Returns `None` for NULL.
 pub fn take_f64(input: &mut &[u8]) -> Result<Option<f64>> {
     let mut reader = Reader::new(input)?;
     let value = match reader.marker {
@@ -233,7 +227,8 @@ pub fn take_f64(input: &mut &[u8]) -> Result<Option<f64>> {
     Ok(value)
 }
 
-/// Decodes a byte string at the front (`None`: NULL); borrowed where the encoding holds it as it is.
+/// Decodes a leading byte string, borrowing from `input` if no unescaping is needed. Returns `None`
+/// for NULL.
 pub fn take_bytes<'a>(input: &mut &'a [u8]) -> Result<Option<Cow<'a, [u8]>>> {
     let mut reader = Reader::new(input)?;
     let value = match reader.marker {
@@ -252,7 +247,7 @@ pub fn take_bytes<'a>(input: &mut &'a [u8]) -> Result<Option<Cow<'a, [u8]>>> {
     Ok(value)
 }
 
-/// Moves `input` behind the element at its front.
+/// Advances `input` past its first element.
 pub fn skip(input: &mut &[u8]) -> Result<()> {
     let mut reader = Reader::new(input)?;
     match reader.marker {
@@ -273,7 +268,8 @@ pub fn skip(input: &mut &[u8]) -> Result<()> {
     Ok(())
 }
 
-/// The first key above every key that starts with `prefix` (empty: no bound).
+/// Returns the smallest key above all keys that start with `prefix`. An empty result means
+/// unbounded.
 pub fn prefix_end(prefix: &[u8]) -> Vec<u8> {
     let mut end = prefix.to_vec();
     while let Some(last) = end.last_mut() {
@@ -325,7 +321,7 @@ impl<'a> Reader<'a> {
         Ok(array.map(|byte| byte ^ self.flip))
     }
 
-    /// The integer whose marker has been read.
+    /// Decodes an integer whose marker has already been read.
     fn int(&mut self) -> Result<i64> {
         let marker = self.marker;
         if (INT_INLINE..INT_POSITIVE).contains(&marker) {
@@ -357,16 +353,17 @@ impl<'a> Reader<'a> {
         Ok(value)
     }
 
-    /// Position of the escape byte at or behind `from`.
-    fn escape(&self, from: usize) -> Result<usize> {
+    /// Returns the position of the first escape byte at or after `from`.
+    fn find_escape(&self, from: usize) -> Result<usize> {
         let escape = ESCAPE ^ self.flip;
         let at = self.rest[from..].iter().position(|byte| *byte == escape);
         at.map(|at| from + at).ok_or_else(|| corrupt("byte string has no end"))
     }
 
-    /// The string as it stands, when it is ascending and holds no zero byte.
+    /// Borrows the string from the input. Returns `None` unless it is ascending and has no zero
+    /// byte.
     fn plain_bytes(&mut self) -> Option<&'a [u8]> {
-        let end = self.escape(0).ok()?;
+        let end = self.find_escape(0).ok()?;
         if self.flip != 0 || self.rest.get(end + 1) != Some(&TERMINATOR) {
             return None;
         }
@@ -377,7 +374,7 @@ impl<'a> Reader<'a> {
 
     fn bytes(&mut self, out: &mut Vec<u8>) -> Result<()> {
         loop {
-            let end = self.escape(0)?;
+            let end = self.find_escape(0)?;
             out.extend(self.rest[..end].iter().map(|byte| byte ^ self.flip));
             self.rest = &self.rest[end + 1..];
             match self.byte()? {
@@ -390,7 +387,7 @@ impl<'a> Reader<'a> {
 
     fn skip_bytes(&mut self) -> Result<()> {
         loop {
-            let end = self.escape(0)?;
+            let end = self.find_escape(0)?;
             self.rest = &self.rest[end + 1..];
             match self.byte()? {
                 TERMINATOR => return Ok(()),

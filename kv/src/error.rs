@@ -1,17 +1,17 @@
-//! Errors of the storage layer, sorted by what the caller does about them.
+//! Errors of the storage layer, classified by how the caller must react.
 
 /// Why a storage operation failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Error {
-    /// Bytes on disk are not what was written. The node must not serve from this store; the text
-    /// names family, file or key.
+    /// Stored bytes differ from what was written. The node must not serve from this store. The
+    /// message names the column family, file or key.
     #[error("storage corruption: {0}")]
     Corruption(String),
-    /// An operating-system or engine failure (disk full, I/O error). Stops the node when it
-    /// happens on a write (R6).
+    /// An operating-system or engine failure (disk full, I/O error). Stops the node when it happens
+    /// on a write (invariant `log-durability`).
     #[error("storage failure: {0}")]
     Io(String),
-    /// No space is left for what was to be written. Where a write must not fail, as [`Error::Io`].
+    /// The disk is full. Handled like [`Error::Io`] if the write is not allowed to fail.
     #[error("storage failure: {0}")]
     DiskFull(String),
     /// The store was written by a newer version of Cairn.
@@ -22,10 +22,11 @@ pub enum Error {
         /// Newest version this binary reads.
         supported: u32,
     },
-    /// A read below the GC threshold (R3): the history it needs may be gone.
+    /// A read below the GC threshold (invariant `tombstone-threshold`): the history it needs may be
+    /// gone.
     #[error("read at {read_ts} is below the garbage collection threshold {threshold}")]
     BelowGcThreshold {
-        /// The refused read's timestamp.
+        /// Timestamp of the rejected read.
         read_ts: crate::Timestamp,
         /// The replicated threshold.
         threshold: crate::Timestamp,

@@ -1,57 +1,65 @@
-//! Garbage collection under thresholds (R3, R4).
+//! MVCC garbage collection by compaction filter (invariants `tombstone-threshold`, `gc-threshold`).
 //!
-//! Garbage goes when the engine compacts: a filter drops what no permitted read can need any more,
-//! as told by thresholds that are replicated, and flushed before a filter may use them.
+//! During compaction, a filter drops entries that no permitted read can need. It uses thresholds
+//! that are replicated through Raft and must be flushed before the filter may use them. The filter
+//! drops:
 //!
-//! - `history` superseded at or below the GC threshold: reads below it are refused.
-//! - Tombstones of `data` at or below the tombstone threshold: a read at or above it sees the key
-//!   absent either way, a read below it also asks `history`, whose `superseded_at` says when the
-//!   value was deleted.
-//! - Commit markers whose transaction has begun and committed at or below the marker threshold: of such a one a resend is refused.
+//! - Versions in `history` that were superseded at or below the GC threshold. Reads below that
+//!   threshold are rejected.
+//! - Tombstones in `data` at or below the tombstone threshold. A read at or above the threshold
+//!   sees the key as absent either way. A read below it also consults `history`, where
+//!   `superseded_at` records when the value was deleted.
+//! - Commit markers of transactions that both started and committed at or below the marker
+//!   threshold. A resent commit of such a transaction is rejected.
 //!
-//! What a filter has dropped on one replica and not on another is invisible to every read, so
-//! replicas may differ in it.
+//! No read can observe whether an entry has been dropped, so replicas may compact independently.
 
 use crate::engine::{Cf, Engine};
 use crate::thresholds::FilterThresholds;
 use crate::version::{self, in_span, physical_end};
 use crate::{Result, local_keys};
 
-/// Whether an entry may be dropped. A damaged entry is kept: whoever reads it reports it.
+/// Returns whether an entry may be dropped. A corrupt entry is kept so that a later read reports
+/// it.
 pub fn is_garbage(cf: Cf, key: &[u8], value: &[u8], thresholds: &FilterThresholds) -> bool {
     match cf {
         Cf::Data => version::header(key, value)
-            .is_ok_and(|header| header.tombstone && header.ts <= thresholds.of(key).tombstone),
+            .is_ok_and(|header| header.tombstone && header.ts <= thresholds.for_key(key).tombstone),
         Cf::History => version::parse_history_key(key).is_ok_and(|(user_key, _)| {
-            version::header(key, value).is_ok_and(|header| header.ts <= thresholds.of(user_key).gc)
+            version::header(key, value).is_ok_and(|header| header.ts <= thresholds.for_key(user_key).gc)
         }),
         Cf::Local => {
             local_keys::is_commit_marker(key)
                 && local_keys::parse_commit_marker(key).is_ok_and(|(anchor, start_ts, _)| {
                     let committed = local_keys::parse_commit_marker_value(value);
-                    committed.is_ok_and(|ts| ts.max(start_ts) <= thresholds.of(&anchor).marker)
+                    committed.is_ok_and(|ts| ts.max(start_ts) <= thresholds.for_key(&anchor).marker)
                 })
         }
         Cf::Lock => false,
     }
 }
 
-/// Bytes of keys and values in a span, by what becomes of them.
+/// Key and value bytes in a span, classified as live data, history or garbage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Usage {
-    /// Newest versions.
+pub struct SpanUsage {
+    /// Size of the newest versions.
     pub live_bytes: u64,
-    /// Their number.
     pub live_rows: u64,
-    /// Older versions still within reach of a read, and tombstones above their threshold.
+    /// Size of old versions that are still readable, and of tombstones above the tombstone
+    /// threshold.
     pub history_bytes: u64,
-    /// What the next compaction drops.
+    /// Size of the entries that the next compaction drops.
     pub garbage_bytes: u64,
 }
 
-/// Reads a span of user keys and says what is live, kept and garbage under `thresholds`.
-pub fn usage(engine: &dyn Engine, start: &[u8], end: &[u8], thresholds: &FilterThresholds) -> Result<Usage> {
-    let mut usage = Usage::default();
+/// Scans a span of user keys and measures its live data, history and garbage under `thresholds`.
+pub fn usage(
+    engine: &dyn Engine,
+    start: &[u8],
+    end: &[u8],
+    thresholds: &FilterThresholds,
+) -> Result<SpanUsage> {
+    let mut usage = SpanUsage::default();
     let mut data = engine.iter(Cf::Data, start, end)?;
     data.seek_to_first();
     while data.valid() {
@@ -86,11 +94,13 @@ pub fn usage(engine: &dyn Engine, start: &[u8], end: &[u8], thresholds: &FilterT
     Ok(usage)
 }
 
-/// Collects a span's garbage under the engine's present filter thresholds, the last step of
-/// VACUUM: before it the caller raises the replicated thresholds, flushes the store, and so lets
-/// the filters use them. Blocks for long. `local` is small and compacted as a whole.
+/// Compacts a span to drop its garbage under the engine's current filter thresholds. May block for
+/// a long time.
+///
+/// This is the last step of VACUUM. The caller first raises the replicated thresholds and flushes
+/// the store, which lets the filters use them. `local` is small and is compacted entirely.
 pub fn collect(engine: &dyn Engine, start: &[u8], end: &[u8]) -> Result<()> {
-    // `data` first: what a read finds missing there it looks for in `history`.
+    // Compact `data` first: a read that finds no entry there falls back to `history`.
     engine.compact(Cf::Data, start, end)?;
     engine.compact(Cf::History, start, &physical_end(end))?;
     engine.compact(Cf::Lock, start, &physical_end(end))?;

@@ -1,16 +1,20 @@
-//! The hybrid logical clock (Kulkarni et al., 2014), with a persisted upper bound (R11).
+//! The hybrid logical clock (Kulkarni et al., 2014), with a persisted upper bound (invariant
+//! `clock-bound`).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::Timestamp;
-use crate::seam::Clock;
+use crate::env::Clock;
 
-/// A clock that never repeats and never goes back, also over restarts: it hands out timestamps
-/// below a bound that was made durable before (by the log, `cairn-raft`), and a restart starts at
-/// the old bound. So no read or commit of an earlier life lies in the future of a later one,
-/// whatever the wall clock did in between. Another node's clock may hand out the same timestamps
-/// ([`Timestamp`] says what follows); one that was observed it never does.
+/// A hybrid logical clock that is strictly increasing, even across restarts.
+///
+/// The clock only issues timestamps below an upper bound that the Raft log has made durable, and
+/// after a restart it resumes at that bound. No read or commit from before the restart can
+/// therefore be in the new process's future, however the wall clock has moved.
+///
+/// Another node's clock may issue the same timestamp; see [`Timestamp`] for the consequences. A
+/// clock never issues a timestamp that it has observed.
 pub struct Hlc {
     clock: Arc<dyn Clock>,
     last: AtomicU64,
@@ -18,19 +22,19 @@ pub struct Hlc {
 }
 
 impl Hlc {
-    /// A clock whose timestamps are all at or above `floor` (the bound that recovery found) and
-    /// which hands out none before [`Hlc::raise_bound`].
+    /// Creates a clock that starts at `floor`, the bound found by recovery. It issues no timestamps
+    /// until [`Hlc::raise_bound`] is called.
     pub fn new(clock: Arc<dyn Clock>, floor: Timestamp) -> Hlc {
         Hlc { clock, last: AtomicU64::new(floor.0), bound: AtomicU64::new(floor.0) }
     }
 
-    /// A new timestamp above all earlier ones, or `None` when the durable bound must be raised
+    /// Returns a timestamp above all earlier ones, or `None` if the durable bound must be raised
     /// first.
     pub fn try_now(&self) -> Option<Timestamp> {
         let wall = Timestamp::from_micros(self.clock.wall_micros()).0;
         let mut last = self.last.load(Ordering::SeqCst);
         loop {
-            // The next even one: odd ones lie between what clocks hand out ([`Timestamp::between_clocks`]).
+            // Issue only even timestamps. Odd ones are reserved for [`Timestamp::next_odd`].
             let next = wall.max((last + 2) & !1);
             if next >= self.bound.load(Ordering::SeqCst) {
                 return None;
@@ -42,26 +46,26 @@ impl Hlc {
         }
     }
 
-    /// What the clock shows: at or above everything handed out or observed. It is no timestamp to use, so
-    /// no bound holds it.
+    /// Returns the current clock reading, which is at or above every timestamp issued or observed.
+    /// It is not limited by the durable bound and must not be used as a transaction timestamp.
     pub fn reading(&self) -> Timestamp {
         let wall = Timestamp::from_micros(self.clock.wall_micros()).0;
         Timestamp(wall.max(self.last.load(Ordering::SeqCst)))
     }
 
-    /// A bound worth making durable: `lead_micros` ahead of both the wall clock and the last
+    /// Returns the next bound to persist: `lead_micros` ahead of both the wall clock and the last
     /// timestamp.
     pub fn propose_bound(&self, lead_micros: u64) -> Timestamp {
         let wall = Timestamp::from_micros(self.clock.wall_micros()).0;
         Timestamp(wall.max(self.last.load(Ordering::SeqCst))).add_micros(lead_micros)
     }
 
-    /// The caller has made `bound` durable.
+    /// Raises the upper bound. The caller must already have made `bound` durable.
     pub fn raise_bound(&self, bound: Timestamp) {
         self.bound.fetch_max(bound.0, Ordering::SeqCst);
     }
 
-    /// The durable bound.
+    /// Returns the durable upper bound.
     pub fn bound(&self) -> Timestamp {
         Timestamp(self.bound.load(Ordering::SeqCst))
     }
@@ -71,7 +75,7 @@ impl Hlc {
         self.last.fetch_max(seen.0, Ordering::SeqCst);
     }
 
-    /// The newest timestamp handed out or observed.
+    /// Returns the highest timestamp issued or observed.
     pub fn last(&self) -> Timestamp {
         Timestamp(self.last.load(Ordering::SeqCst))
     }

@@ -1,25 +1,31 @@
-//! Keys, time, storage engine and multi-version concurrency control: the lowest layer of Cairn.
+//! Cairn's lowest layer: timestamps, key encoding, the storage engine and multi-version concurrency
+//! control (MVCC).
 //!
-//! This crate knows nothing of ranges, of the transaction protocol or of SQL. Reading order:
-//! [`timestamp`] and [`hlc`] (time), [`encoding`] (bytes whose order is the order of values),
-//! [`engine`] (four column families behind one trait, in RocksDB or in memory), [`effects`] (what
-//! a replicated command does to them, over the stored forms of [`version`] and [`local_keys`]),
-//! [`mvcc`] (reads at a timestamp), [`gc`] and [`thresholds`] (what may be forgotten). [`seam`] holds the traits
-//! through which time, randomness, tasks and files enter, [`sim`] their implementation from a seed.
+//! This crate is independent of Raft, the transaction protocol and SQL. Suggested reading order:
+//!
+//! - [`timestamp`] and [`hlc`]: hybrid logical time.
+//! - [`encoding`]: order-preserving key encoding.
+//! - [`engine`]: four column families behind one trait, implemented on RocksDB and in memory.
+//! - [`effects`]: the writes of a replicated command, stored in the formats of [`version`] and
+//!   [`local_keys`].
+//! - [`mvcc`]: reads at a timestamp.
+//! - [`gc`] and [`thresholds`]: garbage collection of old versions.
+//! - [`env`]: the environment traits for time, randomness, tasks, files and the network.
+//! - [`sim`]: a deterministic implementation of the environment, driven by a seed.
 
-mod cut;
 pub mod effects;
 pub mod encoding;
 pub mod engine;
+pub mod env;
 pub mod error;
 pub mod gc;
-pub mod growth;
 pub mod hlc;
 mod injected_bugs;
 pub mod local_keys;
 pub mod mvcc;
-pub mod seam;
+mod partition;
 pub mod sim;
+pub mod stats;
 pub mod thresholds;
 pub mod timestamp;
 pub mod version;

@@ -1,8 +1,9 @@
-//! Keys and small values of the `local` family.
+//! Keys and small values of the `local` column family, which holds store, range and transaction
+//! metadata.
 //!
-//! A key is the layout's version, a kind, and what the kind is keyed by. Records and markers are
-//! keyed by user key (the transaction's anchor), never by range, so that they travel with their
-//! key when ranges split (DESIGN §2). Anchors are encoded, so that no key is another's prefix.
+//! A key consists of a layout version, a kind byte and a kind-specific suffix. Transaction records
+//! and commit markers are keyed by the transaction's anchor (a user key) rather than by range, so
+//! they stay with that key when ranges split. Anchors use the prefix-free key encoding.
 
 use bytes::Bytes;
 
@@ -12,8 +13,9 @@ use crate::thresholds::Thresholds;
 use crate::version::escape;
 use crate::{Error, Result, Timestamp};
 
-/// Newest store format that this binary reads and writes: layout of the families, of `local` keys
-/// and of version values. Since 2 large values of `lock` may lie apart from their keys.
+/// Newest store format that this binary reads and writes. It covers the column family layout,
+/// `local` keys and version values. Since format 2, large `lock` values may be stored in blob
+/// files.
 pub const STORE_FORMAT: u32 = 2;
 
 const LAYOUT: u8 = 1;
@@ -23,17 +25,17 @@ const FORMAT: u8 = b'f';
 const IDENT: u8 = b'i';
 const RANGE_STATE: u8 = b'a';
 const RANGE_DESCRIPTOR: u8 = b'd';
-const REMOVED_REPLICA: u8 = b'g';
+const REPLICA_TOMBSTONE: u8 = b'g';
 const THRESHOLDS: u8 = b't';
 const TXN_RECORD: u8 = b'r';
 const COMMIT_MARKER: u8 = b'm';
-const EXPULSION: u8 = b'x';
+const GATEWAY_FENCE: u8 = b'x';
 
-/// Key of the store's format, the first thing written and the first thing read. It has no layout
-/// version of its own: every future layout keeps it.
+/// Key of the store format version, which is written and read before anything else. The key has no
+/// layout version, so every future layout must keep it.
 pub const STORE_FORMAT_KEY: &[u8] = &[0, FORMAT];
 
-/// Value of [`STORE_FORMAT_KEY`].
+/// Returns the value to store under [`STORE_FORMAT_KEY`].
 pub fn store_format_value() -> Bytes {
     Bytes::copy_from_slice(&STORE_FORMAT.to_be_bytes())
 }
@@ -50,22 +52,23 @@ pub fn check_store_format(value: &[u8]) -> Result<()> {
     }
 }
 
-/// Key of the store's identity (cluster, node, store); the value is the store layer's.
+/// Returns the key of the store's identity (cluster, node and store). The store layer defines the
+/// value.
 pub fn ident() -> Bytes {
     Bytes::from_static(&[LAYOUT, IDENT])
 }
 
-/// Key of a range's applied state (log index, lease); the value is the Raft layer's.
+/// Returns the key of a range's applied state (log index and lease). The Raft layer defines the
+/// value.
 pub fn range_state(range: u64) -> Bytes {
-    keyed(RANGE_STATE, &range.to_be_bytes())
+    make_key(RANGE_STATE, &range.to_be_bytes())
 }
 
-/// Prefix of all ranges' applied states.
-pub fn range_states() -> Bytes {
+pub fn range_state_prefix() -> Bytes {
     Bytes::from_static(&[LAYOUT, RANGE_STATE])
 }
 
-/// The range of a key made by [`range_state`].
+/// Extracts the range id from a [`range_state`] key.
 pub fn parse_range_state(key: &[u8]) -> Result<u64> {
     key.strip_prefix(&[LAYOUT, RANGE_STATE])
         .and_then(|range| range.try_into().ok())
@@ -73,49 +76,48 @@ pub fn parse_range_state(key: &[u8]) -> Result<u64> {
         .ok_or_else(|| Error::Corruption(format!("local: bad range state key {}", escape(key))))
 }
 
-/// Key of the descriptor of the range that starts at `start`; the value is the Raft layer's.
+/// Returns the descriptor key of the range that starts at `start`. The Raft layer defines the
+/// value.
 pub fn range_descriptor(start: &[u8]) -> Bytes {
     let mut key = vec![LAYOUT, RANGE_DESCRIPTOR];
     put_bytes(&mut key, start, Direction::Asc);
     key.into()
 }
 
-/// Prefix of all range descriptors.
-pub fn range_descriptors() -> Bytes {
+pub fn range_descriptor_prefix() -> Bytes {
     Bytes::from_static(&[LAYOUT, RANGE_DESCRIPTOR])
 }
 
-/// Key of what a store remembers of the last replica of a range that was removed from it; the value is the Raft layer's.
-pub fn removed_replica(range: u64) -> Bytes {
-    keyed(REMOVED_REPLICA, &range.to_be_bytes())
+/// Returns the key of the tombstone for the range's most recently removed replica on this store.
+/// The Raft layer defines the value.
+pub fn replica_tombstone(range: u64) -> Bytes {
+    make_key(REPLICA_TOMBSTONE, &range.to_be_bytes())
 }
 
-/// Prefix of all keys made by [`removed_replica`].
-pub fn removed_replicas() -> Bytes {
-    Bytes::from_static(&[LAYOUT, REMOVED_REPLICA])
+pub fn replica_tombstone_prefix() -> Bytes {
+    Bytes::from_static(&[LAYOUT, REPLICA_TOMBSTONE])
 }
 
-/// Key of the thresholds of the range that starts at `start` (the first range: empty).
+/// Returns the thresholds key of the range that starts at `start` (empty for the first range).
 pub fn thresholds(start: &[u8]) -> Bytes {
     let mut key = vec![LAYOUT, THRESHOLDS];
     put_bytes(&mut key, start, Direction::Asc);
     key.into()
 }
 
-/// Prefix of all ranges' thresholds.
-pub fn all_thresholds() -> Bytes {
+pub fn thresholds_prefix() -> Bytes {
     Bytes::from_static(&[LAYOUT, THRESHOLDS])
 }
 
-/// The first key of the range whose thresholds stand under a key made by [`thresholds`].
+/// Extracts the range's start key from a [`thresholds`] key.
 pub fn parse_thresholds(key: &[u8]) -> Result<Bytes> {
-    let bad = || Error::Corruption(format!("local: bad key of thresholds {}", escape(key)));
+    let bad = || Error::Corruption(format!("local: bad thresholds key {}", escape(key)));
     let mut rest = key.strip_prefix(&[LAYOUT, THRESHOLDS]).ok_or_else(bad)?;
     let start = take_bytes(&mut rest)?.ok_or_else(bad)?;
     if rest.is_empty() { Ok(Bytes::copy_from_slice(&start)) } else { Err(bad()) }
 }
 
-/// Value of a key made by [`thresholds`].
+/// Encodes the value of a [`thresholds`] key.
 pub fn thresholds_value(thresholds: &Thresholds) -> Bytes {
     let mut value = vec![VALUE_FORMAT];
     for ts in [thresholds.gc, thresholds.tombstone, thresholds.marker] {
@@ -124,9 +126,8 @@ pub fn thresholds_value(thresholds: &Thresholds) -> Bytes {
     value.into()
 }
 
-/// Reads a value made by [`thresholds_value`].
 pub fn parse_thresholds_value(value: &[u8]) -> Result<Thresholds> {
-    let fields = body(value, "thresholds")?;
+    let fields = strip_format(value, "thresholds")?;
     let (chunks, rest) = fields.as_chunks::<8>();
     match (chunks, rest) {
         ([gc, tombstone, marker], []) => Ok(Thresholds {
@@ -138,7 +139,7 @@ pub fn parse_thresholds_value(value: &[u8]) -> Result<Thresholds> {
     }
 }
 
-/// Key of a transaction's record; the value is the transaction layer's.
+/// Returns the key of a transaction record. The transaction layer defines the value.
 pub fn txn_record(anchor: &[u8], txn_id: &TxnId) -> Bytes {
     let mut key = vec![LAYOUT, TXN_RECORD];
     put_bytes(&mut key, anchor, Direction::Asc);
@@ -146,12 +147,11 @@ pub fn txn_record(anchor: &[u8], txn_id: &TxnId) -> Bytes {
     key.into()
 }
 
-/// Prefix of all transaction records.
-pub fn txn_records() -> Bytes {
+pub fn txn_record_prefix() -> Bytes {
     Bytes::from_static(&[LAYOUT, TXN_RECORD])
 }
 
-/// Anchor and transaction of a key made by [`txn_record`].
+/// Extracts the anchor and transaction id from a [`txn_record`] key.
 pub fn parse_txn_record(key: &[u8]) -> Result<(Bytes, TxnId)> {
     let bad = || Error::Corruption(format!("local: bad transaction record key {}", escape(key)));
     let mut rest = key.strip_prefix(&[LAYOUT, TXN_RECORD]).ok_or_else(bad)?;
@@ -160,37 +160,38 @@ pub fn parse_txn_record(key: &[u8]) -> Result<(Bytes, TxnId)> {
     Ok((Bytes::copy_from_slice(&anchor), txn_id))
 }
 
-/// The user key that a transaction's record or marker, or an expulsion, belongs to.
-pub fn anchor(key: &[u8]) -> Result<Bytes> {
+/// Extracts the anchor from the key of a transaction record, commit marker or gateway fence.
+pub fn parse_anchor(key: &[u8]) -> Result<Bytes> {
     let bad = || Error::Corruption(format!("local: no anchor in the key {}", escape(key)));
-    let [LAYOUT, COMMIT_MARKER | TXN_RECORD | EXPULSION, rest @ ..] = key else { return Err(bad()) };
+    let [LAYOUT, COMMIT_MARKER | TXN_RECORD | GATEWAY_FENCE, rest @ ..] = key else { return Err(bad()) };
     Ok(Bytes::copy_from_slice(&take_bytes(&mut &*rest)?.ok_or_else(bad)?))
 }
 
-/// Key of the mark that the leaseholder of the keys from `anchor` on has ended the transactions of a node.
-pub fn expulsion(anchor: &[u8], node: u64) -> Bytes {
-    let mut key = vec![LAYOUT, EXPULSION];
+/// Returns the key of a gateway fence, which records that the leaseholder of the keys starting at
+/// `anchor` has aborted the transactions of `node`.
+pub fn gateway_fence(anchor: &[u8], node: u64) -> Bytes {
+    let mut key = vec![LAYOUT, GATEWAY_FENCE];
     put_bytes(&mut key, anchor, Direction::Asc);
     key.extend_from_slice(&node.to_be_bytes());
     key.into()
 }
 
-/// Prefix of all expulsions.
-pub fn expulsions() -> Bytes {
-    Bytes::from_static(&[LAYOUT, EXPULSION])
+pub fn gateway_fence_prefix() -> Bytes {
+    Bytes::from_static(&[LAYOUT, GATEWAY_FENCE])
 }
 
-/// Value of a key made by [`expulsion`]: the incarnation of the node's gateway, which is when that began.
-pub fn expulsion_value(incarnation: Timestamp) -> Bytes {
+/// Encodes the value of an [`gateway_fence`] key: the fenced gateway's incarnation, which is its
+/// start timestamp.
+pub fn gateway_fence_value(incarnation: Timestamp) -> Bytes {
     timestamp_value(incarnation)
 }
 
-/// Reads a value made by [`expulsion_value`].
-pub fn parse_expulsion_value(value: &[u8]) -> Result<Timestamp> {
+pub fn parse_gateway_fence_value(value: &[u8]) -> Result<Timestamp> {
     parse_timestamp_value(value, "expulsion")
 }
 
-/// Key of the marker that a one-range commit leaves for resends (R7).
+/// Returns the key of the marker that a single-range commit writes so that a resent commit can be
+/// recognized (invariant `apply-at-most-once`).
 pub fn commit_marker(anchor: &[u8], start_ts: Timestamp, txn_id: &TxnId) -> Bytes {
     let mut key = Vec::with_capacity(2 + anchor.len() + 3 + 8 + 16);
     key.extend_from_slice(&[LAYOUT, COMMIT_MARKER]);
@@ -200,7 +201,7 @@ pub fn commit_marker(anchor: &[u8], start_ts: Timestamp, txn_id: &TxnId) -> Byte
     key.into()
 }
 
-/// Anchor, start timestamp and transaction of a key made by [`commit_marker`].
+/// Extracts the anchor, start timestamp and transaction id from a [`commit_marker`] key.
 pub fn parse_commit_marker(key: &[u8]) -> Result<(Bytes, Timestamp, TxnId)> {
     let bad = || Error::Corruption(format!("local: bad commit marker key {}", escape(key)));
     let mut rest = key.strip_prefix(&[LAYOUT, COMMIT_MARKER]).ok_or_else(bad)?;
@@ -210,14 +211,14 @@ pub fn parse_commit_marker(key: &[u8]) -> Result<(Bytes, Timestamp, TxnId)> {
     Ok((Bytes::copy_from_slice(&anchor), Timestamp(u64::from_be_bytes(*start_ts)), txn_id))
 }
 
-/// Prefix of all commit markers.
-pub fn commit_markers() -> Bytes {
+pub fn commit_marker_prefix() -> Bytes {
     Bytes::from_static(&[LAYOUT, COMMIT_MARKER])
 }
 
-/// Where the markers, the records and the expulsions stand whose anchors are in `[start, end)`; an empty `end` is no bound.
-pub fn anchored_in(start: &[u8], end: &[u8]) -> [(Bytes, Bytes); 3] {
-    [COMMIT_MARKER, TXN_RECORD, EXPULSION].map(|kind| {
+/// Returns the `local` key spans of the commit markers, transaction records and gateway fences
+/// anchored in `[start, end)`. An empty `end` means unbounded.
+pub fn anchored_spans(start: &[u8], end: &[u8]) -> [(Bytes, Bytes); 3] {
+    [COMMIT_MARKER, TXN_RECORD, GATEWAY_FENCE].map(|kind| {
         let bound = |anchor: &[u8]| {
             let mut key = vec![LAYOUT, kind];
             put_bytes(&mut key, anchor, Direction::Asc);
@@ -228,12 +229,11 @@ pub fn anchored_in(start: &[u8], end: &[u8]) -> [(Bytes, Bytes); 3] {
     })
 }
 
-/// Value of a commit marker.
 pub fn commit_marker_value(commit_ts: Timestamp) -> Bytes {
     timestamp_value(commit_ts)
 }
 
-/// The commit timestamp in a commit marker.
+/// Decodes the commit timestamp from a commit marker.
 pub fn parse_commit_marker_value(value: &[u8]) -> Result<Timestamp> {
     parse_timestamp_value(value, "commit marker")
 }
@@ -246,24 +246,24 @@ fn timestamp_value(ts: Timestamp) -> Bytes {
 }
 
 fn parse_timestamp_value(value: &[u8], what: &str) -> Result<Timestamp> {
-    let ts = body(value, what)?.try_into().map_err(|_| Error::Corruption(format!("local: bad {what}")))?;
+    let ts =
+        strip_format(value, what)?.try_into().map_err(|_| Error::Corruption(format!("local: bad {what}")))?;
     Ok(Timestamp(u64::from_be_bytes(ts)))
 }
 
-/// Whether a key of `local` is a commit marker's.
 pub fn is_commit_marker(key: &[u8]) -> bool {
     key.starts_with(&[LAYOUT, COMMIT_MARKER])
 }
 
-fn keyed(kind: u8, by: &[u8]) -> Bytes {
+fn make_key(kind: u8, by: &[u8]) -> Bytes {
     let mut key = Vec::with_capacity(2 + by.len());
     key.extend_from_slice(&[LAYOUT, kind]);
     key.extend_from_slice(by);
     key.into()
 }
 
-/// What follows a value's format byte.
-fn body<'a>(value: &'a [u8], what: &str) -> Result<&'a [u8]> {
+/// Checks a value's format byte and returns the bytes after it.
+fn strip_format<'a>(value: &'a [u8], what: &str) -> Result<&'a [u8]> {
     match value.split_first() {
         Some((&VALUE_FORMAT, rest)) => Ok(rest),
         Some((&found, _)) if found > VALUE_FORMAT => {

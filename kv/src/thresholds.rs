@@ -1,11 +1,14 @@
-//! Thresholds of garbage collection: up to when what was superseded, deleted or committed may be forgotten (R3).
+//! Garbage collection thresholds: the timestamps up to which old versions, tombstones and commit
+//! markers may be dropped (invariant `tombstone-threshold`).
 //!
-//! They belong to ranges (R26): each range's stand in `local` under its first key, are raised by its own log, and a split copies
-//! them. So they are never below what any store's compactions have dropped of the range's keys, and a replica that is made of
-//! another one's content brings word of what it lacks.
+//! Thresholds are per range (invariant `per-range-thresholds`). They are stored in `local` under
+//! the range's start key, raised through the range's Raft log, and copied on a split. They
+//! therefore cover everything that any store's compactions have dropped from the range, and a
+//! replica created from a snapshot learns which data may be missing.
 //!
-//! Compactions go by each range's own, as they are flushed (R4). Reads are held against the highest that the store has applied,
-//! whichever range's: where less was dropped they do without nothing but some speed.
+//! Compaction filters use each range's flushed thresholds (invariant `gc-threshold`). Reads are
+//! checked against the highest thresholds that the store has applied for any range. This is
+//! conservative: in a range that has dropped less, it only costs some speed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,16 +24,17 @@ use crate::{Result, Timestamp, local_keys};
 /// The thresholds of a range.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Thresholds {
-    /// Reads below it fail: history superseded at or below it may be gone.
+    /// Reads below this timestamp fail, because versions superseded at or below it may be gone.
     pub gc: Timestamp,
-    /// Reads below it merge history: tombstones of `data` at or below it may be gone.
+    /// Reads below this timestamp must also consult `history`, because tombstones in `data` at or
+    /// below it may be gone.
     pub tombstone: Timestamp,
-    /// Commit markers at or below it may be gone.
+    /// Commit markers at or below this timestamp may be gone.
     pub marker: Timestamp,
 }
 
 impl Thresholds {
-    /// Of each the higher one.
+    /// Returns the field-wise maximum.
     #[must_use]
     pub fn max(self, other: Thresholds) -> Thresholds {
         Thresholds {
@@ -41,57 +45,59 @@ impl Thresholds {
     }
 }
 
-/// What compaction filters go by: the thresholds of each range that is here. Where there is none nothing may go.
+/// The thresholds of each range on this store, for compaction filters. Nothing is dropped outside
+/// these ranges.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FilterThresholds {
-    /// First key, first key behind it (empty: no bound), thresholds; ascending.
+    /// `(start, end, thresholds)` in ascending order. An empty end key means unbounded.
     ranges: Vec<(Bytes, Bytes, Thresholds)>,
 }
 
 impl FilterThresholds {
-    /// Those of ranges with these bounds, which ascend and do not overlap.
+    /// `ranges` must be sorted and must not overlap.
     pub fn new(ranges: Vec<(Bytes, Bytes, Thresholds)>) -> FilterThresholds {
         FilterThresholds { ranges }
     }
 
-    /// Those that apply to a user key.
-    pub fn of(&self, key: &[u8]) -> Thresholds {
-        let behind = self.ranges.partition_point(|(start, ..)| start <= key);
-        let found = behind.checked_sub(1).map(|at| &self.ranges[at]);
+    /// Returns the thresholds for a user key, or zeroes if no range contains it.
+    pub fn for_key(&self, key: &[u8]) -> Thresholds {
+        let after = self.ranges.partition_point(|(start, ..)| start <= key);
+        let found = after.checked_sub(1).map(|at| &self.ranges[at]);
         let found = found.filter(|(start, end, _)| in_span(key, start, end));
         found.map_or(Thresholds::default(), |(.., thresholds)| *thresholds)
     }
 
-    /// Of each kind the highest.
+    /// Returns the field-wise maximum over all ranges.
     pub fn highest(&self) -> Thresholds {
         self.ranges.iter().fold(Thresholds::default(), |highest, (.., of)| highest.max(*of))
     }
 }
 
 impl From<Thresholds> for FilterThresholds {
-    /// The same for all keys.
+    /// Applies the same thresholds to all keys.
     fn from(thresholds: Thresholds) -> FilterThresholds {
         FilterThresholds::new(vec![(Bytes::new(), Bytes::new(), thresholds)])
     }
 }
 
-/// The thresholds of the range that begins with `first`, as the engine has them.
-pub fn of_range(engine: &dyn Engine, first: &[u8]) -> Result<Thresholds> {
+/// Reads the thresholds of the range that starts at `first`.
+pub fn read_for_range(engine: &dyn Engine, first: &[u8]) -> Result<Thresholds> {
     let mut value = Vec::new();
     let found = engine.get(Cf::Local, &local_keys::thresholds(first), &mut value)?;
     if found { local_keys::parse_thresholds_value(&value) } else { Ok(Thresholds::default()) }
 }
 
-/// The same in its flushed state: what compaction filters may use (R4).
-pub fn flushed(engine: &dyn Engine, first: &[u8]) -> Result<Thresholds> {
+/// Reads a range's thresholds from the flushed state. Compaction filters may use only these
+/// (invariant `gc-threshold`).
+pub fn read_flushed(engine: &dyn Engine, first: &[u8]) -> Result<Thresholds> {
     let mut value = Vec::new();
     let found = engine.get_flushed(Cf::Local, &local_keys::thresholds(first), &mut value)?;
     if found { local_keys::parse_thresholds_value(&value) } else { Ok(Thresholds::default()) }
 }
 
-/// The highest of all ranges that the engine has.
-pub fn highest(engine: &dyn Engine) -> Result<Thresholds> {
-    let prefix = local_keys::all_thresholds();
+/// Reads the field-wise maximum over all ranges in the engine.
+pub fn read_highest(engine: &dyn Engine) -> Result<Thresholds> {
+    let prefix = local_keys::thresholds_prefix();
     let mut iter = engine.iter(Cf::Local, &prefix, &prefix_end(&prefix))?;
     let mut highest = Thresholds::default();
     iter.seek_to_first();
@@ -103,10 +109,10 @@ pub fn highest(engine: &dyn Engine) -> Result<Thresholds> {
     Ok(highest)
 }
 
-/// The thresholds that an engine has in memory, shared with its compaction threads.
+/// An engine's in-memory thresholds, shared with its compaction threads.
 #[derive(Debug, Default)]
 pub(crate) struct SharedThresholds {
-    /// The highest that reads have to reckon with. They only rise.
+    /// The highest thresholds of any range, which reads are checked against. They only increase.
     gc: AtomicU64,
     tombstone: AtomicU64,
     marker: AtomicU64,
@@ -114,20 +120,21 @@ pub(crate) struct SharedThresholds {
 }
 
 impl SharedThresholds {
-    /// Reads have to reckon with these.
+    /// Raises the thresholds that reads are checked against.
     pub(crate) fn raise(&self, to: Thresholds) {
         self.gc.fetch_max(to.gc.0, Ordering::SeqCst);
         self.tombstone.fetch_max(to.tombstone.0, Ordering::SeqCst);
         self.marker.fetch_max(to.marker.0, Ordering::SeqCst);
     }
 
-    /// Filters go by these from now on, and reads have to reckon with it.
+    /// Installs new filter thresholds, after raising the read thresholds to cover them.
     pub(crate) fn set_filter(&self, filter: FilterThresholds) {
         self.raise(filter.highest());
         *self.filter.write() = Arc::new(filter);
     }
 
-    /// The engine's content went back to where these were the highest.
+    /// Resets the thresholds after the engine has been rolled back to a state whose highest
+    /// thresholds are `to`.
     pub(crate) fn reset(&self, to: Thresholds) {
         self.gc.store(to.gc.0, Ordering::SeqCst);
         self.tombstone.store(to.tombstone.0, Ordering::SeqCst);

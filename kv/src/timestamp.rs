@@ -1,17 +1,19 @@
-//! Hybrid-logical timestamps: one `u64`.
+//! Hybrid logical timestamps, packed into a `u64`.
 
 use std::fmt;
 
-/// A point in the database's time: 52 bits of microseconds since the Unix epoch above 12 bits of
-/// logical counter. Order of the integer is order of time. Zero means "none".
+/// A hybrid logical timestamp. The upper 52 bits are microseconds since the Unix epoch and the
+/// lower 12 bits are a logical counter, so integer order is time order. Zero means "none".
 ///
-/// A clock ([`crate::hlc::Hlc`]) hands out no timestamp twice, but **two nodes' clocks may hand out the same one**. So
-/// equality says nothing of who came first, and every comparison takes the side that is right either way:
+/// One clock ([`crate::hlc::Hlc`]) never issues a timestamp twice, but **two nodes may issue the
+/// same timestamp**. Equal timestamps therefore imply no order, and each comparison is chosen to be
+/// safe for either order:
 ///
-/// - a snapshot at `ts` contains what was committed at `ts`: reads and refreshes compare with `<=`;
-/// - a write takes effect strictly above every read, version and threshold of its keys that is known where it is
-///   evaluated, so a read at `ts` that did not find a version at `ts` is never contradicted by one;
-/// - a lease begins strictly above whatever was served or committed under earlier ones.
+/// - A snapshot at `ts` includes commits at `ts`: reads and refreshes compare with `<=`.
+/// - A write takes effect strictly above every read, version and threshold of its keys that is
+///   known to the evaluating node. A read at `ts` is therefore never invalidated by a later write
+///   at `ts`.
+/// - A lease starts strictly above every read and commit served under earlier leases.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Timestamp(pub u64);
 
@@ -23,7 +25,7 @@ impl Timestamp {
     /// Above every real timestamp.
     pub const MAX: Timestamp = Timestamp(u64::MAX);
 
-    /// The timestamp at `micros` since the epoch with logical part zero.
+    /// Creates a timestamp at `micros` since the epoch, with a logical part of zero.
     pub const fn from_micros(micros: u64) -> Timestamp {
         Timestamp(micros << Self::LOGICAL_BITS)
     }
@@ -33,42 +35,39 @@ impl Timestamp {
         self.0 >> Self::LOGICAL_BITS
     }
 
-    /// The logical counter.
     pub const fn logical(self) -> u16 {
         (self.0 & ((1 << Self::LOGICAL_BITS) - 1)) as u16
     }
 
-    /// The next later timestamp.
+    /// Returns the immediate successor.
     #[must_use]
     pub const fn next(self) -> Timestamp {
         Timestamp(self.0 + 1)
     }
 
-    /// The next later timestamp that no clock hands out: theirs are even. A commit that only has to be above something
-    /// takes such a one, and meets no transaction that has drawn the same.
+    /// Returns the next odd timestamp. Clocks issue only even timestamps, so a commit that merely
+    /// needs to be above `self` can use this one without colliding with a timestamp that another
+    /// transaction took from a clock.
     #[must_use]
-    pub const fn between_clocks(self) -> Timestamp {
+    pub const fn next_odd(self) -> Timestamp {
         Timestamp((self.0 + 1) | 1)
     }
 
-    /// The next earlier timestamp; `ZERO` stays.
+    /// Returns the immediate predecessor, saturating at `ZERO`.
     #[must_use]
     pub const fn prev(self) -> Timestamp {
         Timestamp(self.0.saturating_sub(1))
     }
 
-    /// Whether this is the "none" value.
     pub const fn is_zero(self) -> bool {
         self.0 == 0
     }
 
-    /// This timestamp moved by `micros` later.
     #[must_use]
     pub const fn add_micros(self, micros: u64) -> Timestamp {
         Timestamp(self.0.saturating_add(micros << Self::LOGICAL_BITS))
     }
 
-    /// This timestamp moved by `micros` earlier.
     #[must_use]
     pub const fn sub_micros(self, micros: u64) -> Timestamp {
         Timestamp(self.0.saturating_sub(micros << Self::LOGICAL_BITS))

@@ -1,5 +1,5 @@
-//! The key encoding's promises: order, no prefixes, round trip, skipping, and errors, never panics,
-//! for anything else.
+//! Property tests for the key encoding: order preservation, prefix freedom, round trips, skipping,
+//! and errors rather than panics on invalid input.
 
 use std::cmp::Ordering;
 
@@ -10,7 +10,7 @@ use cairn_kv::encoding::{
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-/// A column: its type, direction and where NULLs sort.
+/// A key column's type, direction and NULL ordering.
 #[derive(Clone, Copy, Debug)]
 struct Column {
     kind: Kind,
@@ -36,7 +36,7 @@ fn column() -> impl Strategy<Value = Column> {
 }
 
 fn int() -> impl Strategy<Value = i64> {
-    // Around every change of length.
+    // Values around each change in encoded length.
     let edge = (0..64u32, -2..=2i64).prop_map(|(bit, near)| (1i64 << bit.min(62)).wrapping_add(near));
     prop_oneof![
         -300..300i64,
@@ -143,7 +143,7 @@ fn compare_decimals(left: &Decimal, right: &Decimal) -> Ordering {
     })
 }
 
-/// The order that SQL asks for.
+/// Compares two values in SQL order.
 fn compare(column: Column, left: &Element, right: &Element) -> Ordering {
     let nulls = if column.nulls_first { Ordering::Less } else { Ordering::Greater };
     let ascending = match (left, right) {
@@ -168,7 +168,7 @@ fn tuples() -> impl Strategy<Value = (Vec<Column>, Tuple, Tuple)> {
     vec(column(), 1..4).prop_flat_map(|columns| {
         let tuple = |columns: &[Column]| -> Vec<_> { columns.iter().map(|c| element(c.kind)).collect() };
         let (left, right) = (tuple(&columns), tuple(&columns));
-        // Often equal in the first columns, so that later ones decide.
+        // Make the leading columns equal often, so that later columns decide the order.
         let same = 0..=columns.len();
         (Just(columns), left, right, same).prop_map(|(columns, left, mut right, same)| {
             right[..same].clone_from_slice(&left[..same]);
@@ -265,7 +265,7 @@ proptest! {
             put(&mut again, column, &element);
             prop_assert_eq!(used, &again[..]);
         } else {
-            prop_assert_eq!(rest, &garbage[..], "an error moves nothing");
+            prop_assert_eq!(rest, &garbage[..], "an error consumes no input");
         }
     }
 

@@ -1,24 +1,26 @@
-//! MVCC against a map from key to all its versions, on both engines, with flushes, compactions,
-//! rising thresholds, intents and (in memory) crashes in between.
+//! Model test for MVCC on both engines. The model maps each key to all of its versions. Operations
+//! include flushes, compactions, threshold increases, intents and, for the in-memory engine,
+//! crashes.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use cairn_kv::effects::{
-    self, Applier, EFFECTS_FORMAT, Effects, RawWrite, ResolveSpan, Superseded, ThresholdUpdate, VersionWrite,
+    self, Applier, EFFECTS_FORMAT, Effects, RawWrite, ResolveSpan, SupersededVersion, ThresholdUpdate,
+    VersionWrite,
 };
 use cairn_kv::encoding::{self, Direction, prefix_end, put_bytes};
 use cairn_kv::engine::{Cf, Engine, MemEngine, RocksEngine, RocksOptions, WriteBatch};
-use cairn_kv::mvcc::{self, Gaps, LOCK_FORMAT, LockValue, ProvisionalValue, Scanner, Strength};
+use cairn_kv::mvcc::{self, LOCK_FORMAT, LockValue, ProvisionalValue, Scanner, Strength, TombstoneCache};
 use cairn_kv::{Error, Timestamp, gc, thresholds};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use prost::Message;
 
-/// Which of [`KEYS`].
+/// An index into [`KEYS`].
 type Key = usize;
 
-/// Strings whose encodings share prefixes as far as prefix-free keys can.
+/// Strings whose encodings share the longest prefixes that prefix-free keys can.
 const KEYS: [&[u8]; 8] = [b"", b"\0", b"\0\0", b"a", b"a\0", b"ab", b"b", b"\xff"];
 
 fn key(n: Key) -> Vec<u8> {
@@ -27,13 +29,13 @@ fn key(n: Key) -> Vec<u8> {
     key
 }
 
-/// A version of a key as the model knows it; `None` is a tombstone.
+/// A key's versions by timestamp. `None` is a tombstone.
 type Versions = BTreeMap<u64, Option<Vec<u8>>>;
 
 #[derive(Clone, Default)]
 struct Model {
     keys: BTreeMap<Vec<u8>, Versions>,
-    /// Intents of the one transaction: values by sequence number.
+    /// The test transaction's intents, with their values by sequence number.
     intents: BTreeMap<Vec<u8>, BTreeMap<u32, Option<Vec<u8>>>>,
     now: u64,
     gc: u64,
@@ -50,17 +52,21 @@ impl Model {
         Some((*at, value.as_ref()?))
     }
 
-    /// What a proposer says of the version that it supersedes: every second one does.
-    fn superseded(&self, key: &[u8]) -> Option<Superseded> {
+    /// Returns the superseded version for a write to carry. Omitted at odd timestamps, to test both
+    /// paths.
+    fn superseded(&self, key: &[u8]) -> Option<SupersededVersion> {
         let (ts, value) = self.keys.get(key)?.last_key_value()?;
-        self.now.is_multiple_of(2).then(|| Superseded { ts: *ts, value: value.clone().map(Bytes::from) })
+        self.now
+            .is_multiple_of(2)
+            .then(|| SupersededVersion { ts: *ts, value: value.clone().map(Bytes::from) })
     }
 
     fn newest(&self, key: &[u8]) -> Option<(u64, bool)> {
         self.keys.get(key)?.last_key_value().map(|(ts, value)| (*ts, value.is_some()))
     }
 
-    /// Whether a key has any version in `(after, upto]`, and whether one that changes a read.
+    /// Returns whether a key has any version in `(after, upto]`, and whether any of them changes a
+    /// read's result.
     fn changes(&self, key: &[u8], after: u64, upto: u64) -> (bool, bool) {
         if upto <= after {
             return (false, false);
@@ -79,7 +85,7 @@ impl Model {
 
 #[derive(Clone, Debug)]
 enum Op {
-    /// Groups of writes, each group committed at its own time, all applied in one batch.
+    /// Commits each group of writes at its own timestamp, all in one batch.
     Commit(Vec<BTreeMap<Key, Option<u8>>>),
     Intent(Key, Vec<Option<u8>>),
     /// Resolves intents between two keys.
@@ -89,17 +95,17 @@ enum Op {
         commit: bool,
         ignored: Vec<(u32, u32)>,
     },
-    /// Raises thresholds to this many versions before now.
+    /// Raises the thresholds to this many timestamps before now.
     Thresholds {
         gc: u64,
         tombstone: u64,
     },
     Flush,
     BeginFlush,
-    /// Lets the filters use what is flushed.
+    /// Gives the flushed thresholds to the compaction filters.
     Filter,
     Compact(u8),
-    /// All of the above, as VACUUM does.
+    /// Raises thresholds, flushes and compacts, as VACUUM does.
     Vacuum {
         gc: u64,
         tombstone: u64,
@@ -135,7 +141,7 @@ fn op() -> impl Strategy<Value = Op> {
     ]
 }
 
-/// A bound of a span of user keys: none, a key, its successor, a prefix or a prefix's end.
+/// Returns a span bound: unbounded, a key, its successor, or the end of a key or prefix.
 fn bound(n: u8) -> Vec<u8> {
     let key = key(usize::from(n / 5) % KEYS.len());
     match n % 5 {
@@ -150,20 +156,27 @@ fn bound(n: u8) -> Vec<u8> {
 const TXN: [u8; 16] = [9; 16];
 const OTHER: [u8; 16] = [8; 16];
 
-struct World<'a> {
+struct Harness<'a> {
     engine: &'a dyn Engine,
     mem: Option<&'a MemEngine>,
     model: Model,
     flushed: Model,
     flushing: Option<Model>,
-    /// Each deleted key is noted at once.
-    gaps: Gaps,
+    /// Configured to cache every tombstone immediately.
+    tombstone_cache: TombstoneCache,
 }
 
-impl World<'_> {
-    fn new<'a>(engine: &'a dyn Engine, mem: Option<&'a MemEngine>) -> World<'a> {
-        let gaps = Gaps::new(1, 0);
-        World { engine, mem, model: Model::default(), flushed: Model::default(), flushing: None, gaps }
+impl Harness<'_> {
+    fn new<'a>(engine: &'a dyn Engine, mem: Option<&'a MemEngine>) -> Harness<'a> {
+        let tombstone_cache = TombstoneCache::new(1, 0);
+        Harness {
+            engine,
+            mem,
+            model: Model::default(),
+            flushed: Model::default(),
+            flushing: None,
+            tombstone_cache,
+        }
     }
 
     fn apply(&mut self, effects: &Effects) {
@@ -200,7 +213,7 @@ impl World<'_> {
                 }
                 self.engine.write(&applier.into_batch()).unwrap();
                 let written: Vec<_> = groups.iter().flat_map(|group| group.keys().map(|n| key(*n))).collect();
-                self.gaps.wrote(written.iter().map(|key| &key[..]));
+                self.tombstone_cache.invalidate_keys(written.iter().map(|key| &key[..]));
             }
             Op::Intent(n, values) => {
                 self.model.now += 1;
@@ -225,13 +238,13 @@ impl World<'_> {
                     key: mvcc::lock_key(&key, strength, txn),
                     value,
                 };
-                let mere = LockValue { format: LOCK_FORMAT, ..LockValue::default() };
+                let plain_lock = LockValue { format: LOCK_FORMAT, ..LockValue::default() };
                 let effects = Effects {
                     format: EFFECTS_FORMAT,
                     locks: vec![
                         lock(Strength::Intent, &TXN, Some(intent.encode_to_vec().into())),
-                        lock(Strength::Exclusive, &TXN, Some(mere.encode_to_vec().into())),
-                        lock(Strength::Shared, &OTHER, Some(mere.encode_to_vec().into())),
+                        lock(Strength::Exclusive, &TXN, Some(plain_lock.encode_to_vec().into())),
+                        lock(Strength::Shared, &OTHER, Some(plain_lock.encode_to_vec().into())),
                     ],
                     ..Effects::default()
                 };
@@ -253,7 +266,7 @@ impl World<'_> {
                     ..Effects::default()
                 };
                 self.apply(&effects);
-                self.gaps.wrote_span(&start, &end);
+                self.tombstone_cache.invalidate_span(&start, &end);
                 let resolved: Vec<_> =
                     self.model.intents.keys().filter(|key| **key >= start && **key < end).cloned().collect();
                 for key in resolved {
@@ -276,7 +289,7 @@ impl World<'_> {
                 });
                 self.model.gc = self.model.gc.max(gc);
                 self.model.tombstone = self.model.tombstone.max(tombstone);
-                let found = thresholds::of_range(self.engine, b"").unwrap();
+                let found = thresholds::read_for_range(self.engine, b"").unwrap();
                 assert_eq!((found.gc.0, found.tombstone.0), (self.model.gc, self.model.tombstone));
             }
             Op::Flush => {
@@ -291,7 +304,7 @@ impl World<'_> {
                 }
             }
             Op::Filter => {
-                let thresholds = thresholds::flushed(self.engine, b"").unwrap();
+                let thresholds = thresholds::read_flushed(self.engine, b"").unwrap();
                 self.engine.set_filter_thresholds(thresholds.into());
             }
             Op::Compact(which) => {
@@ -313,8 +326,8 @@ impl World<'_> {
                         self.flushed = model;
                     }
                     self.flushing = None;
-                    self.gaps = Gaps::new(1, 0);
-                    // Time does not go back.
+                    self.tombstone_cache = TombstoneCache::new(1, 0);
+                    // Time never moves backwards.
                     self.model = Model { now: self.model.now, ..self.flushed.clone() };
                 }
             }
@@ -333,8 +346,9 @@ impl World<'_> {
         }
     }
 
-    /// Whether `result` may fail so: only below what is collected.
-    fn refused<T>(&self, result: &Result<T, Error>, ts: u64) -> bool {
+    /// Returns whether the read was rejected, and asserts that this happens only below the GC
+    /// threshold.
+    fn was_rejected<T>(&self, result: &Result<T, Error>, ts: u64) -> bool {
         match result {
             Ok(_) => false,
             Err(Error::BelowGcThreshold { .. }) => {
@@ -349,7 +363,7 @@ impl World<'_> {
         let mut out = b"left over".to_vec();
         let expected = self.model.visible(key, ts);
         let found = mvcc::get(self.engine, key, Timestamp(ts), &mut out);
-        if !self.refused(&found, ts) {
+        if !self.was_rejected(&found, ts) {
             let found = found.unwrap();
             assert_eq!(found.exists.then_some((found.ts.0, &out)), expected, "{key:?} at {ts}");
             let (any, visible) = self.model.changes(key, ts, u64::MAX);
@@ -359,7 +373,7 @@ impl World<'_> {
             }
         }
         let changed = mvcc::changed_since(self.engine, key, Timestamp(ts), &mut out);
-        if !self.refused(&changed, ts) && ts >= self.model.gc {
+        if !self.was_rejected(&changed, ts) && ts >= self.model.gc {
             let (any, visible) = self.model.changes(key, ts, u64::MAX);
             let changed = changed.unwrap();
             assert!(any || !changed);
@@ -390,13 +404,13 @@ impl World<'_> {
         let mut found = Vec::new();
         let mut scan = || -> Result<(), Error> {
             let first = self
-                .gaps
-                .behind(start, Timestamp(ts))
+                .tombstone_cache
+                .skip_ahead(start, Timestamp(ts))
                 .filter(|first| !reverse && &first[..] >= start && (end.is_empty() || &first[..] < end));
             let first = first.as_deref().unwrap_or(start);
             let mut scanner = Scanner::new(self.engine, first, end, Timestamp(ts), reverse)?;
-            scanner.go_over(&self.gaps);
-            // Stops once on the way and goes on.
+            scanner.use_tombstone_cache(&self.tombstone_cache);
+            // Stop once partway through, then resume.
             let mut left = stop;
             let mut row = |key: &[u8], value: &[u8], ts: Timestamp| {
                 found.push((key.to_vec(), value.to_vec(), ts.0));
@@ -405,16 +419,16 @@ impl World<'_> {
             };
             while !scanner.for_each(&mut row)? {}
             assert!(scanner.for_each(&mut |_, _, _| panic!("the span has ended"))?);
-            scanner.take_run().map_or(Ok(()), |run| self.gaps.examine(self.engine, &run))
+            scanner.take_run().map_or(Ok(()), |run| self.tombstone_cache.verify_and_insert(self.engine, &run))
         };
-        if !self.refused(&scan(), ts) {
+        if !self.was_rejected(&scan(), ts) {
             assert_eq!(found, expected, "[{start:?}, {end:?}) at {ts}, reverse {reverse}");
         }
     }
 
     fn check_changes(&self, start: &[u8], end: &[u8], after: u64, upto: u64) {
         let found = mvcc::changed_in(self.engine, start, end, Timestamp(after), Timestamp(upto));
-        if self.refused(&found, after) || after < self.model.gc {
+        if self.was_rejected(&found, after) || after < self.model.gc {
             return;
         }
         let found = found.unwrap();
@@ -455,9 +469,9 @@ proptest! {
     #[test]
     fn memory_engine(ops in vec(op(), 1..60)) {
         let engine = MemEngine::new();
-        let mut world = World::new(&engine, Some(&engine));
+        let mut harness = Harness::new(&engine, Some(&engine));
         for op in &ops {
-            world.run(op);
+            harness.run(op);
         }
     }
 }
@@ -465,14 +479,14 @@ proptest! {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 40, max_shrink_iters: 200, ..ProptestConfig::default() })]
 
-    /// RocksDB, beside a memory engine that never compacts: once both have collected their garbage
-    /// they hold the same, whatever was dropped when.
+    /// Runs RocksDB alongside an in-memory engine that never compacts. After a final garbage
+    /// collection they must have the same contents, regardless of when entries were dropped.
     #[test]
     fn rocksdb_engine_and_replicas_agree(ops in vec(op(), 1..60)) {
         let dir = tempfile::tempdir().unwrap();
         let rocks = RocksEngine::open(dir.path(), &RocksOptions::default()).unwrap();
         let mem = MemEngine::new();
-        let (mut on_rocks, mut on_mem) = (World::new(&rocks, None), World::new(&mem, None));
+        let (mut on_rocks, mut on_mem) = (Harness::new(&rocks, None), Harness::new(&mem, None));
         for op in &ops {
             on_rocks.run(op);
             match op {
@@ -485,7 +499,7 @@ proptest! {
         }
         for engine in [&rocks as &dyn Engine, &mem] {
             engine.flush().unwrap();
-            engine.set_filter_thresholds(thresholds::flushed(engine, b"").unwrap().into());
+            engine.set_filter_thresholds(thresholds::read_flushed(engine, b"").unwrap().into());
             gc::collect(engine, b"", b"").unwrap();
         }
         for cf in Cf::ALL {

@@ -1,5 +1,5 @@
-//! Runs `tests/scripts/mvcc`: each command prints what it answers; `dump` prints the families as
-//! they are stored. `UPDATE_GOLDENFILES=1` rewrites the scripts.
+//! Runs the golden scripts in `tests/scripts/mvcc`. Each command prints its result, and `dump`
+//! prints the raw column families. Set `UPDATE_GOLDENFILES=1` to rewrite the scripts.
 
 use std::error::Error;
 use std::fmt::Write;
@@ -175,7 +175,7 @@ impl Runner for Script {
                 let thresholds = Some(ThresholdUpdate { gc, tombstone, ..ThresholdUpdate::default() });
                 self.apply(Effects { thresholds, ..Effects::default() })?;
                 self.engine.flush()?;
-                self.engine.set_filter_thresholds(thresholds::flushed(&self.engine, b"")?.into());
+                self.engine.set_filter_thresholds(thresholds::read_flushed(&self.engine, b"")?.into());
                 gc::collect(&self.engine, b"", b"")?;
             }
             "dump" => out = self.dump()?,

@@ -1,29 +1,31 @@
-//! Resolution of intents against a model, on both engines: locks of several transactions interleaved,
-//! intents in blocks, with others on the same keys beside, several commands in one batch, rolled back sequences, aborts, and replays that cut the log into
-//! other batches than those it was applied in.
+//! Model test for intent resolution on both engines.
+//!
+//! It covers interleaved locks of several transactions, intent blocks with separate intents on the
+//! same keys, several commands per batch, rolled-back sequence numbers, aborts, and log replay with
+//! different batch boundaries.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use cairn_kv::effects::{
-    Applier, BLOCKS_FORMAT, ClearSpan, EFFECTS_FORMAT, Effects, RawWrite, ResolveSpan, Superseded,
+    Applier, BLOCKS_FORMAT, ClearSpan, EFFECTS_FORMAT, Effects, RawWrite, ResolveSpan, SupersededVersion,
     VersionWrite,
 };
 use cairn_kv::encoding::{Direction, put_i64};
 use cairn_kv::engine::{Cf, Engine, MemEngine, RocksEngine, RocksOptions, WriteBatch, WriteOp};
-use cairn_kv::mvcc::block::{self, Packed};
+use cairn_kv::mvcc::block::{self, PackedBlock};
 use cairn_kv::mvcc::{self, BLOCK_FORMAT, LOCK_FORMAT, LockValue, ProvisionalValue, Strength, TxnId};
 use cairn_kv::{Timestamp, version};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use prost::Message;
 
-/// Enough for spans of locks, and for gaps between the keys that are looked up.
+/// Enough keys to produce range deletions of locks and gaps between looked-up keys.
 const KEYS: i64 = 300;
 const TXNS: u8 = 3;
 
 fn key(n: i64) -> Bytes {
-    // As long as what the keys of a block have in common.
+    // The prefix has the length that keys in an intent block must share.
     let mut key = b"table".to_vec();
     put_i64(&mut key, n, Direction::Asc);
     key.into()
@@ -33,7 +35,7 @@ fn txn_id(txn: u8) -> TxnId {
     [txn; 16]
 }
 
-/// Keys from the first on, each so many behind the one before.
+/// `count` keys, starting at `first` and `step` apart.
 #[derive(Clone, Copy, Debug)]
 struct Keys {
     first: i64,
@@ -42,25 +44,25 @@ struct Keys {
 }
 
 impl Keys {
-    /// Those that were not given up.
+    /// Returns the keys, excluding those that were cleared.
     fn each(self, model: &Model) -> Vec<Bytes> {
         let keys = (0..self.count).map(move |n| self.first + n * self.step).filter(|n| *n < KEYS).map(key);
-        keys.filter(|key| !model.given_up.contains(key)).collect()
+        keys.filter(|key| !model.cleared.contains(key)).collect()
     }
 }
 
-/// One command.
 #[derive(Clone, Debug)]
 enum Command {
-    /// Intents, where no other transaction has one, with the values' sequences.
-    Lay(u8, Keys, Vec<Option<u8>>),
-    /// Intents in blocks, where no other transaction has one, nor this one another block.
-    LayBlocks(u8, Keys, Option<u8>),
+    /// Writes intents with these values, on keys where no other transaction has one.
+    WriteIntents(u8, Keys, Vec<Option<u8>>),
+    /// Writes intent blocks, unless they would overlap another transaction's intents or this one's
+    /// blocks.
+    WriteBlocks(u8, Keys, Option<u8>),
     /// Locks without values.
     Lock(u8, Keys, Strength),
-    /// Removes a transaction's locks of a strength one by one.
+    /// Removes a transaction's locks of one strength individually.
     Unlock(u8, Keys, Strength),
-    /// Commits where there are no intents.
+    /// Commits writes to the keys that have no intent.
     Write(Keys, Option<u8>),
     Resolve {
         txn: u8,
@@ -69,7 +71,7 @@ enum Command {
         commit: bool,
         ignored: Vec<(u32, u32)>,
     },
-    /// Removes keys without locks for good.
+    /// Permanently clears a span that has no locks.
     Clear(i64, i64),
 }
 
@@ -79,7 +81,8 @@ enum Op {
     Batch(Vec<Command>),
     Flush,
     Compact(u8),
-    /// In memory only: loses what was not flushed and replays it, so many commands at a time.
+    /// In-memory engine only: loses unflushed writes and replays them in batches of this many
+    /// commands.
     Crash(usize),
 }
 
@@ -96,8 +99,8 @@ fn command() -> impl Strategy<Value = Command> {
     let value = || prop_oneof![1 => Just(None), 3 => any::<u8>().prop_map(Some)];
     let strength = || prop_oneof![Just(Strength::Shared), Just(Strength::Exclusive)];
     prop_oneof![
-        5 => (txn(), keys(), vec(value(), 1..4)).prop_map(|(txn, keys, values)| Command::Lay(txn, keys, values)),
-        4 => (txn(), keys(), value()).prop_map(|(txn, keys, value)| Command::LayBlocks(txn, keys, value)),
+        5 => (txn(), keys(), vec(value(), 1..4)).prop_map(|(txn, keys, values)| Command::WriteIntents(txn, keys, values)),
+        4 => (txn(), keys(), value()).prop_map(|(txn, keys, value)| Command::WriteBlocks(txn, keys, value)),
         2 => (txn(), keys(), strength()).prop_map(|(txn, keys, strength)| Command::Lock(txn, keys, strength)),
         1 => (txn(), keys(), strength()).prop_map(|(txn, keys, strength)| Command::Unlock(txn, keys, strength)),
         2 => (keys(), value()).prop_map(|(keys, value)| Command::Write(keys, value)),
@@ -120,26 +123,26 @@ fn op() -> impl Strategy<Value = Op> {
     ]
 }
 
-/// What was said of a key by sequence number.
+/// A key's provisional values by sequence number.
 type Values = BTreeMap<u32, Option<Bytes>>;
 
-/// A block's keys, the value of all of them, and its stored form.
-type LaidBlock = (Vec<Bytes>, Option<Bytes>, Bytes);
+/// A block's keys, their common value, and the encoded block.
+type ModelBlock = (Vec<Bytes>, Option<Bytes>, Bytes);
 
 #[derive(Clone, Default)]
 struct Model {
-    /// Versions by time; `None` is a tombstone.
+    /// Versions by timestamp. `None` is a tombstone.
     versions: BTreeMap<Bytes, BTreeMap<u64, Option<Bytes>>>,
-    /// With the values of intents.
+    /// Each lock's provisional values and encoded form.
     locks: BTreeMap<(Bytes, Strength, u8), (Values, Bytes)>,
-    /// By first key and transaction.
-    blocks: BTreeMap<(Bytes, u8), LaidBlock>,
-    /// Keys that were cleared: nothing is written there again.
-    given_up: BTreeSet<Bytes>,
+    /// Intent blocks by first key and transaction.
+    blocks: BTreeMap<(Bytes, u8), ModelBlock>,
+    /// Cleared keys, which are never written again.
+    cleared: BTreeSet<Bytes>,
     now: u64,
 }
 
-/// Of the writes of all blocks; intents beside have even ones.
+/// Sequence number of all block writes. Separate intents use even numbers.
 const BLOCK_SEQ: u32 = 1;
 
 impl Model {
@@ -150,8 +153,8 @@ impl Model {
         in_block.map(|((_, txn), _)| *txn).or_else(|| txns.next())
     }
 
-    /// Whether a transaction has a block that begins before `key` and has keys from there on.
-    fn cuts_block(&self, txn: u8, key: &Bytes) -> bool {
+    /// Returns whether a block of the transaction starts before `key` and extends to or past it.
+    fn has_block_across(&self, txn: u8, key: &Bytes) -> bool {
         self.blocks.iter().any(|((first, holder), (keys, ..))| {
             *holder == txn && first < key && keys.last().is_some_and(|last| last >= key)
         })
@@ -161,10 +164,11 @@ impl Model {
         self.versions.entry(key.clone()).or_default().insert(self.now, value);
     }
 
-    /// What a proposer says of the version that it supersedes: every second one does.
-    fn superseded(&self, key: &Bytes) -> Option<Superseded> {
+    /// Returns the superseded version for a write to carry. Omitted at odd timestamps, to test both
+    /// paths.
+    fn superseded(&self, key: &Bytes) -> Option<SupersededVersion> {
         let (ts, value) = self.versions.get(key)?.last_key_value()?;
-        self.now.is_multiple_of(2).then(|| Superseded { ts: *ts, value: value.clone() })
+        self.now.is_multiple_of(2).then(|| SupersededVersion { ts: *ts, value: value.clone() })
     }
 
     fn is_fresh(&self, key: &Bytes) -> bool {
@@ -189,13 +193,13 @@ impl Model {
         self.locks.insert(id, (values, value));
     }
 
-    /// Does it, and says how it is told to an engine.
+    /// Applies a command to the model and returns the equivalent effects.
     fn run(&mut self, command: &Command) -> Effects {
         self.now += 1;
         let mut effects = Effects { format: EFFECTS_FORMAT, ..Effects::default() };
         let value = |byte: &Option<u8>| byte.map(|byte| Bytes::from(vec![byte; usize::from(byte % 5)]));
         match command {
-            Command::Lay(txn, keys, values) => {
+            Command::WriteIntents(txn, keys, values) => {
                 for key in keys.each(self) {
                     if self.has_intent(&key).is_some_and(|holder| holder != *txn) {
                         continue;
@@ -204,20 +208,21 @@ impl Model {
                     self.lock(&mut effects, (key, Strength::Intent, *txn), values);
                 }
             }
-            Command::LayBlocks(txn, keys, written) => {
+            Command::WriteBlocks(txn, keys, written) => {
                 let keys = keys.each(self);
                 let (Some(first), Some(last)) = (keys.first(), keys.last()) else { return effects };
-                let meets = self.blocks.iter().any(|((begin, holder), (own, ..))| {
+                let overlaps = self.blocks.iter().any(|((begin, holder), (own, ..))| {
                     holder == txn && begin <= last && own.last().is_some_and(|end| end >= first)
                 });
-                if meets || keys.iter().any(|key| self.has_intent(key).is_some_and(|other| other != *txn)) {
+                if overlaps || keys.iter().any(|key| self.has_intent(key).is_some_and(|other| other != *txn))
+                {
                     return effects;
                 }
                 effects.format = BLOCKS_FORMAT;
                 let fresh = keys.iter().all(|key| self.is_fresh(key));
                 let rows: Vec<_> = keys.iter().map(|key| (key.clone(), value(written))).collect();
-                assert_eq!(block::fitting(&rows), rows.len());
-                for Packed { first, block, .. } in block::pack(&rows, BLOCK_SEQ) {
+                assert_eq!(block::count_packable(&rows), rows.len());
+                for PackedBlock { first, block, .. } in block::pack(&rows, BLOCK_SEQ) {
                     let keys = block.rows().map(|row| row.unwrap().0).collect();
                     let lock = LockValue {
                         format: BLOCK_FORMAT,
@@ -261,7 +266,7 @@ impl Model {
             }
             Command::Resolve { txn, from, to, commit, ignored } => {
                 let (start, end) = (key(*from), key(*to));
-                if self.cuts_block(*txn, &start) || self.cuts_block(*txn, &end) {
+                if self.has_block_across(*txn, &start) || self.has_block_across(*txn, &end) {
                     return effects;
                 }
                 effects.resolves.push(ResolveSpan {
@@ -304,7 +309,7 @@ impl Model {
                 let in_blocks = self.blocks.values().flat_map(|(keys, ..)| keys).any(within);
                 if !in_blocks && !self.locks.keys().any(|(key, _, _)| within(key)) {
                     self.versions.retain(|key, _| !within(key));
-                    self.given_up.extend((*from..*to).map(key));
+                    self.cleared.extend((*from..*to).map(key));
                     effects.clears.push(ClearSpan { start: start.clone(), end: end.clone() });
                 }
             }
@@ -312,7 +317,7 @@ impl Model {
         effects
     }
 
-    /// What a family holds.
+    /// Returns the expected contents of a column family.
     fn content(&self, cf: Cf) -> Vec<(Bytes, Bytes)> {
         match cf {
             Cf::Lock => {
@@ -371,7 +376,7 @@ fn apply(engine: &dyn Engine, commands: &[Bytes]) {
     engine.write(&applier.into_batch()).unwrap();
 }
 
-/// Runs `ops`; after each the engine holds what the model says.
+/// Runs `ops` and compares the engine with the model after each one.
 fn run(engine: &dyn Engine, mem: Option<&MemEngine>, ops: &[Op]) {
     let mut model = Model::default();
     let (mut log, mut flushed) = (Vec::<Bytes>::new(), 0);
@@ -381,7 +386,7 @@ fn run(engine: &dyn Engine, mem: Option<&MemEngine>, ops: &[Op]) {
                 let first = log.len();
                 log.extend(commands.iter().map(|command| Bytes::from(model.run(command).encode())));
                 apply(engine, &log[first..]);
-                // What is resolved stays so: nothing is left to move or remove.
+                // Resolution is idempotent.
                 if let Some(Command::Resolve { .. }) = commands.last() {
                     apply(engine, &log[log.len() - 1..]);
                 }
@@ -425,7 +430,7 @@ proptest! {
     }
 }
 
-/// A removed span does not make RocksDB free large values, which lie apart from their keys.
+/// RocksDB does not free values in blob files after a range deletion.
 #[test]
 fn large_intents_are_removed_one_by_one_and_small_ones_as_a_span() {
     for (len, removed) in [(100, 0), (8 << 10, 100)] {

@@ -1,4 +1,5 @@
-//! Directories of the RocksDB engine: in use, newer, damaged, looked at without being changed.
+//! Tests of RocksDB store directories: locking, format versions, corruption reports and read-only
+//! access.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -15,7 +16,7 @@ fn open_read_only(path: &Path) -> Result<RocksEngine, Error> {
     RocksEngine::open_read_only(path, &RocksOptions::default())
 }
 
-/// Fills a family with entries that do not compress.
+/// Fills a column family with incompressible entries.
 fn fill(engine: &RocksEngine, cf: Cf) {
     let mut batch = WriteBatch::default();
     let mut random = 1u64;
@@ -56,9 +57,10 @@ fn a_directory_is_opened_by_one_process() {
     open(dir.path()).unwrap();
 }
 
-/// So that an older binary refuses it, where it would take what it cannot read for corruption.
+/// The upgrade makes an older binary reject the store, instead of reporting unreadable data as
+/// corruption.
 #[test]
-fn an_older_store_gets_the_newest_format_when_it_is_opened_for_writing() {
+fn opening_for_writing_upgrades_the_store_format() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path()).unwrap();
     let mut batch = WriteBatch::default();
@@ -100,7 +102,7 @@ fn a_newer_store_is_refused() {
 }
 
 #[test]
-fn looking_changes_nothing() {
+fn read_only_open_changes_no_files() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path()).unwrap();
     fill(&engine, Cf::Data);
@@ -136,7 +138,7 @@ fn every_flipped_bit_of_a_table_is_found_and_named() {
             continue;
         }
         let name = path.file_name().unwrap().to_str().unwrap().to_owned();
-        // Every part of the file: data, filter, index, properties, footer.
+        // Cover every part of the file: data, filter, index, properties and footer.
         for step in 0..24 {
             let at = (bytes.len() - 1) * step / 23;
             let mut damaged = bytes.clone();
@@ -152,7 +154,7 @@ fn every_flipped_bit_of_a_table_is_found_and_named() {
             let text_open = message(open(dir.path()).and_then(|engine| engine.verify_checksums()));
             assert!(text_open.contains(&name), "{name} at {at}: {text_open}");
             if let Some(cf) =
-                Cf::ALL.iter().find(|cf| text.contains(&format!("family {}, behind key", cf.name())))
+                Cf::ALL.iter().find(|cf| text.contains(&format!("family {}, after key", cf.name())))
             {
                 named.entry(cf.name()).or_insert(text);
             }
@@ -164,10 +166,10 @@ fn every_flipped_bit_of_a_table_is_found_and_named() {
 }
 
 #[test]
-fn large_values_of_lock_are_read_only_by_who_wants_them() {
+fn key_only_iteration_skips_blob_values() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path()).unwrap();
-    // The first two and each tenth are small.
+    // The first 2 values and every 10th are small.
     let entry = |n: usize| {
         let len = if n < 2 || n.is_multiple_of(10) { 10 } else { 16 << 10 };
         (format!("key{n:05}").into_bytes(), vec![n as u8; len])
@@ -188,7 +190,7 @@ fn large_values_of_lock_are_read_only_by_who_wants_them() {
     assert!(!iter.valid() && iter.status().is_ok());
     assert!(engine.cache_usage() < before + (256 << 10), "{} bytes", engine.cache_usage());
 
-    // It reads what there was when it was opened.
+    // The iterator still sees the state at its creation.
     let mut batch = WriteBatch::default();
     entries.iter().for_each(|(key, _)| batch.delete(Cf::Lock, key.clone()));
     engine.write(&batch).unwrap();
@@ -207,7 +209,7 @@ fn large_values_of_lock_are_read_only_by_who_wants_them() {
 }
 
 #[test]
-fn damage_met_by_a_read_names_family_and_key() {
+fn read_corruption_error_names_family_and_key() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path()).unwrap();
     fill(&engine, Cf::Data);
@@ -233,11 +235,11 @@ fn damage_met_by_a_read_names_family_and_key() {
     while iter.valid() {
         iter.next();
     }
-    assert!(matches!(iter.status(), Err(Error::Corruption(_))), "a scan does not end as if all were well");
+    assert!(matches!(iter.status(), Err(Error::Corruption(_))), "a scan reports the corruption");
 }
 
 #[test]
-fn superseded_values_that_scans_pass_in_memory_are_counted_until_a_flush() {
+fn overwritten_entries_skipped_are_counted_until_a_flush() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path()).unwrap();
     for (key, value) in [("a", "1"), ("b", "1"), ("b", "2"), ("b", "3")] {
@@ -247,7 +249,7 @@ fn superseded_values_that_scans_pass_in_memory_are_counted_until_a_flush() {
     }
     let scan = || {
         engine.iter(Cf::Data, b"a", b"c").unwrap().seek_to_first();
-        engine.superseded_passed()
+        engine.overwritten_entries_skipped()
     };
     assert_eq!([scan(), scan()], [2, 4]);
     engine.flush().unwrap();

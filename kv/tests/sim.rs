@@ -1,24 +1,25 @@
-//! The simulator's own promises: one seed, one run; what was synced stays; what was not may go.
+//! Tests of the simulator itself: determinism, virtual time, crashes, and the durability model of
+//! the disk.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use cairn_kv::seam::{Clock, Runtime};
-use cairn_kv::sim::{Env, Faults, Stopped};
+use cairn_kv::env::{Clock, Runtime};
+use cairn_kv::sim::{DiskFaults, Env, Stopped};
 use parking_lot::Mutex;
 
-/// Tasks that append their name to a shared list as they take turns.
+/// Runs tasks that record their scheduling order. Returns that order and the trace hash.
 fn interleaving(seed: u64) -> (Vec<u64>, String) {
     let env = Env::new(seed);
     let order = Arc::new(Mutex::new(Vec::new()));
-    let seams = env.seams();
+    let node_env = env.env();
     let left = Arc::new(AtomicU64::new(8));
     let done = Arc::new(tokio::sync::Notify::new());
     for id in 0..8 {
         let (order, left, done, runtime) =
-            (Arc::clone(&order), Arc::clone(&left), Arc::clone(&done), Arc::clone(&seams.runtime));
+            (Arc::clone(&order), Arc::clone(&left), Arc::clone(&done), Arc::clone(&node_env.runtime));
         let task = async move {
             for turn in 0..4 {
                 order.lock().push(id);
@@ -32,7 +33,7 @@ fn interleaving(seed: u64) -> (Vec<u64>, String) {
                 done.notify_one();
             }
         };
-        seams.runtime.spawn("writer", Box::pin(task));
+        node_env.runtime.spawn("writer", Box::pin(task));
     }
     env.block_on(done.notified());
     let order = order.lock().clone();
@@ -40,7 +41,7 @@ fn interleaving(seed: u64) -> (Vec<u64>, String) {
 }
 
 #[test]
-fn one_seed_is_one_run() {
+fn same_seed_gives_the_same_run() {
     let mut seen = BTreeSet::new();
     for seed in 0..20 {
         let (order, digest) = interleaving(seed);
@@ -53,7 +54,7 @@ fn one_seed_is_one_run() {
 #[test]
 fn timers_fire_in_virtual_time() {
     let env = Env::new(1);
-    let runtime = env.seams().runtime;
+    let runtime = env.env().runtime;
     let before = env.clock.wall_micros();
     env.block_on(runtime.sleep(Duration::from_secs(3600)));
     let passed = env.clock.wall_micros() - before;
@@ -64,9 +65,9 @@ fn timers_fire_in_virtual_time() {
 }
 
 #[test]
-fn blocking_work_runs_as_a_step_of_its_own() {
+fn blocking_work_runs_as_a_separate_task() {
     let env = Env::new(5);
-    let runtime = env.seams().runtime;
+    let runtime = env.env().runtime;
     let ran = Arc::new(AtomicU64::new(0));
     let inside = Arc::clone(&ran);
     let work = runtime.blocking("flush", Box::new(move || inside.store(1, Ordering::SeqCst)));
@@ -76,14 +77,14 @@ fn blocking_work_runs_as_a_step_of_its_own() {
     // Dropping the future does not stop the work.
     let inside = Arc::clone(&ran);
     drop(runtime.blocking("flush", Box::new(move || inside.store(2, Ordering::SeqCst))));
-    env.pass(Duration::from_millis(10));
+    env.run_for(Duration::from_millis(10));
     assert_eq!(ran.load(Ordering::SeqCst), 2);
 }
 
 #[test]
-fn waiting_for_nothing_is_a_deadlock() {
+fn deadlocks_and_timeouts_are_reported() {
     let env = Env::new(1);
-    let runtime = env.seams().runtime;
+    let runtime = env.env().runtime;
     runtime.spawn("stuck", Box::pin(std::future::pending()));
     assert_eq!(env.run(std::future::pending::<()>()), Err(Stopped::Deadlock(vec!["stuck"])));
     env.executor.set_time_limit(Some(Duration::from_secs(1)));
@@ -96,7 +97,7 @@ fn waiting_for_nothing_is_a_deadlock() {
 }
 
 #[test]
-fn a_crash_drops_tasks_where_they_stand_and_makes_their_seams_inert() {
+fn crash_drops_tasks_and_disables_their_environment() {
     struct SpawnsWhenDropped(Arc<dyn Runtime>, Arc<AtomicU64>);
     impl Drop for SpawnsWhenDropped {
         fn drop(&mut self) {
@@ -107,22 +108,22 @@ fn a_crash_drops_tasks_where_they_stand_and_makes_their_seams_inert() {
     }
     for seed in 0..50 {
         let env = Env::new(seed);
-        let seams = env.seams();
+        let node_env = env.env();
         let drops = Arc::new(AtomicU64::new(0));
-        let guard = SpawnsWhenDropped(Arc::clone(&seams.runtime), Arc::clone(&drops));
+        let guard = SpawnsWhenDropped(Arc::clone(&node_env.runtime), Arc::clone(&drops));
         let ticking = async move {
             loop {
                 guard.0.sleep(Duration::from_micros(10)).await;
             }
         };
-        seams.runtime.spawn("ticking", Box::pin(ticking));
+        node_env.runtime.spawn("ticking", Box::pin(ticking));
         env.crash_after_polls(seed);
         assert_eq!(env.run(std::future::pending::<()>()), Err(Stopped::Crashed));
         assert_eq!(drops.load(Ordering::SeqCst), 1, "dropped once");
-        assert!(seams.disk.open("x", true).is_err(), "the old handle is dead");
-        env.pass(Duration::from_millis(1));
+        assert!(node_env.disk.open("x", true).is_err(), "the old handle is dead");
+        env.run_for(Duration::from_millis(1));
         assert_eq!(drops.load(Ordering::SeqCst), 1, "what a destructor spawned never runs");
-        assert!(env.seams().disk.open("x", true).is_ok(), "the next incarnation works");
+        assert!(env.env().disk.open("x", true).is_ok(), "the next incarnation works");
     }
 }
 
@@ -131,7 +132,7 @@ fn synced_bytes_stay_and_later_ones_may_be_torn() {
     let mut outcomes = BTreeSet::new();
     for seed in 0..300 {
         let env = Env::new(seed);
-        let disk = env.seams().disk;
+        let disk = env.env().disk;
         env.block_on(async {
             let file = disk.open("log", true).unwrap();
             disk.sync_dir().await.unwrap();
@@ -155,13 +156,13 @@ fn synced_bytes_stay_and_later_ones_may_be_torn() {
 #[test]
 fn a_sync_covers_what_was_written_before_it_began() {
     let env = Env::new(3);
-    let disk = env.seams().disk;
+    let disk = env.env().disk;
     env.block_on(async {
         let file = disk.open("log", true).unwrap();
         disk.sync_dir().await.unwrap();
         file.write_at(0, b"before").unwrap();
         let mut sync = file.sync();
-        // The sync is under way.
+        // Start the sync.
         std::future::poll_fn(|context| {
             assert!(sync.as_mut().poll(context).is_pending());
             std::task::Poll::Ready(())
@@ -178,29 +179,29 @@ fn a_crash_during_a_sync_may_lose_its_bytes() {
     let mut kept = BTreeSet::new();
     for seed in 0..100 {
         let env = Env::new(seed);
-        let disk = env.seams().disk;
+        let disk = env.env().disk;
         env.block_on(async {
             disk.open("log", true).unwrap();
             disk.sync_dir().await.unwrap();
         });
         env.crash_after_polls(1);
-        let answer = env.run(async {
+        let result = env.run(async {
             let file = disk.open("log", false).unwrap();
             file.write_at(0, b"x").unwrap();
             file.sync().await
         });
-        assert!(matches!(answer, Err(Stopped::Crashed)));
+        assert!(matches!(result, Err(Stopped::Crashed)));
         kept.insert(env.disk.contents()["log"].len());
     }
     assert_eq!(kept, BTreeSet::from([0, 1]));
 }
 
 #[test]
-fn directory_changes_survive_up_to_some_point_in_their_order() {
+fn crash_keeps_a_prefix_of_directory_changes() {
     let mut outcomes = BTreeSet::new();
     for seed in 0..200 {
         let env = Env::new(seed);
-        let disk = env.seams().disk;
+        let disk = env.env().disk;
         env.block_on(async {
             let file = disk.open("a", true).unwrap();
             file.write_at(0, b"a").unwrap();
@@ -212,7 +213,7 @@ fn directory_changes_survive_up_to_some_point_in_their_order() {
             assert_eq!(disk.list().unwrap(), ["c"]);
         });
         env.crash();
-        outcomes.insert(env.seams().disk.list().unwrap().concat());
+        outcomes.insert(env.env().disk.list().unwrap().concat());
     }
     assert_eq!(outcomes, BTreeSet::from(["a", "b", "bc", "c"].map(String::from)));
 }
@@ -220,7 +221,7 @@ fn directory_changes_survive_up_to_some_point_in_their_order() {
 #[test]
 fn a_power_cut_takes_effect_at_the_operation() {
     let env = Env::new(9);
-    let disk = env.seams().disk;
+    let disk = env.env().disk;
     env.disk.set_sync_nanos(0, 0);
     env.block_on(async {
         disk.open("log", true).unwrap();
@@ -228,7 +229,7 @@ fn a_power_cut_takes_effect_at_the_operation() {
     });
     env.crash_after_operations(2);
     let executor = env.executor.clone();
-    let answer = env.run(async move {
+    let result = env.run(async move {
         let file = disk.open("log", false).unwrap();
         for (at, powered) in [(0, true), (1, true), (2, false), (3, false)] {
             if at % 2 == 0 {
@@ -240,24 +241,24 @@ fn a_power_cut_takes_effect_at_the_operation() {
         }
         std::future::pending::<()>().await;
     });
-    assert_eq!(answer, Err(Stopped::Crashed));
+    assert_eq!(result, Err(Stopped::Crashed));
     assert_eq!(env.disk.contents()["log"], [0], "the second write and sync came after the cut");
 }
 
 #[test]
-fn failures_on_demand() {
+fn injected_disk_faults() {
     let env = Env::new(4);
-    let disk = env.seams().disk;
+    let disk = env.env().disk;
     env.block_on(async {
         let file = disk.open("log", true).unwrap();
-        env.disk.set_faults(Faults { capacity_bytes: Some(10), ..Faults::default() });
+        env.disk.set_faults(DiskFaults { capacity_bytes: Some(10), ..DiskFaults::default() });
         file.write_at(0, &[7; 10]).unwrap();
         assert!(file.write_at(5, &[8; 6]).unwrap_err().to_string().contains("ENOSPC"));
         assert!(file.set_len(11).is_err());
-        env.disk.set_faults(Faults { write_error_after: Some(1), ..Faults::default() });
+        env.disk.set_faults(DiskFaults { write_error_after: Some(1), ..DiskFaults::default() });
         file.write_at(0, &[1]).unwrap();
         assert!(file.write_at(0, &[2]).unwrap_err().to_string().contains("EIO"));
-        env.disk.set_faults(Faults { sync_error_after: Some(0), ..Faults::default() });
+        env.disk.set_faults(DiskFaults { sync_error_after: Some(0), ..DiskFaults::default() });
         assert!(file.sync().await.is_err());
         file.sync().await.unwrap();
         disk.sync_dir().await.unwrap();

@@ -1,5 +1,8 @@
-//! A store's dealings with the other stores: the tasks that keep its liveness, take in what Raft groups
-//! send, and let their time pass.
+//! The background tasks of a store that has peers.
+//!
+//! The liveness task requests, grants and withdraws support ([`crate::liveness`]). The Raft task
+//! receives Raft messages, generates ticks and runs the group commit loop. A single-node store
+//! starts these tasks only when it gets its first peer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -7,85 +10,89 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_kv::env::{Channel, Clock, Disk, Env, NodeId};
 use cairn_kv::hlc::Hlc;
-use cairn_kv::seam::{Channel, Clock, Disk, Env, NodeId};
 use cairn_kv::{Result, Timestamp, injected};
 use futures_util::FutureExt;
 use parking_lot::RwLock;
 use prost::Message as _;
 use tokio::sync::Notify;
 
-use crate::driver::Work;
-use crate::exchange::Reach;
-use crate::liveness::{LivenessMessage, Now, Terms};
+use crate::driver::WorkItem;
+use crate::liveness::{ClockReading, LivenessMessage, StoreLiveness};
 use crate::message::{FRAME_BYTES, RaftFrame};
-use crate::store::{Inner, StoreConfig};
+use crate::message_handling::TickScope;
+use crate::store::{StoreConfig, StoreInner};
 use crate::support_file::SupportFile;
 
-/// How often Raft groups look whether they have a leader, and whether followers lack something.
+/// Interval at which Raft groups check for a missing leader and for lagging followers.
 pub(crate) const TICK: Duration = Duration::from_millis(25);
 
-/// The same where the last look has found all in order: what changes that is noticed at once ([`Cluster::stir`]).
-const QUIET_TICK: Duration = Duration::from_millis(500);
+/// Tick interval after a tick that found nothing to do. [`Cluster::wake_ticker`] restores the
+/// normal interval immediately.
+const IDLE_TICK: Duration = Duration::from_millis(500);
 
-/// A log sync that takes longer lets the store ask for support no more: who cannot write cannot lead. With the support that it
-/// has by then that is 700 ms, which leaves time for an election within the second.
-pub(crate) const HUNG_NANOS: u64 = 200_000_000;
+/// If a log sync takes longer than this, the store stops requesting support, because a store that
+/// cannot write cannot lead. Its support then expires 700 ms after the sync began, which leaves
+/// time for an election within 1 s.
+pub(crate) const DISK_STALL_NANOS: u64 = 200_000_000;
 
-/// How often it looks meanwhile whether the sync is through: one that was only slow costs no lease while any support is left.
-const HUNG_LOOK_NANOS: u64 = 10_000_000;
+/// Interval for checking whether a stalled sync has finished. A sync that was merely slow then
+/// costs no lease, as long as some support remains.
+const DISK_STALL_POLL_NANOS: u64 = 10_000_000;
 
-/// So many times as long as support lasts others have to be heard by a store that has started: its streams have to be there, and what it
-/// had promised them has to end before they get a new epoch.
-const FIRST_HEARING: u32 = 3;
+/// Grace period after startup before a peer counts as unresponsive, in multiples of the support
+/// duration. Connections must be established, and earlier promises must expire before the peer gets
+/// a new epoch.
+const STARTUP_GRACE_FACTOR: u32 = 3;
 
-/// What a store knows of the others.
+/// A store's state about its peers, shared with the background tasks.
 pub(crate) struct Cluster {
-    pub(crate) terms: RwLock<Terms>,
-    /// The stores of the other replicas of this one's ranges.
+    pub(crate) liveness: RwLock<StoreLiveness>,
+    /// The other stores that have replicas of this store's ranges.
     pub(crate) peers: RwLock<BTreeSet<NodeId>>,
-    /// Whether there are, or were, others: then the tasks run.
-    is_met: AtomicBool,
-    meeting: tokio::sync::Mutex<()>,
-    /// Monotonic time by which all that live have been heard.
-    heard_by: AtomicU64,
-    /// Monotonic time at which the log sync under way began, plus one; zero: none is.
+    /// Whether the store has ever had peers. If so, the background tasks are running.
+    has_peers: AtomicBool,
+    start_lock: tokio::sync::Mutex<()>,
+    /// Monotonic time at which the startup grace period ends.
+    grace_ends_nanos: AtomicU64,
+    /// Monotonic start time of the current log sync plus 1, or zero if none is running.
     sync_began: AtomicU64,
-    /// Monotonic time at which something that was gathered is to be sent ([`crate::quorum`]).
-    gathers_until: AtomicU64,
-    /// The second of monotonic time in which the log was last told of a clock that is ahead.
-    warned_in: AtomicU64,
-    tick_waits: AtomicBool,
-    /// The last tick has found nothing to do, nor to wait for.
-    is_quiet: AtomicBool,
-    /// The next tick is for all ranges.
-    is_for_all: AtomicBool,
-    /// It is not so any more.
-    stirred: Arc<Notify>,
-    /// The log's queue has work.
-    pub(crate) work_waits: Arc<Notify>,
+    /// Monotonic time at which batched appends must be sent ([`crate::append_batching`]).
+    append_deadline: AtomicU64,
+    /// The monotonic second in which the last clock offset warning was logged.
+    last_warning_second: AtomicU64,
+    tick_pending: AtomicBool,
+    /// True if the last tick found nothing to do or wait for.
+    is_idle: AtomicBool,
+    /// True if the next tick must visit all ranges.
+    tick_all: AtomicBool,
+    /// Notified when `is_idle` is cleared.
+    idle_ended: Arc<Notify>,
+    /// Notified when work is queued for the Raft loop.
+    pub(crate) work_queued: Arc<Notify>,
 }
 
 impl Cluster {
-    pub(crate) fn new(terms: Terms) -> Cluster {
+    pub(crate) fn new(liveness: StoreLiveness) -> Cluster {
         Cluster {
-            terms: RwLock::new(terms),
+            liveness: RwLock::new(liveness),
             peers: RwLock::default(),
-            is_met: AtomicBool::new(false),
-            meeting: tokio::sync::Mutex::new(()),
-            heard_by: AtomicU64::new(u64::MAX),
+            has_peers: AtomicBool::new(false),
+            start_lock: tokio::sync::Mutex::new(()),
+            grace_ends_nanos: AtomicU64::new(u64::MAX),
             sync_began: AtomicU64::new(0),
-            gathers_until: AtomicU64::new(u64::MAX),
-            warned_in: AtomicU64::new(u64::MAX),
-            tick_waits: AtomicBool::new(false),
-            is_quiet: AtomicBool::new(false),
-            is_for_all: AtomicBool::new(false),
-            stirred: Arc::default(),
-            work_waits: Arc::default(),
+            append_deadline: AtomicU64::new(u64::MAX),
+            last_warning_second: AtomicU64::new(u64::MAX),
+            tick_pending: AtomicBool::new(false),
+            is_idle: AtomicBool::new(false),
+            tick_all: AtomicBool::new(false),
+            idle_ended: Arc::default(),
+            work_queued: Arc::default(),
         }
     }
 
-    pub(crate) fn sync_begins(&self, nanos: u64) {
+    pub(crate) fn sync_started(&self, nanos: u64) {
         self.sync_began.store(nanos + 1, Ordering::Relaxed);
     }
 
@@ -93,97 +100,102 @@ impl Cluster {
         self.sync_began.store(0, Ordering::Relaxed);
     }
 
-    pub(crate) fn gathers_until(&self, nanos: Option<u64>) {
-        self.gathers_until.store(nanos.unwrap_or(u64::MAX), Ordering::Relaxed);
+    pub(crate) fn set_append_deadline(&self, nanos: Option<u64>) {
+        self.append_deadline.store(nanos.unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
-    /// The tick that was handed in is done; `is_quiet`: there was nothing to do, nor to wait for.
-    pub(crate) fn ticked(&self, is_quiet: bool) {
-        self.is_quiet.store(is_quiet, Ordering::Relaxed);
-        self.tick_waits.store(false, Ordering::Relaxed);
+    /// Records that the queued tick has run, and whether it found the store idle.
+    pub(crate) fn tick_finished(&self, is_idle: bool) {
+        self.is_idle.store(is_idle, Ordering::Relaxed);
+        self.tick_pending.store(false, Ordering::Relaxed);
     }
 
-    /// There may be something to do again, or to wait for.
-    pub(crate) fn stir(&self) {
-        if self.is_quiet.load(Ordering::Relaxed) && self.is_quiet.swap(false, Ordering::Relaxed) {
-            self.stirred.notify_one();
+    /// Restores the normal tick interval, because there may be work again.
+    pub(crate) fn wake_ticker(&self) {
+        if self.is_idle.load(Ordering::Relaxed) && self.is_idle.swap(false, Ordering::Relaxed) {
+            self.idle_ended.notify_one();
         }
     }
 
-    /// The same in all ranges.
-    fn stir_all(&self) {
-        self.is_for_all.store(true, Ordering::SeqCst);
-        self.stir();
+    /// Like [`Cluster::wake_ticker`], and makes the next tick visit all ranges.
+    fn wake_all_ranges(&self) {
+        self.tick_all.store(true, Ordering::SeqCst);
+        self.wake_ticker();
     }
 
-    /// Whether there are, or were, other stores.
-    pub(crate) fn has_met(&self) -> bool {
-        self.is_met.load(Ordering::Relaxed)
+    /// Returns whether the store has ever had peers.
+    pub(crate) fn has_peers(&self) -> bool {
+        self.has_peers.load(Ordering::Relaxed)
     }
 
-    /// [`crate::Store::is_silent`].
-    pub(crate) fn is_silent(&self, node: NodeId, clock: &dyn Clock) -> bool {
+    /// See [`crate::Store::is_unresponsive`].
+    pub(crate) fn is_unresponsive(&self, node: NodeId, clock: &dyn Clock) -> bool {
         if !self.peers.read().contains(&node) {
             return false;
         }
-        let terms = self.terms.read();
-        terms.supports(node).is_none()
-            && (terms.has_promised(node) || clock.monotonic_nanos() >= self.heard_by.load(Ordering::Relaxed))
+        let liveness = self.liveness.read();
+        liveness.supports(node).is_none()
+            && (liveness.has_promised(node)
+                || clock.monotonic_nanos() >= self.grace_ends_nanos.load(Ordering::Relaxed))
     }
 
-    fn is_hung(&self, nanos: u64) -> bool {
+    fn is_disk_stalled(&self, nanos: u64) -> bool {
         let began = self.sync_began.load(Ordering::Relaxed);
-        began != 0 && nanos + 1 >= began + HUNG_NANOS
+        began != 0 && nanos + 1 >= began + DISK_STALL_NANOS
     }
 }
 
-/// Whether a store has had to do with others: it may have promised them something.
-pub(crate) fn has_met_others(disk: &dyn Disk) -> Result<bool> {
+/// Returns whether the store has ever had peers, and so may have promised support.
+pub(crate) fn had_peers(disk: &dyn Disk) -> Result<bool> {
     SupportFile::exists(disk)
 }
 
-/// Opens the support file and begins a new life in it; `is_whole`: with replicas of all keys.
-pub(crate) async fn begin_terms(
+/// Opens the support file and durably starts a new incarnation. `mark_has_all_keys` says whether
+/// the store has replicas of the whole key space.
+pub(crate) async fn start_incarnation(
     env: &Env,
     config: &StoreConfig,
     hlc: &Hlc,
-    is_whole: bool,
-) -> Result<(SupportFile, Terms)> {
-    let (mut file, kept) = SupportFile::open(&*env.disk).await?;
-    let mut terms = Terms::begin(kept.as_deref(), config.liveness, Now::read(hlc, &*env.clock))?;
-    if is_whole {
-        terms.has_all_keys();
+    has_all_keys: bool,
+) -> Result<(SupportFile, StoreLiveness)> {
+    let (mut file, persisted) = SupportFile::open(&*env.disk).await?;
+    let mut liveness =
+        StoreLiveness::recover(persisted.as_deref(), config.liveness, ClockReading::read(hlc, &*env.clock))?;
+    if has_all_keys {
+        liveness.mark_has_all_keys();
     }
-    file.write(&terms.keep(), injected!(config.faults, skip_support_sync)).await?;
-    Ok((file, terms))
+    file.write(&liveness.encode_durable_state(), injected!(config.faults, skip_support_sync)).await?;
+    Ok((file, liveness))
 }
 
-/// Starts the tasks.
-pub(crate) fn start(inner: &Arc<Inner>, file: SupportFile) {
-    inner.cluster.is_met.store(true, Ordering::SeqCst);
-    let hearing = (inner.config.liveness.support * FIRST_HEARING).as_nanos() as u64;
-    inner.cluster.heard_by.store(inner.env.clock.monotonic_nanos() + hearing, Ordering::Relaxed);
+/// Starts the liveness, Raft and snapshot tasks.
+pub(crate) fn start(inner: &Arc<StoreInner>, file: SupportFile) {
+    inner.cluster.has_peers.store(true, Ordering::SeqCst);
+    let grace = (inner.config.liveness.support * STARTUP_GRACE_FACTOR).as_nanos() as u64;
+    inner.cluster.grace_ends_nanos.store(inner.env.clock.monotonic_nanos() + grace, Ordering::Relaxed);
     let runtime = &inner.env.runtime;
-    runtime.spawn_dedicated("liveness", Box::pin(keep_alive(Arc::downgrade(inner), file)));
-    runtime.spawn_dedicated("raft", Box::pin(receive(Arc::downgrade(inner))));
+    runtime.spawn_dedicated("liveness", Box::pin(run_liveness(Arc::downgrade(inner), file)));
+    runtime.spawn_dedicated("raft", Box::pin(run_raft(Arc::downgrade(inner))));
     runtime.spawn("snapshots", Box::pin(crate::snapshot::run(Arc::downgrade(inner))));
 }
 
-/// Asks for support, gives it and withdraws it, until the store has gone or failed.
-async fn keep_alive(weak: Weak<Inner>, mut file: SupportFile) {
+/// The liveness task. Requests, grants and withdraws support until the store is dropped or fails.
+async fn run_liveness(weak: Weak<StoreInner>, mut file: SupportFile) {
     let Some(env) = weak.upgrade().map(|inner| inner.env.clone()) else { return };
-    let (mut turns, mut timer) = (BTreeMap::new(), None);
+    let (mut schedule, mut timer) = (BTreeMap::new(), None);
     loop {
         let Some(inner) = weak.upgrade() else { return };
         if inner.queue.lock().failed {
             return;
         }
-        let next_ask = ask_in_turn(&inner, &mut turns);
-        // Support is withdrawn as soon as it has ended.
-        let ends_in = inner.cluster.terms.read().ends_in(inner.now_for_liveness());
+        let next_request = send_heartbeats(&inner, &mut schedule);
+        // Wake up in time to withdraw support as soon as it expires.
+        let ends_in = inner.cluster.liveness.read().next_expiration(inner.read_clocks());
         drop(inner);
-        let due = env.clock.monotonic_nanos() + next_ask.min(ends_in.unwrap_or(next_ask)).as_nanos() as u64;
-        // One that is due too early wakes for nothing, once; a new one for each message costs more.
+        let due =
+            env.clock.monotonic_nanos() + next_request.min(ends_in.unwrap_or(next_request)).as_nanos() as u64;
+        // Reuse a timer that fires too early. One spurious wake-up is cheaper than a new timer per
+        // message.
         if timer.as_ref().is_none_or(|(at, _)| due < *at) {
             let pause = due.saturating_sub(env.clock.monotonic_nanos());
             timer = Some((due, env.runtime.sleep(Duration::from_nanos(pause))));
@@ -198,170 +210,187 @@ async fn keep_alive(weak: Weak<Inner>, mut file: SupportFile) {
             timer = None;
         }
         let mut frames = Vec::from_iter(frame);
-        // All that came meanwhile, for one write: on a slow disk they would else come faster than they go.
+        // Handle all queued frames with one write. Otherwise a slow disk could not keep up with
+        // them.
         while let Some(frame) = env.transport.receive(Channel::Liveness).now_or_never() {
             frames.push(frame);
         }
         let Some(inner) = weak.upgrade() else { return };
-        let changed = change_terms(&inner, &mut file, frames, &mut turns).await;
+        let changed = step_liveness(&inner, &mut file, frames, &mut schedule).await;
         if let Err(error) = changed {
-            // A promise that cannot be kept must not be made, nor a read served by a clock that is wrong.
+            // The store must not promise support that it cannot persist, or serve reads with a
+            // faulty clock.
             inner.fail(&error);
         }
     }
 }
 
-/// When a store asks each other one.
-type Turns = BTreeMap<NodeId, Turn>;
+/// Heartbeat state for each peer.
+type HeartbeatSchedule = BTreeMap<NodeId, HeartbeatState>;
 
 #[derive(Default)]
-struct Turn {
-    /// Monotonic nanoseconds of the next request.
+struct HeartbeatState {
+    /// Monotonic time of the next request, in nanoseconds.
     next: u64,
-    /// Requests since anybody was last heard.
-    asked: u32,
+    /// Requests sent to this peer since a message last arrived from any peer.
+    unanswered: u32,
 }
 
-impl Turn {
-    /// Whether the store may have gone deaf: then it asks only for a sign of life, and not that a promise be prolonged, which would keep
-    /// others from replacing it. Requests are counted and not time, so that a store which stood still itself has no doubts; and it
-    /// loses nothing by others that are slow, as it asks again as soon as it hears one of them.
-    fn is_in_doubt(&self) -> bool {
-        self.asked > 1
+impl HeartbeatState {
+    /// Returns whether this store may be unable to receive messages. It then asks only for a
+    /// response and not for extended support, which would keep other stores from replacing it as
+    /// leader.
+    ///
+    /// This counts requests rather than time, so a pause of this process does not trigger it. Slow
+    /// peers do no harm either, because the store requests support again as soon as any of them
+    /// responds.
+    fn may_be_isolated(&self) -> bool {
+        self.unanswered > 1
     }
 }
 
-/// Asks those for support whose turn it is; how long until it is the next one's.
-fn ask_in_turn(inner: &Inner, turns: &mut Turns) -> Duration {
-    let (heartbeat, now) = (inner.config.liveness.heartbeat, inner.now_for_liveness());
+/// Sends the support requests that are due. Returns the time until the next one.
+fn send_heartbeats(inner: &StoreInner, schedule: &mut HeartbeatSchedule) -> Duration {
+    let (heartbeat, now) = (inner.config.liveness.heartbeat, inner.read_clocks());
     let peers = inner.cluster.peers.read();
-    turns.retain(|peer, _| peers.contains(peer));
-    let mut next_ask = now.nanos + heartbeat.as_nanos() as u64;
+    schedule.retain(|peer, _| peers.contains(peer));
+    let mut next_request = now.nanos + heartbeat.as_nanos() as u64;
     for peer in &*peers {
-        let turn = turns.entry(*peer).or_default();
-        if now.nanos >= turn.next {
-            if inner.cluster.is_hung(now.nanos) {
-                turn.next = now.nanos + HUNG_LOOK_NANOS;
+        let heartbeat_state = schedule.entry(*peer).or_default();
+        if now.nanos >= heartbeat_state.next {
+            if inner.cluster.is_disk_stalled(now.nanos) {
+                heartbeat_state.next = now.nanos + DISK_STALL_POLL_NANOS;
             } else {
-                turn.next = now.nanos + heartbeat.as_nanos() as u64;
-                turn.asked = turn.asked.saturating_add(1);
-                let ask = inner.cluster.terms.read().ask(*peer, now);
-                let heard_until = if turn.is_in_doubt() { 0 } else { ask.heard_until };
-                send(inner, *peer, &LivenessMessage { heard_until, ..ask });
+                heartbeat_state.next = now.nanos + heartbeat.as_nanos() as u64;
+                heartbeat_state.unanswered = heartbeat_state.unanswered.saturating_add(1);
+                let request = inner.cluster.liveness.read().request(*peer, now);
+                let acked_until = if heartbeat_state.may_be_isolated() { 0 } else { request.acked_until };
+                send(inner, *peer, &LivenessMessage { acked_until, ..request });
             }
         }
-        next_ask = next_ask.min(turn.next);
+        next_request = next_request.min(heartbeat_state.next);
     }
-    Duration::from_nanos(next_ask - now.nanos)
+    Duration::from_nanos(next_request - now.nanos)
 }
 
-/// Takes in messages, withdraws what has ended; makes durable what has changed, then says so. An error is
-/// why the store must stop.
-async fn change_terms(
-    inner: &Arc<Inner>,
+/// Processes liveness messages and withdraws expired support. Persists any changes before sending
+/// responses. An error is fatal to the store.
+async fn step_liveness(
+    inner: &Arc<StoreInner>,
     file: &mut SupportFile,
     frames: Vec<(NodeId, Bytes)>,
-    turns: &mut Turns,
+    schedule: &mut HeartbeatSchedule,
 ) -> Result<(), String> {
-    let now = inner.now_for_liveness();
-    let mut terms = inner.cluster.terms.read().clone();
-    let before = terms.keep();
-    let has_withdrawn = terms.withdraw(now);
+    let now = inner.read_clocks();
+    let mut liveness = inner.cluster.liveness.read().clone();
+    let before = liveness.encode_durable_state();
+    let has_withdrawn = liveness.withdraw(now);
     if has_withdrawn {
-        // Whom this store may vote for now must serve above what it had promised (R10).
+        // A candidate that this store may now vote for must serve above the withdrawn support's
+        // expiration (invariant `liveness-support`).
         inner.hlc.observe(now.hlc);
     }
     if !frames.is_empty() {
-        for turn in turns.values_mut() {
-            *turn = Turn { next: if turn.is_in_doubt() { 0 } else { turn.next }, asked: 0 };
+        for heartbeat_state in schedule.values_mut() {
+            *heartbeat_state = HeartbeatState {
+                next: if heartbeat_state.may_be_isolated() { 0 } else { heartbeat_state.next },
+                unanswered: 0,
+            };
         }
     }
-    let mut answers = BTreeMap::new();
-    // Any store of the cluster may ask: it may have been given a replica that this one has not heard of.
+    let mut responses = BTreeMap::new();
+    // Accept requests from any store. It may have received a replica that this store does not know
+    // about yet.
     for (from, frame) in frames {
         match LivenessMessage::decode(frame) {
-            // The last answer says all.
-            Ok(message) => answers.extend(terms.receive(from, &message, now).map(|answer| (from, answer))),
+            // A later response to the same store supersedes earlier ones.
+            Ok(message) => {
+                responses.extend(liveness.receive(from, &message, now).map(|response| (from, response)))
+            }
             Err(error) => tracing::warn!(from, %error, "undecodable liveness message"),
         }
     }
-    // As soon as it is measured: each further request for support would keep the others from replacing this store.
+    // Stop as soon as a bad clock is detected. Each further support request would delay this
+    // store's replacement.
     let stores = inner.cluster.peers.read().len() + 1;
-    let off = terms.is_off_by(stores, now);
+    let offset = liveness.majority_offset_micros(stores, now);
     let tolerated = inner.config.liveness.tolerated_offset_micros();
-    if off > tolerated {
+    if offset > tolerated {
         return Err(format!(
             "this node's clock is off by at least {} ms from those of most nodes; {} ms are tolerated",
-            off / 1000,
+            offset / 1000,
             tolerated / 1000
         ));
     }
-    let has_begun = terms.begun() != inner.cluster.terms.read().begun();
-    let after = terms.keep();
+    let has_new_support = liveness.support_starts() != inner.cluster.liveness.read().support_starts();
+    let after = liveness.encode_durable_state();
     if after != before {
         let faults = inner.config.faults;
         let written = file.write(&after, injected!(faults, skip_support_sync)).await;
         written.map_err(|error| format!("the support file: {error}"))?;
     }
-    *inner.cluster.terms.write() = terms;
-    let terms = inner.cluster.terms.read();
-    // The other ranges are looked after where it matters: there may be very many.
+    *inner.cluster.liveness.write() = liveness;
+    let liveness = inner.cluster.liveness.read();
+    // Update only lease ranges here. There may be very many other ranges, and they are updated on
+    // demand.
     let (ranges, leases) = (inner.ranges(), inner.leases.read());
-    for (_, fortification) in ranges.captains().iter().filter_map(|captain| leases.get(captain)) {
-        fortification.update(&terms);
+    for (_, fortification) in ranges.lease_ranges().iter().filter_map(|lease_range| leases.get(lease_range)) {
+        fortification.update(&liveness);
     }
     drop(leases);
-    // Of two stores one asks of its own accord, and the other with its answers: three messages a heartbeat in place of
-    // four, and fewer wake-ups.
-    let (now, heartbeat) = (inner.now_for_liveness(), inner.config.liveness.heartbeat.as_nanos() as u64);
-    for (to, answer) in &mut answers {
-        if let Some(turn) = turns.get_mut(to)
-            && turn.next <= now.nanos + heartbeat / 2
-            && !inner.cluster.is_hung(now.nanos)
+    // Piggyback our own request on the response if it is nearly due. A pair of stores then
+    // exchanges 3 messages per heartbeat instead of 4.
+    let (now, heartbeat) = (inner.read_clocks(), inner.config.liveness.heartbeat.as_nanos() as u64);
+    for (to, response) in &mut responses {
+        if let Some(heartbeat_state) = schedule.get_mut(to)
+            && heartbeat_state.next <= now.nanos + heartbeat / 2
+            && !inner.cluster.is_disk_stalled(now.nanos)
         {
-            *turn = Turn { next: now.nanos + heartbeat * 5 / 4, asked: 1 };
-            *answer = terms.ask_too(*to, *answer, now);
+            *heartbeat_state = HeartbeatState { next: now.nanos + heartbeat * 5 / 4, unanswered: 1 };
+            *response = liveness.piggyback_request(*to, *response, now);
         }
     }
-    drop(terms);
-    // A follower whose support ends or begins anew has to say once more whom it follows.
-    if has_withdrawn || has_begun {
-        inner.cluster.stir_all();
+    drop(liveness);
+    // When support ends or begins again, followers must fortify their leaders again.
+    if has_withdrawn || has_new_support {
+        inner.cluster.wake_all_ranges();
     }
-    for (to, answer) in answers {
-        send(inner, to, &answer);
+    for (to, response) in responses {
+        send(inner, to, &response);
     }
     Ok(())
 }
 
-fn send(inner: &Inner, to: NodeId, message: &LivenessMessage) {
-    // A closed store serves nothing: others are not to wait for its last flush, and for half a second behind that.
-    let message = LivenessMessage { ask: message.ask.filter(|_| !inner.is_closed()), ..*message };
+fn send(inner: &StoreInner, to: NodeId, message: &LivenessMessage) {
+    // A closed store serves nothing, so it requests no support. Otherwise peers would wait for its
+    // final flush and another 500 ms.
+    let message = LivenessMessage { request: message.request.filter(|_| !inner.is_closed()), ..*message };
     inner.env.transport.send(to, Channel::Liveness, message.encode_to_vec().into());
 }
 
-/// Drives the log with what arrives, with what this store's own tasks have queued, and with time that passes: on a
-/// thread of its own, which reads the streams of the other stores too, so that a follower's part in a commit wakes nobody
-/// else.
-async fn receive(weak: Weak<Inner>) {
+/// The Raft task. Runs the Raft loop for incoming messages, locally queued work and ticks.
+///
+/// It has a dedicated thread that also reads the peers' streams, so a follower handles a commit
+/// without waking another thread.
+async fn run_raft(weak: Weak<StoreInner>) {
     let Some(env) = weak.upgrade().map(|inner| inner.env.clone()) else { return };
     let mut last_tick = env.clock.monotonic_nanos();
     let mut last_sweep = last_tick;
     loop {
         let Some(inner) = weak.upgrade() else { return };
-        let stirred = Arc::clone(&inner.cluster.stirred);
-        let work_waits = Arc::clone(&inner.cluster.work_waits);
-        let is_quiet = inner.cluster.is_quiet.load(Ordering::Relaxed);
-        let gathers_until = inner.cluster.gathers_until.load(Ordering::Relaxed);
+        let idle_ended = Arc::clone(&inner.cluster.idle_ended);
+        let work_queued = Arc::clone(&inner.cluster.work_queued);
+        let is_idle = inner.cluster.is_idle.load(Ordering::Relaxed);
+        let append_deadline = inner.cluster.append_deadline.load(Ordering::Relaxed);
         drop(inner);
-        let between = if is_quiet { QUIET_TICK } else { TICK }.as_nanos() as u64;
-        let pause = (last_tick + between).min(gathers_until).saturating_sub(env.clock.monotonic_nanos());
+        let interval = if is_idle { IDLE_TICK } else { TICK }.as_nanos() as u64;
+        let pause = (last_tick + interval).min(append_deadline).saturating_sub(env.clock.monotonic_nanos());
         let mut frame = tokio::select! {
             biased;
             frame = env.transport.receive(Channel::Raft) => Some(frame),
-            () = stirred.notified() => continue,
-            () = work_waits.notified() => {
-                // Sees what has arrived, which goes before.
+            () = idle_ended.notified() => continue,
+            () = work_queued.notified() => {
+                // Let the transport read first, because incoming messages take priority.
                 env.runtime.yield_now().await;
                 env.transport.receive(Channel::Raft).now_or_never()
             }
@@ -372,85 +401,91 @@ async fn receive(weak: Weak<Inner>) {
             return;
         }
         let (mut work, mut bytes) = (Vec::new(), 0);
-        // All that came meanwhile, for one record of the log.
+        // Take all queued frames, so that they share one log record.
         while let Some((from, received)) = frame {
             bytes += received.len();
-            if let Some(frame) = inner.received(from, received) {
-                work.push(Work::Receive { from, frame });
+            if let Some(frame) = inner.accept_frame(from, received) {
+                work.push(WorkItem::Receive { from, frame });
             }
             let more = bytes < FRAME_BYTES;
             frame = if more { env.transport.receive(Channel::Raft).now_or_never() } else { None };
         }
         let now = env.clock.monotonic_nanos();
-        if now >= last_tick + between {
+        if now >= last_tick + interval {
             last_tick = now;
-            if !inner.cluster.tick_waits.swap(true, Ordering::Relaxed) {
-                let reach = if inner.cluster.is_for_all.swap(false, Ordering::SeqCst) {
-                    Reach::All
-                } else if now >= last_sweep + QUIET_TICK.as_nanos() as u64 {
-                    Reach::Due
+            if !inner.cluster.tick_pending.swap(true, Ordering::Relaxed) {
+                let scope = if inner.cluster.tick_all.swap(false, Ordering::SeqCst) {
+                    TickScope::All
+                } else if now >= last_sweep + IDLE_TICK.as_nanos() as u64 {
+                    TickScope::Due
                 } else {
-                    Reach::Awake
+                    TickScope::Awake
                 };
-                if reach != Reach::Awake {
+                if scope != TickScope::Awake {
                     last_sweep = now;
                 }
-                work.push(Work::Tick { reach });
+                work.push(WorkItem::Tick { scope });
             }
         }
-        if now >= gathers_until {
-            // Somebody else may be driving, and for long.
-            inner.cluster.gathers_until(None);
-            work.push(Work::Send);
+        if now >= append_deadline {
+            // Clear the deadline here, because another task may be running the loop for a long
+            // time.
+            inner.cluster.set_append_deadline(None);
+            work.push(WorkItem::SendBatchedAppends);
         }
-        inner.hand_in(work);
+        inner.enqueue(work);
         inner.drive().await;
     }
 }
 
-impl Inner {
-    /// A frame that was received, if it can be taken.
-    fn received(&self, from: NodeId, bytes: Bytes) -> Option<RaftFrame> {
+impl StoreInner {
+    /// Decodes a frame and observes its clock reading. Returns `None` if the frame is invalid or
+    /// its clock is too far ahead.
+    fn accept_frame(&self, from: NodeId, bytes: Bytes) -> Option<RaftFrame> {
         match RaftFrame::decode_frame(bytes) {
             Ok(frame) => self.observe(Timestamp(frame.hlc)).then_some(frame),
             Err(error) => {
-                tracing::warn!(from, %error, "a frame is not taken");
+                tracing::warn!(from, %error, "dropped an undecodable Raft frame");
                 None
             }
         }
     }
 
-    /// A store that has been alone is about to have to do with others.
-    pub(crate) async fn meet_others(self: &Arc<Self>) -> Result<()> {
-        let _turn = self.cluster.meeting.lock().await;
-        if self.cluster.has_met() {
+    /// Starts store liveness and the background tasks, before a single-node store gets its first
+    /// peer.
+    pub(crate) async fn enable_peers(self: &Arc<Self>) -> Result<()> {
+        let _guard = self.cluster.start_lock.lock().await;
+        if self.cluster.has_peers() {
             return Ok(());
         }
-        let (file, terms) =
-            begin_terms(&self.env, &self.config, &self.hlc, self.ranges().are_whole()).await?;
-        *self.cluster.terms.write() = terms;
+        let (file, liveness) =
+            start_incarnation(&self.env, &self.config, &self.hlc, self.ranges().cover_all_keys()).await?;
+        *self.cluster.liveness.write() = liveness;
         start(self, file);
         Ok(())
     }
 
-    /// How far ahead of use the clock's bound is made durable (R11).
+    /// Returns how far ahead of the clock its durable bound is set (invariant `clock-bound`).
     pub(crate) fn hlc_lead_micros(&self) -> u64 {
         let lead = self.config.hlc_lead_micros;
-        if self.cluster.has_met() { lead.min(self.config.liveness.max_offset_micros / 2) } else { lead }
+        if self.cluster.has_peers() { lead.min(self.config.liveness.max_offset_micros / 2) } else { lead }
     }
 
-    /// Takes over another node's reading of its clock; false for one that no clock within its limits
-    /// can show. No bound needs to be raised for it: what this node then hands out is below one, and after
-    /// a restart it is like any node that has not heard of the reading yet.
+    /// Advances the hybrid clock to another node's reading. Returns false if the reading exceeds
+    /// the maximum clock offset.
+    ///
+    /// The durable bound need not be raised. Timestamps issued later are still below a durable
+    /// bound, and after a restart this node is like any node that has not yet seen the reading.
     pub(crate) fn observe(&self, seen: Timestamp) -> bool {
-        // By the wall: the hybrid clock shows what it was told before, and would be led away step by step.
+        // Compare with the wall clock. The hybrid clock includes earlier readings and could be
+        // dragged forward step by step.
         let wall = Timestamp::from_micros(self.env.clock.wall_micros());
         let limit = wall.add_micros(self.config.liveness.max_offset_micros);
         if seen > limit {
-            // Each of that node's messages shows it.
+            // Warn at most once per second, because every message from that node fails this check.
             let second = self.env.clock.monotonic_nanos() / 1_000_000_000;
-            if self.cluster.warned_in.swap(second, Ordering::Relaxed) != second {
-                tracing::warn!(%seen, %limit, "a node's clock is further ahead than clocks may be");
+            if self.cluster.last_warning_second.swap(second, Ordering::Relaxed) != second {
+                tracing::warn!(%seen, %limit, "rejected a remote clock reading that exceeds the maximum offset");
             }
             return false;
         }

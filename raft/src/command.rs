@@ -1,17 +1,17 @@
-//! What stands in a range's log entries and in the `local` family.
+//! The payloads of Raft log entries, and the range metadata stored in the `local` column family.
 //!
-//! An entry's payload is a fixed header and a body:
+//! A payload has a fixed header and a body:
 //!
-//! | bytes | what |
+//! | bytes | contents |
 //! |---|---|
 //! | 0 | format version |
-//! | 1 | kind: command, lease, descriptor, split, merge or mark |
-//! | 2–9 | sequence of the lease under which it was evaluated |
-//! | 10–17 | lease index: rises from command to command of a lease |
-//! | 18– | body: [`Effects`], [`LeaseGrant`], [`RangeDescriptor`], [`Split`], [`Merge`] or [`Mark`], protocol buffers |
+//! | 1 | kind: command, lease, descriptor, split, merge or descriptor update |
+//! | 2–9 | sequence number of the lease under which it was evaluated |
+//! | 10–17 | lease index, which increases with each command under a lease |
+//! | 18– | protocol buffer: [`Effects`], [`LeaseGrant`], [`RangeDescriptor`], [`Split`], [`Merge`] or [`DescriptorUpdate`] |
 //!
-//! A descriptor is the context of a change of Raft's configuration, which is what stands in the entry.
-//! The empty payload is raft-rs's own, at the start of a term.
+//! A descriptor payload is carried as the context of a Raft configuration change. An empty payload
+//! is the entry that raft-rs appends at the start of a term.
 
 use std::collections::BTreeMap;
 
@@ -26,33 +26,36 @@ use crate::record::le64;
 use crate::segment::Identity;
 use crate::store::FIRST_RANGE;
 
-/// Payload format of all entries but those that the following ones are for.
+/// Base payload format, used unless one of the formats below applies.
 pub const PAYLOAD_FORMAT: u8 = 1;
 
-/// Format of a split that makes a crew: a binary that knows of no crews must not apply it.
-pub const CREW_PAYLOAD_FORMAT: u8 = 2;
+/// Format of a split that creates a shard. A binary without shards must not apply it.
+pub const SHARD_PAYLOAD_FORMAT: u8 = 2;
 
 /// Format of a merge.
 pub const MERGE_PAYLOAD_FORMAT: u8 = 3;
 
-/// Format of a mark, and of a split that nobody has asked for.
-pub const BOUNDARY_PAYLOAD_FORMAT: u8 = 4;
+/// Format of a descriptor update, and of an automatic split.
+pub const SPLIT_REASON_PAYLOAD_FORMAT: u8 = 4;
 
-/// Format of a mark that speaks of crews: the newest that this binary applies.
-pub const REGROUP_PAYLOAD_FORMAT: u8 = 5;
+/// Format of a descriptor update that changes the shard or lease spans. This is the newest format
+/// that this binary applies.
+pub const REASSIGN_PAYLOAD_FORMAT: u8 = 5;
 
-/// Newest format of the values this crate keeps in `local`, save descriptors.
+/// Newest format of this crate's values in `local`, other than descriptors.
 pub const LOCAL_FORMAT: u32 = 1;
 
-/// Format of the descriptor of a range with bounds: a binary that takes each range for all of the keys must not open the store.
+/// Descriptor format for a range with bounds. A binary that assumes a single range must not open
+/// the store.
 pub const BOUNDED_FORMAT: u32 = 2;
 
-/// Format of the descriptor of a range that says why it begins where it does. A binary that left that out
-/// would judge merges otherwise than the other replicas.
-pub const BOUNDARY_FORMAT: u32 = 4;
+/// Descriptor format with a split reason. A binary that dropped the field would decide merges
+/// differently from the other replicas.
+pub const SPLIT_REASON_FORMAT: u32 = 4;
 
-/// Format of the descriptor of a range that has changed its crew, or has a [`Roll`]: the newest that this binary reads.
-pub const REGROUP_FORMAT: u32 = 5;
+/// Descriptor format for a range that has changed shards or has [`LeaseSpans`]. This is the newest
+/// format that this binary reads.
+pub const REASSIGN_FORMAT: u32 = 5;
 
 const HEADER_BYTES: usize = 18;
 const KIND_COMMAND: u8 = 1;
@@ -60,16 +63,15 @@ const KIND_LEASE: u8 = 2;
 const KIND_DESCRIPTOR: u8 = 3;
 const KIND_SPLIT: u8 = 4;
 const KIND_MERGE: u8 = 5;
-const KIND_MARK: u8 = 6;
+const KIND_DESCRIPTOR_UPDATE: u8 = 6;
 
-/// An entry's payload, decoded.
+/// A decoded entry payload.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Payload {
-    /// Sequence of the lease it was proposed under.
+    /// Sequence number of the lease under which the entry was proposed.
     pub lease_sequence: u64,
-    /// Its place among that lease's commands (R7).
+    /// Position among the commands of that lease (invariant `apply-at-most-once`).
     pub lease_index: u64,
-    /// What it does.
     pub body: Body,
 }
 
@@ -78,153 +80,152 @@ pub struct Payload {
 pub enum Body {
     /// An evaluated command.
     Command(Effects),
-    /// A new lease, in place of the one with the header's sequence.
+    /// A new lease that replaces the one named in the header.
     Lease(LeaseGrant),
-    /// The descriptor that a change of replicas leads to.
+    /// The descriptor that results from a membership change.
     Descriptor(RangeDescriptor),
-    /// The range becomes two.
     Split(Split),
-    /// The range takes in the one behind it.
     Merge(Merge),
-    /// Something else of its descriptor changes.
-    Mark(Mark),
+    DescriptorUpdate(DescriptorUpdate),
 }
 
-/// What a range is split into.
+/// Splits a range in two.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Split {
-    /// The range itself, which keeps the keys before.
+    /// The existing range, which keeps the keys below the split key.
     #[prost(message, required, tag = "1")]
     pub left: RangeDescriptor,
-    /// The new one.
+    /// The new range.
     #[prost(message, required, tag = "2")]
     pub right: RangeDescriptor,
-    /// The lease that the new one begins under: whoever splits it off goes on there. Earlier builds did not say one.
+    /// The new range's first lease, held by the proposer of the split. Older binaries did not set
+    /// it.
     #[prost(message, optional, tag = "3")]
     pub lease: Option<LeaseGrant>,
-    /// No block of intents that goes beyond the left part begins before this key; empty: any may.
+    /// Every intent block that crosses the split key starts at or after this key. Empty if unknown.
     #[prost(bytes = "bytes", tag = "4")]
     pub blocks_from: Bytes,
 }
 
-/// What two ranges become.
+/// Merges a range into its left neighbour.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Merge {
-    /// The left one, with the keys of both.
+    /// The left range after the merge.
     #[prost(message, required, tag = "1")]
-    pub whole: RangeDescriptor,
-    /// The right one, as it ends.
+    pub merged: RangeDescriptor,
+    /// The right range's final descriptor.
     #[prost(message, required, tag = "2")]
     pub right: RangeDescriptor,
-    /// The last entry of the right one's log that does anything. All of its replicas have it.
+    /// Index of the last entry in the right range's log that has any effect. All of its replicas
+    /// have this entry.
     #[prost(uint64, tag = "3")]
     pub index: u64,
-    /// Its term.
+    /// Term of that entry.
     #[prost(uint64, tag = "4")]
     pub term: u64,
 }
 
-/// A change of a descriptor that leaves bounds and replicas as they are.
+/// A descriptor change that affects neither bounds nor replicas.
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Mark {
-    /// The reason for the range's first key.
-    #[prost(enumeration = "Boundary", tag = "1")]
-    pub boundary: i32,
-    /// The captain that it has from now on; zero: the same.
+pub struct DescriptorUpdate {
+    /// The new split reason.
+    #[prost(enumeration = "SplitReason", tag = "1")]
+    pub split_reason: i32,
+    /// The range's new lease range, or zero to keep its shard.
     #[prost(uint64, tag = "2")]
-    pub crew: RangeId,
-    /// With that, [`RangeDescriptor::since`].
+    pub shard: RangeId,
+    /// The new [`RangeDescriptor::reassigned_at`], if the shard changes.
     #[prost(uint64, tag = "3")]
-    pub since: u64,
-    /// Another roll.
+    pub reassigned_at: u64,
+    /// New lease spans, if they change.
     #[prost(message, optional, tag = "4")]
-    pub roll: Option<Roll>,
+    pub lease_spans: Option<LeaseSpans>,
 }
 
-/// The keys that a captain's last lease stands for.
+/// The key spans covered by a lease range's most recent lease.
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Roll {
-    /// Ascending; none where the crew has all keys, and no range of it has ever changed it. Earlier builds asked only for the latter.
+pub struct LeaseSpans {
+    /// Spans in key order. Empty if the shard has all keys and none of its ranges was ever
+    /// reassigned. Older binaries checked only the second condition.
     #[prost(message, repeated, tag = "1")]
-    pub spans: Vec<RollSpan>,
-    /// The sequence of the last lease that stood for keys which the one before did not.
+    pub spans: Vec<LeaseSpan>,
+    /// Sequence number of the last lease that covered keys which its predecessor did not.
     #[prost(uint64, tag = "2")]
-    pub grown_in: u64,
+    pub last_expanded_sequence: u64,
 }
 
-/// Keys of a [`Roll`].
+/// One span of [`LeaseSpans`].
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct RollSpan {
-    /// The first one.
+pub struct LeaseSpan {
+    /// Inclusive start key.
     #[prost(bytes = "bytes", tag = "1")]
     pub start: Bytes,
-    /// The first one behind them; empty: no bound.
+    /// Exclusive end key. Empty means unbounded.
     #[prost(bytes = "bytes", tag = "2")]
     pub end: Bytes,
-    /// [`RangeDescriptor::since`] of their ranges.
+    /// The [`RangeDescriptor::reassigned_at`] of the ranges in this span.
     #[prost(uint64, tag = "3")]
-    pub since: u64,
+    pub reassigned_at: u64,
 }
 
-/// Why a range begins where it does.
+/// Why a range starts at its start key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
-pub enum Boundary {
-    /// Somebody has asked for it: it stays until somebody asks otherwise. All others go when they are of no use any more.
-    Asked = 0,
-    /// A range had grown too large.
+pub enum SplitReason {
+    /// A manual split, which remains until a manual merge. The other kinds are merged away when no
+    /// longer useful.
+    Manual = 0,
+    /// The range had grown too large.
     Size = 1,
-    /// A range had too much to do.
+    /// The range had too much load.
     Load = 2,
-    /// It was asked for in a span that has been cleared for good since.
+    /// A manual split in a span that has since been dropped.
     Dropped = 3,
 }
 
 /// A new lease.
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]
 pub struct LeaseGrant {
-    /// Its sequence.
+    /// Sequence number of the lease.
     #[prost(uint64, tag = "1")]
     pub sequence: u64,
-    /// Replica that holds it.
+    /// Id of the replica that holds the lease.
     #[prost(uint64, tag = "2")]
     pub holder: u64,
-    /// Nothing was served under it below.
+    /// Start timestamp. Earlier leases served only below it.
     #[prost(uint64, tag = "3")]
     pub start: u64,
 }
 
-/// Encodes a command. [`set_lease_position`] completes it when its order is known.
+/// Encodes a command. The caller fills in its lease index later with [`set_lease_position`].
 pub fn encode_command(lease_sequence: u64, effects: &Effects) -> Vec<u8> {
     encode(KIND_COMMAND, lease_sequence, effects)
 }
 
-/// Encodes a lease that follows the one with `previous` as its sequence.
+/// Encodes a lease that replaces the one with sequence number `previous`.
 pub fn encode_lease(previous: u64, grant: &LeaseGrant) -> Vec<u8> {
     encode(KIND_LEASE, previous, grant)
 }
 
-/// Encodes a descriptor, for a change at this place in a lease.
+/// Encodes the new descriptor of a membership change.
 pub fn encode_change(lease_sequence: u64, lease_index: u64, descriptor: &RangeDescriptor) -> Vec<u8> {
     let mut payload = encode(KIND_DESCRIPTOR, lease_sequence, descriptor);
     set_lease_position(&mut payload, lease_sequence, lease_index);
     payload
 }
 
-/// Encodes a split, at this place in a lease.
 pub fn encode_split(lease_sequence: u64, lease_index: u64, split: &Split) -> Vec<u8> {
     let mut payload = encode(KIND_SPLIT, lease_sequence, split);
-    if split.right.is_captain() {
-        payload[0] = CREW_PAYLOAD_FORMAT;
+    if split.right.is_lease_range() {
+        payload[0] = SHARD_PAYLOAD_FORMAT;
     }
-    if split.right.boundary() != Boundary::Asked {
-        payload[0] = BOUNDARY_PAYLOAD_FORMAT;
+    if split.right.split_reason() != SplitReason::Manual {
+        payload[0] = SPLIT_REASON_PAYLOAD_FORMAT;
     }
     set_lease_position(&mut payload, lease_sequence, lease_index);
     payload
 }
 
-/// Encodes a merge, at this place in a lease.
 pub fn encode_merge(lease_sequence: u64, lease_index: u64, merge: &Merge) -> Vec<u8> {
     let mut payload = encode(KIND_MERGE, lease_sequence, merge);
     payload[0] = MERGE_PAYLOAD_FORMAT;
@@ -232,26 +233,22 @@ pub fn encode_merge(lease_sequence: u64, lease_index: u64, merge: &Merge) -> Vec
     payload
 }
 
-/// Encodes a mark, at this place in a lease.
-pub fn encode_mark(lease_sequence: u64, lease_index: u64, mark: &Mark) -> Vec<u8> {
-    let mut payload = encode(KIND_MARK, lease_sequence, mark);
-    let is_of_crews = mark.crew != 0 || mark.roll.is_some();
-    payload[0] = if is_of_crews { REGROUP_PAYLOAD_FORMAT } else { BOUNDARY_PAYLOAD_FORMAT };
+pub fn encode_descriptor_update(lease_sequence: u64, lease_index: u64, update: &DescriptorUpdate) -> Vec<u8> {
+    let mut payload = encode(KIND_DESCRIPTOR_UPDATE, lease_sequence, update);
+    let changes_shard = update.shard != 0 || update.lease_spans.is_some();
+    payload[0] = if changes_shard { REASSIGN_PAYLOAD_FORMAT } else { SPLIT_REASON_PAYLOAD_FORMAT };
     set_lease_position(&mut payload, lease_sequence, lease_index);
     payload
 }
 
-/// Whether a payload is a split's.
 pub fn is_split(payload: &[u8]) -> bool {
     payload.get(1) == Some(&KIND_SPLIT)
 }
 
-/// Whether a payload is a merge's.
 pub fn is_merge(payload: &[u8]) -> bool {
     payload.get(1) == Some(&KIND_MERGE)
 }
 
-/// Whether a payload that is not empty is a command's.
 pub fn is_command(payload: &[u8]) -> bool {
     payload.get(1) == Some(&KIND_COMMAND)
 }
@@ -261,24 +258,24 @@ fn encode(kind: u8, lease_sequence: u64, body: &impl Message) -> Vec<u8> {
     payload.extend_from_slice(&[PAYLOAD_FORMAT, kind]);
     payload.extend_from_slice(&lease_sequence.to_le_bytes());
     payload.extend_from_slice(&[0; 8]);
-    body.encode(&mut payload).expect("a Vec grows");
+    body.encode(&mut payload).expect("encoding into a Vec cannot fail");
     payload
 }
 
-/// Gives a command its place in a lease.
+/// Sets the lease sequence number and lease index in an encoded payload.
 pub fn set_lease_position(payload: &mut [u8], lease_sequence: u64, lease_index: u64) {
     payload[2..10].copy_from_slice(&lease_sequence.to_le_bytes());
     payload[10..HEADER_BYTES].copy_from_slice(&lease_index.to_le_bytes());
 }
 
-/// The lease sequence and lease index of a payload.
+/// Returns the lease sequence number and lease index of a payload.
 pub fn lease_position(payload: &[u8]) -> Result<(u64, u64)> {
     check_header(payload)?;
     Ok((le64(&payload[2..]), le64(&payload[10..])))
 }
 
 impl Payload {
-    /// Decodes a payload that is not empty.
+    /// Decodes a non-empty payload.
     pub fn decode(payload: &[u8]) -> Result<Payload> {
         let (lease_sequence, lease_index) = lease_position(payload)?;
         let body = &payload[HEADER_BYTES..];
@@ -288,7 +285,9 @@ impl Payload {
             KIND_DESCRIPTOR => Body::Descriptor(decode_descriptor(body)?),
             KIND_SPLIT => Body::Split(Split::decode(body).map_err(undecodable)?),
             KIND_MERGE => Body::Merge(Merge::decode(body).map_err(undecodable)?),
-            KIND_MARK => Body::Mark(Mark::decode(body).map_err(undecodable)?),
+            KIND_DESCRIPTOR_UPDATE => {
+                Body::DescriptorUpdate(DescriptorUpdate::decode(body).map_err(undecodable)?)
+            }
             kind => return Err(Error::Corruption(format!("log entry of unknown kind {kind}"))),
         };
         Ok(Payload { lease_sequence, lease_index, body })
@@ -297,8 +296,8 @@ impl Payload {
 
 fn check_header(payload: &[u8]) -> Result<()> {
     match payload.first() {
-        Some(&format) if format > REGROUP_PAYLOAD_FORMAT => {
-            Err(Error::NewerFormat { found: format.into(), supported: REGROUP_PAYLOAD_FORMAT.into() })
+        Some(&format) if format > REASSIGN_PAYLOAD_FORMAT => {
+            Err(Error::NewerFormat { found: format.into(), supported: REASSIGN_PAYLOAD_FORMAT.into() })
         }
         Some(_) if payload.len() >= HEADER_BYTES => Ok(()),
         _ => Err(Error::Corruption("log entry shorter than its header".into())),
@@ -309,7 +308,7 @@ fn undecodable(error: prost::DecodeError) -> Error {
     Error::Corruption(format!("log entry does not decode: {error}"))
 }
 
-/// How far a range's state machine has come; written to `local` in the batch of each entry.
+/// A range's applied state. It is written to `local` in the same batch as the applied entries.
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]
 pub struct RangeState {
     /// [`LOCAL_FORMAT`] of the writer.
@@ -318,32 +317,33 @@ pub struct RangeState {
     /// Index of the last entry applied.
     #[prost(uint64, tag = "2")]
     pub index: u64,
-    /// Its term.
+    /// Term of that entry.
     #[prost(uint64, tag = "3")]
     pub term: u64,
-    /// Sequence of the lease in force; zero: none yet.
+    /// Sequence number of the current lease, or zero if there has been none.
     #[prost(uint64, tag = "4")]
     pub lease_sequence: u64,
-    /// Lease index of the last command applied under it.
+    /// Lease index of the last command applied under that lease.
     #[prost(uint64, tag = "5")]
     pub lease_index: u64,
-    /// Replica that holds it.
+    /// Id of the replica that holds the lease.
     #[prost(uint64, tag = "6")]
     pub lease_holder: u64,
-    /// Its start.
+    /// Start timestamp of the lease.
     #[prost(uint64, tag = "7")]
     pub lease_start: u64,
-    /// The range that has taken this one in; zero: none has. Such a state stays, so that nothing that is late brings the range back.
+    /// The range that this one was merged into, or zero. The state of a merged range is kept so
+    /// that late messages cannot re-create it.
     #[prost(uint64, tag = "8")]
-    pub taken_in_by: RangeId,
-    /// The generation of that one from then on.
+    pub merged_into: RangeId,
+    /// Generation of `merged_into` after the merge.
     #[prost(uint64, tag = "9")]
-    pub taken_in_at: u64,
+    pub merge_generation: u64,
 }
 
 impl RangeState {
-    /// That of a range which a split has just made.
-    pub fn of_new_range(lease: Option<LeaseGrant>) -> RangeState {
+    /// Returns the initial state of a range created by a split.
+    pub fn after_split(lease: Option<LeaseGrant>) -> RangeState {
         let LeaseGrant { sequence, holder, start } = lease.unwrap_or_default();
         RangeState {
             format: LOCAL_FORMAT,
@@ -354,77 +354,82 @@ impl RangeState {
         }
     }
 
-    /// Of a range that a split has made, and that has applied nothing yet: the replica that leads its first term. It needs
-    /// no election, as everybody's vote in that term is its.
+    /// Returns the leader of the first term, if a split created this range and it has applied
+    /// nothing yet. That leader needs no election, because all replicas start with their vote cast
+    /// for it.
     pub fn first_leader(&self) -> Option<u64> {
         (self.index == 0 && self.lease_sequence > 0).then_some(self.lease_holder)
     }
 }
 
-/// A range: its bounds and replicas. Kept in `local` under its start key.
+/// A range's bounds and replicas. Stored in `local` under the range's start key.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RangeDescriptor {
     /// [`LOCAL_FORMAT`] of the writer.
     #[prost(uint32, tag = "1")]
     pub format: u32,
-    /// Identity.
     #[prost(uint64, tag = "2")]
     pub range: RangeId,
-    /// First key.
+    /// Inclusive start key.
     #[prost(bytes = "bytes", tag = "3")]
     pub start: Bytes,
-    /// First key behind it; empty: no bound.
+    /// Exclusive end key. Empty means unbounded.
     #[prost(bytes = "bytes", tag = "4")]
     pub end: Bytes,
-    /// Rises with every change of bounds or replicas.
+    /// Incremented by every change to the descriptor.
     #[prost(uint64, tag = "5")]
     pub generation: u64,
-    /// Its replicas.
     #[prost(message, repeated, tag = "6")]
     pub replicas: Vec<ReplicaDescriptor>,
-    /// No replica has had this number or a higher one. Zero: not said, the highest there is counts.
+    /// Lowest replica id that has never been used. If zero, it is derived from the highest current
+    /// id.
     #[prost(uint64, tag = "7")]
     pub next_replica: u64,
-    /// [`RangeDescriptor::captain`]; zero: the first range.
+    /// The shard's lease range, or zero for the first range. See [`RangeDescriptor::lease_range`].
     #[prost(uint64, tag = "8")]
-    pub crew: RangeId,
-    /// Why it begins where it does.
-    #[prost(enumeration = "Boundary", tag = "9")]
-    pub boundary: i32,
-    /// When it, or a range that had some of its keys, last went to another crew: the earlier one has served nothing above. Zero: never.
-    /// For no key does it ever fall.
+    pub shard: RangeId,
+    /// Why the range starts at `start`.
+    #[prost(enumeration = "SplitReason", tag = "9")]
+    pub split_reason: i32,
+    /// When this range, or a predecessor with some of its keys, last moved to another shard. The
+    /// previous shard served nothing above this timestamp. Zero if it never moved. For any given
+    /// key, the value never decreases.
     #[prost(uint64, tag = "12")]
-    pub since: u64,
-    /// Of a captain, the keys of its crew.
+    pub reassigned_at: u64,
+    /// For a lease range, the keys of its shard.
     #[prost(message, optional, tag = "13")]
-    pub roll: Option<Roll>,
+    pub lease_spans: Option<LeaseSpans>,
 }
 
 impl RangeDescriptor {
-    /// The range whose lease stands for this one: `together`.
-    pub fn captain(&self) -> RangeId {
-        if self.crew == 0 { FIRST_RANGE } else { self.crew }
+    /// Returns the range whose lease covers this one, which also identifies the shard. See the
+    /// `colocation` module.
+    pub fn lease_range(&self) -> RangeId {
+        if self.shard == 0 { FIRST_RANGE } else { self.shard }
     }
 
-    /// Whether its lease stands for others, too.
-    pub fn is_captain(&self) -> bool {
-        self.captain() == self.range
+    /// Returns whether this range's lease covers its shard.
+    pub fn is_lease_range(&self) -> bool {
+        self.lease_range() == self.range
     }
 
-    /// Whether the other range is no more. Generations rise with each range that has a key, and a range keeps its first one: so it is a
-    /// part of this one by now, or of one that this was split from.
-    pub fn succeeds(&self, other: &RangeDescriptor) -> bool {
+    /// Returns whether this descriptor proves that `other` no longer exists.
+    ///
+    /// A key's generation increases with each range that owns it, and a range never gives up its
+    /// start key. If this range is newer and contains that key, `other` was merged into it or into
+    /// a range that it was split from.
+    pub fn supersedes(&self, other: &RangeDescriptor) -> bool {
         self.range != other.range
             && self.generation > other.generation
             && in_span(&other.start, &self.start, &self.end)
     }
 
-    /// The stores that have replicas, and what these do there.
+    /// Returns the role of each store that has a replica.
     pub fn members(&self) -> BTreeMap<u64, ReplicaRole> {
         self.replicas.iter().map(|replica| (replica.store, replica.role())).collect()
     }
 
-    /// Whether two ranges have keys in common.
+    /// Returns whether the two ranges share any keys.
     pub fn overlaps(&self, other: &RangeDescriptor) -> bool {
         let begins_before_end =
             |a: &RangeDescriptor, b: &RangeDescriptor| b.end.is_empty() || a.start < b.end;
@@ -432,48 +437,46 @@ impl RangeDescriptor {
     }
 }
 
-/// A replica that was removed from this store. Kept in `local` for ever, or until a later one of its range is removed.
+/// Records that a replica was removed from this store. It stays in `local` until the tombstone of a
+/// later replica of the same range replaces it.
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub(crate) struct RemovedReplica {
-    /// Its identity within the range.
+pub(crate) struct ReplicaTombstone {
+    /// Id of the removed replica.
     #[prost(uint64, tag = "1")]
     pub(crate) replica: u64,
-    /// The range, as far as it had applied.
+    /// The last descriptor that the replica applied.
     #[prost(message, required, tag = "2")]
     pub(crate) descriptor: RangeDescriptor,
 }
 
-/// A copy of a range.
+/// One replica of a range.
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]
 pub struct ReplicaDescriptor {
-    /// Identity within the range; never reused. It is the Raft id.
+    /// The replica id, which is also its Raft node id. Never reused within the range.
     #[prost(uint64, tag = "1")]
     pub replica: u64,
-    /// Store that has it.
     #[prost(uint64, tag = "2")]
     pub store: u64,
-    /// Part in Raft's configuration.
     #[prost(enumeration = "ReplicaRole", tag = "3")]
     pub role: i32,
 }
 
-/// A replica's part in Raft's configuration.
+/// A replica's role in the Raft configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum ReplicaRole {
-    /// Votes.
     Voter = 0,
-    /// Follows.
+    /// Receives the log but does not vote.
     Learner = 1,
-    /// Votes in the old configuration only, while a change is under way.
+    /// In a joint configuration, votes only in the old configuration.
     VoterOutgoing = 2,
-    /// Becomes a learner when the change is complete.
+    /// Votes in the old configuration and becomes a learner when the joint configuration ends.
     LearnerNext = 3,
-    /// Votes in the new configuration only, while a change is under way.
+    /// In a joint configuration, votes only in the new configuration.
     VoterIncoming = 4,
 }
 
-/// The engine's record of whose it is, against the log's [`Identity`].
+/// The store identity in the engine, which must match the log's [`Identity`].
 #[derive(Clone, PartialEq, ::prost::Message)]
 struct StoredIdentity {
     #[prost(uint32, tag = "1")]
@@ -510,7 +513,7 @@ pub fn decode_range_state(range: RangeId, value: &[u8]) -> Result<RangeState> {
 pub fn decode_descriptor(value: &[u8]) -> Result<RangeDescriptor> {
     let descriptor = RangeDescriptor::decode(value)
         .map_err(|_| Error::Corruption("local: undecodable range descriptor".into()))?;
-    if (BOUNDED_FORMAT..=REGROUP_FORMAT).contains(&descriptor.format) {
+    if (BOUNDED_FORMAT..=REASSIGN_FORMAT).contains(&descriptor.format) {
         return Ok(descriptor);
     }
     check_local_format(descriptor.format)?;

@@ -1,12 +1,11 @@
-//! Looking at the log of a stopped store: a dump that a person can read, and a check. Neither
-//! changes the directory.
+//! Read-only tools for the log of a stopped store: a human-readable dump and an integrity check.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use cairn_kv::effects::Effects;
 use cairn_kv::engine::Engine;
-use cairn_kv::seam::Disk;
+use cairn_kv::env::Disk;
 use cairn_kv::{Error, Result, Timestamp};
 use prost_011::Message as _;
 use raft::eraftpb::{ConfChangeV2, EntryType};
@@ -15,29 +14,29 @@ use crate::RangeId;
 use crate::command::{Body, Payload, ReplicaDescriptor, Split};
 use crate::log::{LiveSegments, Replay, scan};
 use crate::open::{LocalState, mismatch};
-use crate::record::{Item, Items, Marker, RecordHeader, RecordKind, SnapshotId};
+use crate::record::{Item, Items, RecordHeader, RecordKind, RedoMarker, SnapshotId};
 use crate::segment::{self, Identity, Segment, SegmentHeader, live_name, spare_name};
 use crate::store::StoreError;
 
-/// What a check found in a sound log.
+/// Summary of a log that passed the integrity check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogSummary {
-    /// Whose log it is.
     pub identity: Identity,
-    /// Live segments.
+    /// Number of live segments.
     pub segments: usize,
-    /// Records in them.
+    /// Number of records in the live segments.
     pub records: u64,
-    /// First and last entry by range, of those not truncated; first > last where there is none.
+    /// First and last untruncated index of each range. The first exceeds the last if the range has
+    /// no entries.
     pub ranges: BTreeMap<RangeId, (u64, u64)>,
     /// The HLC's durable bound.
     pub hlc_bound: Timestamp,
-    /// Number that the next record gets.
+    /// Number of the next record to be written.
     pub next_number: u64,
 }
 
-/// Writes a line for each segment and record, and one for each item of a record. Corruption ends
-/// the dump with an error that names file and offset, behind everything that precedes it.
+/// Writes one line for each segment, record and item. On corruption, dumps everything before it and
+/// returns an error with the file and offset.
 pub fn dump_log(disk: &dyn Disk, out: &mut dyn Write) -> Result<()> {
     for &number in &segment::list(disk)?.spares {
         let name = spare_name(number);
@@ -83,7 +82,8 @@ pub fn dump_log(disk: &dyn Disk, out: &mut dyn Write) -> Result<()> {
     }
 }
 
-/// Reads the whole log, every entry decoded, as recovery would. An error names file and offset.
+/// Reads the whole log and decodes every entry, as recovery would. An error names the file and
+/// offset.
 pub fn check_log(disk: &dyn Disk) -> Result<LogSummary> {
     let live = LiveSegments::default();
     let mut replay = Replay::new(live);
@@ -94,9 +94,9 @@ pub fn check_log(disk: &dyn Disk) -> Result<LogSummary> {
             if let Item::Entry { range, index, entry_type, data, .. } = item
                 && !data.is_empty()
             {
-                payload_of(entry_type, data).map_err(|e| {
-                    let place = format!("log file {}, offset {offset}", segment.name());
-                    Error::Corruption(format!("{place}: entry {index} of range {range}: {e}"))
+                decode_entry_payload(entry_type, data).map_err(|e| {
+                    let location = format!("log file {}, offset {offset}", segment.name());
+                    Error::Corruption(format!("{location}: entry {index} of range {range}: {e}"))
                 })?;
             }
         }
@@ -117,7 +117,7 @@ pub fn check_log(disk: &dyn Disk) -> Result<LogSummary> {
     })
 }
 
-/// Whether an engine's own state can be read and is that of the log of `identity`.
+/// Checks that the engine's local state is readable and belongs to the store `identity`.
 pub fn check_engine(engine: &dyn Engine, identity: Identity) -> Result<(), StoreError> {
     match LocalState::read(engine)?.identity {
         Some(own) if own != identity => Err(mismatch(&identity, &own)),
@@ -126,7 +126,7 @@ pub fn check_engine(engine: &dyn Engine, identity: Identity) -> Result<(), Store
 }
 
 fn line(out: &mut dyn Write, text: std::fmt::Arguments<'_>) -> Result<()> {
-    writeln!(out, "{text}").map_err(|_| Error::Io("the dump's reader is gone".into()))
+    writeln!(out, "{text}").map_err(|_| Error::Io("could not write the log dump".into()))
 }
 
 fn describe(item: &Item<'_>) -> String {
@@ -134,7 +134,7 @@ fn describe(item: &Item<'_>) -> String {
         Item::Entry { range, index, term, entry_type, data, .. } => {
             let what = match (entry_type, data) {
                 (0, []) => "start of term".into(),
-                (entry_type, data) => match payload_of(entry_type, data) {
+                (entry_type, data) => match decode_entry_payload(entry_type, data) {
                     Ok(payload) => describe_payload(&payload),
                     Err(error) => error.to_string(),
                 },
@@ -149,19 +149,19 @@ fn describe(item: &Item<'_>) -> String {
         }
         Item::LastEntry { range, index } => format!("range {range} reaches up to entry {index}"),
         Item::HlcBound(bound) => format!("hlc bound {bound}"),
-        Item::Marker { range, marker: Marker::Ingest { index, term, snapshot, tables } } => {
+        Item::Marker { range, marker: RedoMarker::Ingest { index, term, snapshot, tables } } => {
             let SnapshotId { term: of, number } = snapshot;
             format!(
                 "range {range} becomes snapshot {of}.{number} of {tables} tables, behind entry {index} term {term}"
             )
         }
-        Item::Marker { range, marker: Marker::Remove { .. } } => format!("range {range} is removed"),
+        Item::Marker { range, marker: RedoMarker::Remove { .. } } => format!("range {range} is removed"),
         Item::MarkerEnd { range, .. } => format!("range {range} is flushed behind its marker"),
     }
 }
 
-/// An entry's payload; that of a change of replicas is its context.
-pub(crate) fn payload_of(entry_type: i32, data: &[u8]) -> Result<Payload> {
+/// Decodes an entry's payload. For a configuration change, the payload is in its context field.
+pub(crate) fn decode_entry_payload(entry_type: i32, data: &[u8]) -> Result<Payload> {
     if entry_type == EntryType::EntryNormal as i32 {
         return Payload::decode(data);
     }
@@ -195,11 +195,11 @@ fn describe_payload(payload: &Payload) -> String {
                 merge.right.range, merge.index
             )
         }
-        Body::Mark(mark) => {
-            let what = match (mark.crew, &mark.roll) {
-                (0, None) => format!("boundary: {:?}", mark.boundary()),
-                (0, Some(roll)) => format!("roll of {} spans", roll.spans.len()),
-                (crew, _) => format!("goes by the lease of range {crew}, above {}", Timestamp(mark.since)),
+        Body::DescriptorUpdate(mark) => {
+            let what = match (mark.shard, &mark.lease_spans) {
+                (0, None) => format!("boundary: {:?}", mark.split_reason()),
+                (0, Some(roll)) => format!("{} lease spans", roll.spans.len()),
+                (shard, _) => format!("moves to shard {shard}, above {}", Timestamp(mark.reassigned_at)),
             };
             format!("{}.{} {what}", payload.lease_sequence, payload.lease_index)
         }
@@ -213,15 +213,15 @@ fn describe_payload(payload: &Payload) -> String {
     }
 }
 
-/// A split in a line.
+/// Formats a split as one line.
 fn describe_split(split: &Split) -> String {
-    let apart = if split.right.is_captain() { ", with a lease of its own" } else { "" };
-    format!("split before {}: range {} behind it{apart}", escape(&split.right.start), split.right.range)
+    let new_shard = if split.right.is_lease_range() { ", with a lease of its own" } else { "" };
+    format!("split before {}: range {} behind it{new_shard}", escape(&split.right.start), split.right.range)
 }
 
-/// Effects in a line: keys, not values.
+/// Formats effects as one line, with keys but without values.
 fn describe_effects(effects: &Effects) -> String {
-    const SHOWN: usize = 4;
+    const MAX_KEYS_SHOWN: usize = 4;
     let mut parts = Vec::new();
     let mut list = |kind: &str, count: usize, shown: Vec<String>| {
         if count > 0 {
@@ -233,7 +233,7 @@ fn describe_effects(effects: &Effects) -> String {
             parts.push(format!("{kind} {}{more}", shown.join(", ")));
         }
     };
-    let writes = effects.writes.iter().take(SHOWN).map(|w| {
+    let writes = effects.writes.iter().take(MAX_KEYS_SHOWN).map(|w| {
         let ts = Timestamp(w.ts);
         match &w.value {
             Some(value) => format!("{} @{ts} ({} bytes)", escape(&w.key), value.len()),
@@ -242,18 +242,18 @@ fn describe_effects(effects: &Effects) -> String {
     });
     list("write", effects.writes.len(), writes.collect());
     for (kind, raw) in [("lock", &effects.locks), ("local", &effects.local)] {
-        let shown = raw.iter().take(SHOWN).map(|r| match &r.value {
+        let shown = raw.iter().take(MAX_KEYS_SHOWN).map(|r| match &r.value {
             Some(value) => format!("{} ({} bytes)", escape(&r.key), value.len()),
             None => format!("{} (removed)", escape(&r.key)),
         });
         list(kind, raw.len(), shown.collect());
     }
-    let resolves = effects.resolves.iter().take(SHOWN).map(|r| match r.commit_ts {
+    let resolves = effects.resolves.iter().take(MAX_KEYS_SHOWN).map(|r| match r.commit_ts {
         0 => format!("{}..{} aborted", escape(&r.start), escape(&r.end)),
         ts => format!("{}..{} committed @{}", escape(&r.start), escape(&r.end), Timestamp(ts)),
     });
     list("resolve", effects.resolves.len(), resolves.collect());
-    let loads = effects.loads.iter().take(SHOWN).map(|load| {
+    let loads = effects.loads.iter().take(MAX_KEYS_SHOWN).map(|load| {
         let mut keys = (None, 0);
         let read = load.for_each(|key, _| {
             keys = (keys.0.take().or_else(|| Some(escape(key))), keys.1 + 1);

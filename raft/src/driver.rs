@@ -1,19 +1,21 @@
-//! Inline group commit.
+//! The Raft loop, which implements group commit for all ranges of a store.
 //!
-//! Whoever brings work and finds the log idle takes the *seat* and drives the log on its own task:
-//! it steps Raft with all that is queued, writes and syncs one record, applies, answers. Work that
-//! arrives meanwhile is queued and makes the next batch. On an idle store a commit so crosses no
-//! thread; under load one sync serves many. After its batch the driver hands the seat to one of those in the
-//! queue: its own caller waits too, with locks that others want.
+//! A caller that submits work while the loop is idle becomes the *group commit leader* and runs the
+//! loop on its own task. It steps Raft with all queued work, writes and syncs one log record,
+//! applies the committed entries and replies. Work that arrives in the meantime forms the next
+//! batch. A commit on an idle store therefore needs no thread switch, and under load many commits
+//! share one sync. After one batch, the leader hands its role to a queued caller, because its own
+//! caller is waiting and holds locks that others need.
 //!
-//! Where there are other stores one task drives, which reads their messages too, on a thread of its own
-//! ([`crate::cluster`]): a commit waits for another store's answer in any case, which wakes that thread, and the workers,
-//! of which no sync takes one away, answer others meanwhile.
+//! If the store has peers, one task on a dedicated thread runs the loop and also reads the peers'
+//! messages ([`crate::cluster`]). A commit must wait for a peer's response anyway, which wakes that
+//! thread, and no worker thread blocks in a sync.
 //!
-//! The seat always has exactly one place: idle in the queue, in the hands of a driver, or on its
-//! way to a waiter. A driver's future that is dropped goes on as a task of its own, so what is half
-//! written is completed and nobody hangs. A seat that is dropped all the same (a panic, a runtime
-//! that ends) fails the store: what was under way has an unknown outcome.
+//! The loop state has exactly one owner at a time: the queue (when idle), the running leader, or a
+//! waiter that is being handed the role. If the leader's future is dropped, it continues as a
+//! separate task, so that a partial write completes and no caller hangs. If the state is dropped
+//! anyway, by a panic or runtime shutdown, the store fails and work in progress has an unknown
+//! outcome.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::{Future, poll_fn};
@@ -24,8 +26,8 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use cairn_kv::effects::Effects;
-use cairn_kv::growth::Growth;
-use cairn_kv::seam::{BoxFuture, NodeId};
+use cairn_kv::env::{BoxFuture, NodeId};
+use cairn_kv::stats::StatsDelta;
 use cairn_kv::thresholds::Thresholds;
 use cairn_kv::{Result, Timestamp, injected};
 use futures_util::future::join_all;
@@ -33,291 +35,315 @@ use parking_lot::Mutex;
 use raft::eraftpb::{self, Entry, EntryType, HardState};
 
 use crate::RangeId;
-use crate::closed::Lull;
-use crate::cluster::HUNG_NANOS;
-use crate::command::{Boundary, RangeDescriptor, RemovedReplica, is_split};
-use crate::entries::RangeLog;
-use crate::exchange::{Early, Reach};
+use crate::append_batching::{AppendBatch, QuorumRanking};
+use crate::closed_timestamp::IdleSet;
+use crate::cluster::DISK_STALL_NANOS;
+use crate::colocation::LocalShard;
+use crate::command::{RangeDescriptor, ReplicaTombstone, SplitReason, is_split};
 use crate::flush::flush_engine;
 use crate::log::Log;
-use crate::membership::Change;
+use crate::membership::ReplicaChange;
 use crate::message::{RaftFrame, RangeMessage};
+use crate::message_handling::{InboundMessage, TickScope};
 use crate::metrics;
-use crate::open::Together;
-use crate::quorum::{Gathered, Ranking};
-use crate::record::{BLOCK, Marker, RecordWriter};
-use crate::replica::{ApplyStats, Ended, Made, Merging, Received, Regrouping, Replica};
-use crate::store::{Applied, BlocksFrom, Inner, Lease, ProposeError, ReplicaProgress};
-use crate::together::Crew;
-use crate::waiter::{Certainty, Reply, Signal, Waiter, Waiting};
+use crate::open::RecoveredReplicas;
+use crate::range_log::RangeLog;
+use crate::record::{BLOCK, RecordWriter, RedoMarker};
+use crate::replica::{
+    ApplyStats, MergedRangeLog, NewRange, PendingMerge, Reassignment, ReceivedMessage, Replica,
+};
+use crate::store::{Applied, IntentBlockHint, Lease, ProposeError, ReplicaProgress, StoreInner};
+use crate::waiter::{CommitNotifier, Reply, Signal, WaitGuard, Waiter};
 
-/// Payload bytes that close a batch (R8): with the last command on top, a record stays below twice
-/// the largest command.
-const GROUP_BYTES: usize = crate::store::MAX_COMMAND_BYTES;
+/// Payload size at which a batch is closed (invariant `command-size-limit`). Including its last
+/// command, a record stays below twice the maximum command size.
+const MAX_BATCH_BYTES: usize = crate::store::MAX_COMMAND_BYTES;
 
-/// Segments that a range may keep for followers which lack little of it, however much the others write.
+/// Maximum number of log segments retained for a lagging follower, however few of the entries in
+/// them belong to its range.
 const SEGMENTS_FOR_FOLLOWERS: u64 = 16;
 
-/// Bytes of one range's entries that are written again at most ([`Core::carry_stranded`]): a record must hold them.
-const STRANDED_BYTES: u64 = 32 << 20;
+/// Maximum size of one range's entries that [`RaftLoop::rewrite_stranded_entries`] rewrites. They
+/// must fit in one record.
+const MAX_REWRITE_BYTES: u64 = 32 << 20;
 
-/// Bytes of received messages that may wait for the log.
+/// Maximum size of the received messages in the work queue.
 const MAX_RECEIVED_BYTES: usize = 64 << 20;
 
-/// Work for the log.
-pub(crate) enum Work {
-    /// Replicate and apply a command that was evaluated under this lease, of the range's captain.
+/// A request to the Raft loop.
+pub(crate) enum WorkItem {
+    /// Replicate and apply a command that was evaluated under `lease`, the shard's lease.
     Propose { range: RangeId, lease: Lease, payload: Vec<u8>, effects: Effects, reply: Reply },
-    /// Make a higher HLC bound durable (R11).
+    /// Persist a higher HLC bound (invariant `clock-bound`).
     RaiseBound { reply: Reply },
-    /// Drop what is flushed: range and index; and markers whose engine work is flushed, by number.
+    /// Truncate the log after a flush. `points` holds each range's flushed index, and `ended` the
+    /// numbers of the redo markers whose work is now flushed.
     Truncate { points: Vec<(RangeId, u64)>, ended: Vec<(RangeId, u64)>, reply: Reply },
     /// Change the range's replicas.
-    Change { range: RangeId, change: Change, reply: Reply },
-    /// Split the range before a key; `apart`: the right part gets a lease of its own, and this one, the captain's, ends.
+    ChangeReplicas { range: RangeId, change: ReplicaChange, reply: Reply },
+    /// Split the range at a key. If `new_shard` is set, the right-hand side starts a new shard and
+    /// the given shard lease ends.
     Split {
         range: RangeId,
         at: Bytes,
-        boundary: Boundary,
-        apart: Option<Lease>,
-        blocks: Option<BlocksFrom>,
+        split_reason: SplitReason,
+        new_shard: Option<Lease>,
+        blocks: Option<IntentBlockHint>,
         reply: Reply,
     },
-    /// Have the left range take in the right one under their captain's lease, as somebody asks for or not.
-    Merge { left: RangeId, right: RangeId, lease: Lease, is_asked: bool, reply: Reply },
-    /// Have the range begin where it does for another reason.
-    Mark { range: RangeId, boundary: Boundary, reply: Reply },
-    /// Have ranges go to another crew.
-    Regroup { regrouping: Box<Regrouping>, reply: Reply },
-    /// Say how the ranges of a crew have grown: [`crate::Store::growth`].
-    Growth { captain: RangeId, found: Arc<Mutex<BTreeMap<RangeId, Growth>>>, reply: Reply },
-    /// Say how far the range's replicas have come, where this store leads; `crew`: those of all that go by its lease.
-    Look { range: RangeId, crew: bool, seen: Arc<Mutex<Option<Vec<ReplicaProgress>>>>, reply: Reply },
-    /// Find the ranges whose thresholds are worth raising: [`crate::Store::collectable`].
-    Collectable {
-        captain: RangeId,
+    /// Merge `right` into `left` under their shard's lease.
+    Merge { left: RangeId, right: RangeId, lease: Lease, is_manual: bool, reply: Reply },
+    /// Change the range's split reason.
+    SetSplitReason { range: RangeId, split_reason: SplitReason, reply: Reply },
+    /// Move ranges to another shard.
+    Reassign { reassignment: Box<Reassignment>, reply: Reply },
+    /// Collect the size changes of a shard's ranges; see [`crate::Store::take_stats_deltas`].
+    TakeStatsDeltas { lease_range: RangeId, result: Arc<Mutex<BTreeMap<RangeId, StatsDelta>>>, reply: Reply },
+    /// Report replica progress if this store is the leader. If `shard` is set, aggregate over all
+    /// ranges of the shard.
+    GetProgress {
+        range: RangeId,
+        shard: bool,
+        result: Arc<Mutex<Option<Vec<ReplicaProgress>>>>,
+        reply: Reply,
+    },
+    /// Find the ranges whose GC thresholds are worth raising; see [`crate::Store::gc_candidates`].
+    FindGcCandidates {
+        lease_range: RangeId,
         lease: Lease,
-        wanted: Thresholds,
-        found: Arc<Mutex<Vec<Arc<RangeDescriptor>>>>,
+        target: Thresholds,
+        result: Arc<Mutex<Vec<Arc<RangeDescriptor>>>>,
         reply: Reply,
     },
-    /// What became of a snapshot that was sent. Nobody waits for it.
-    Shipped { range: RangeId, replica: u64, snapshot: Box<eraftpb::Snapshot>, staged: bool },
-    /// Nothing commits at or below the timestamp any more in this captain's crew: note and tell it.
-    Close { captain: RangeId, upto: Timestamp, reply: Reply },
-    /// Have another store's replica lead.
-    Cede { range: RangeId, to: NodeId, reply: Reply },
-    /// Messages of another store's replicas. Nobody waits for it.
+    /// Report the outcome of sending a snapshot. Has no reply.
+    SnapshotSent { range: RangeId, replica: u64, snapshot: Box<eraftpb::Snapshot>, staged: bool },
+    /// Record and broadcast a closed timestamp for a shard.
+    CloseTimestamp { lease_range: RangeId, upto: Timestamp, reply: Reply },
+    /// Transfer leadership to the replica on another store.
+    TransferLeadership { range: RangeId, to: NodeId, reply: Reply },
+    /// Handle messages from another store. Has no reply.
     Receive { from: NodeId, frame: RaftFrame },
-    /// Time has passed. Nobody waits for it.
-    Tick { reach: Reach },
-    /// What was gathered for another store is due. Nobody waits for it.
-    Send,
+    /// Run timers. Has no reply.
+    Tick { scope: TickScope },
+    /// Send batched appends that are due. Has no reply.
+    SendBatchedAppends,
 }
 
-impl Work {
+impl WorkItem {
     fn reply(&self) -> Option<&Reply> {
         match self {
-            Work::Propose { reply, .. }
-            | Work::RaiseBound { reply }
-            | Work::Truncate { reply, .. }
-            | Work::Change { reply, .. }
-            | Work::Split { reply, .. }
-            | Work::Merge { reply, .. }
-            | Work::Mark { reply, .. }
-            | Work::Regroup { reply, .. }
-            | Work::Growth { reply, .. }
-            | Work::Look { reply, .. }
-            | Work::Collectable { reply, .. }
-            | Work::Close { reply, .. }
-            | Work::Cede { reply, .. } => Some(reply),
-            Work::Receive { .. } | Work::Shipped { .. } | Work::Tick { .. } | Work::Send => None,
+            WorkItem::Propose { reply, .. }
+            | WorkItem::RaiseBound { reply }
+            | WorkItem::Truncate { reply, .. }
+            | WorkItem::ChangeReplicas { reply, .. }
+            | WorkItem::Split { reply, .. }
+            | WorkItem::Merge { reply, .. }
+            | WorkItem::SetSplitReason { reply, .. }
+            | WorkItem::Reassign { reply, .. }
+            | WorkItem::TakeStatsDeltas { reply, .. }
+            | WorkItem::GetProgress { reply, .. }
+            | WorkItem::FindGcCandidates { reply, .. }
+            | WorkItem::CloseTimestamp { reply, .. }
+            | WorkItem::TransferLeadership { reply, .. } => Some(reply),
+            WorkItem::Receive { .. }
+            | WorkItem::SnapshotSent { .. }
+            | WorkItem::Tick { .. }
+            | WorkItem::SendBatchedAppends => None,
         }
     }
 
     fn into_reply(self) -> Option<Reply> {
         match self {
-            Work::Propose { reply, .. }
-            | Work::RaiseBound { reply }
-            | Work::Truncate { reply, .. }
-            | Work::Change { reply, .. }
-            | Work::Split { reply, .. }
-            | Work::Merge { reply, .. }
-            | Work::Mark { reply, .. }
-            | Work::Regroup { reply, .. }
-            | Work::Growth { reply, .. }
-            | Work::Look { reply, .. }
-            | Work::Collectable { reply, .. }
-            | Work::Close { reply, .. }
-            | Work::Cede { reply, .. } => Some(reply),
-            Work::Receive { .. } | Work::Shipped { .. } | Work::Tick { .. } | Work::Send => None,
+            WorkItem::Propose { reply, .. }
+            | WorkItem::RaiseBound { reply }
+            | WorkItem::Truncate { reply, .. }
+            | WorkItem::ChangeReplicas { reply, .. }
+            | WorkItem::Split { reply, .. }
+            | WorkItem::Merge { reply, .. }
+            | WorkItem::SetSplitReason { reply, .. }
+            | WorkItem::Reassign { reply, .. }
+            | WorkItem::TakeStatsDeltas { reply, .. }
+            | WorkItem::GetProgress { reply, .. }
+            | WorkItem::FindGcCandidates { reply, .. }
+            | WorkItem::CloseTimestamp { reply, .. }
+            | WorkItem::TransferLeadership { reply, .. } => Some(reply),
+            WorkItem::Receive { .. }
+            | WorkItem::SnapshotSent { .. }
+            | WorkItem::Tick { .. }
+            | WorkItem::SendBatchedAppends => None,
         }
     }
 
     fn bytes(&self) -> usize {
         match self {
-            Work::Propose { payload, .. } => payload.len(),
+            WorkItem::Propose { payload, .. } => payload.len(),
             _ => self.received_bytes(),
         }
     }
 
     fn received_bytes(&self) -> usize {
         match self {
-            Work::Receive { frame, .. } => frame.messages.iter().map(|m| m.raft.len()).sum(),
+            WorkItem::Receive { frame, .. } => frame.messages.iter().map(|m| m.raft.len()).sum(),
             _ => 0,
         }
     }
 }
 
-/// Work that waits for the driver, and the seat while nobody drives.
+/// Work waiting for the Raft loop. Also holds the loop state while no task is running it.
 #[derive(Default)]
-pub(crate) struct Queue {
-    pub(crate) work: VecDeque<Work>,
-    pub(crate) idle: Option<Box<Core>>,
-    /// Bytes of the messages in `work`.
+pub(crate) struct WorkQueue {
+    pub(crate) work: VecDeque<WorkItem>,
+    pub(crate) idle: Option<Box<RaftLoop>>,
+    /// Size of the received messages in `work`.
     received_bytes: usize,
-    /// Why new proposals are refused: closed, or failed.
+    /// The reason for rejecting new proposals, if the store is closed or has failed.
     pub(crate) refusal: Option<String>,
-    /// The log has failed: not even internal work is taken.
+    /// True if the store has failed. Internal work is then rejected too.
     pub(crate) failed: bool,
 }
 
-/// What became of the leases that new leaders want.
-enum Leases {
+/// The result of trying to propose leases for new leaders.
+enum LeaseProposals {
     NoneWanted,
     Proposed,
-    /// The clock's bound must rise first.
+    /// The durable HLC bound must be raised first.
     NeedBound,
 }
 
-/// What only the driver touches.
-pub(crate) struct Core {
+/// The state of the Raft loop. Only the group commit leader accesses it.
+pub(crate) struct RaftLoop {
     pub(crate) log: Log,
     pub(crate) replicas: BTreeMap<RangeId, Replica>,
     record: RecordWriter,
-    /// Internal work of the present batch.
-    waiting: Vec<Reply>,
-    /// Answers to who has changed a descriptor in the present step. On another thread he looks at once for what he has done.
-    unpublished: Vec<(Reply, Applied)>,
-    /// How long a sync took lately.
+    /// Replies to internal work in the current batch.
+    batch_replies: Vec<Reply>,
+    /// Replies to descriptor changes in the current step. They are held until the descriptors are
+    /// published, because the caller may look for the change immediately from another thread.
+    deferred_replies: Vec<(Reply, Applied)>,
+    /// Recent log sync latency.
     pub(crate) sync_nanos: u64,
     /// Messages to other stores.
     pub(crate) outgoing: BTreeMap<NodeId, Vec<RangeMessage>>,
-    /// Those that nobody waits for.
-    pub(crate) gathered: BTreeMap<NodeId, Gathered>,
-    /// Whom leaders wait for.
-    pub(crate) ranking: Ranking,
-    /// The ranges that the present batch has to do with: no others are stepped.
+    /// Delayed appends for followers outside the fastest quorum.
+    pub(crate) batched_appends: BTreeMap<NodeId, AppendBatch>,
+    /// Determines which followers form the fastest quorum.
+    pub(crate) ranking: QuorumRanking,
+    /// The ranges involved in the current batch. Only these are stepped.
     pub(crate) touched: Vec<RangeId>,
-    /// The ranges that the next tick may find something to do for.
+    /// The ranges for which the next tick may have work.
     pub(crate) awake: BTreeSet<RangeId>,
-    /// From which monotonic time on a sweep may ([`Reach::Due`]). A range that stands there too early is ticked for nothing.
-    pub(crate) agenda: BTreeSet<(u64, RangeId)>,
-    /// What this store has of each crew.
-    pub(crate) crews: Vec<Crew>,
-    /// By captain, of crews for which a timestamp was closed here.
-    pub(crate) lulls: BTreeMap<RangeId, Lull>,
-    /// The number of the lull that began last.
-    pub(crate) last_lull: u64,
-    /// By captain, how far stores have come with a crew, while nothing has happened to any range since that was looked at.
-    pub(crate) progress: BTreeMap<RangeId, Vec<ReplicaProgress>>,
-    /// Somebody else leads a captain.
-    is_captain_new: bool,
-    /// Messages for ranges that were not here.
-    pub(crate) early: Vec<Early>,
-    /// What each store has said last, as a leader or a candidate, in ranges that are not here yet.
-    pub(crate) unanswered: BTreeMap<(RangeId, NodeId), Early>,
-    /// Ranges that were split: the next record says how far they are committed.
-    pub(crate) parents: Vec<RangeId>,
-    /// What the engine is going through, or has gone through and not flushed.
-    pub(crate) markers: BTreeMap<RangeId, Marker>,
-    /// Replicas that are none any more.
+    /// The monotonic time from which a sweep ([`TickScope::Due`]) must visit each range. An entry
+    /// that is too early only causes an unnecessary tick.
+    pub(crate) sweep_schedule: BTreeSet<(u64, RangeId)>,
+    /// The local replicas of each shard.
+    pub(crate) shards: Vec<LocalShard>,
+    /// Idle sets of the shards for which this store has closed a timestamp, by lease range.
+    pub(crate) idle_sets: BTreeMap<RangeId, IdleSet>,
+    /// Number of the most recent idle set.
+    pub(crate) last_idle_set: u64,
+    /// Cached replica progress of each shard, by lease range. Cleared on any range activity.
+    pub(crate) progress_cache: BTreeMap<RangeId, Vec<ReplicaProgress>>,
+    /// True if some lease range has a new leader.
+    shard_leader_changed: bool,
+    /// Messages for ranges that had no local replica, to be examined again in this batch.
+    pub(crate) unrouted: Vec<InboundMessage>,
+    /// The latest message from each leader or candidate in a range whose local replica does not
+    /// exist yet.
+    pub(crate) deferred: BTreeMap<(RangeId, NodeId), InboundMessage>,
+    /// Ranges that were just split. The next log record must include their commit index.
+    pub(crate) split_parents: Vec<RangeId>,
+    /// Multi-step engine operations that are in progress or not yet flushed.
+    pub(crate) markers: BTreeMap<RangeId, RedoMarker>,
+    /// Replicas to remove from this store.
     pub(crate) removals: Vec<RangeId>,
-    /// Those of them that wait for a flush, and hear nothing meanwhile.
-    pub(crate) leaving: BTreeSet<RangeId>,
-    /// Leaders' words that a snapshot is staged here.
-    pub(crate) installs: Vec<(RangeId, Received)>,
-    /// In recovery: logs of ranges that were made by splits which are to be applied again. At any time: empty ones, with the votes
-    /// that were given in ranges which are not here yet ([`crate::absent`]).
-    pub(crate) unborn: BTreeMap<RangeId, RangeLog>,
-    /// Of each range the last replica that was removed here, ever ([`crate::absent`]).
-    pub(crate) removed: BTreeMap<RangeId, RemovedReplica>,
-    /// Ranges that wait for others, which they are to take in.
+    /// Replicas whose removal is waiting for a flush. They ignore all messages.
+    pub(crate) pending_removal: BTreeSet<RangeId>,
+    /// Raft snapshot messages whose data is staged on this store.
+    pub(crate) installs: Vec<(RangeId, ReceivedMessage)>,
+    /// Logs of ranges that have no replica yet. During recovery, these belong to ranges created by
+    /// splits that still have to be replayed. At any time, an empty log holds a vote cast without a
+    /// replica ([`crate::replica_tombstone`]).
+    pub(crate) uninitialized: BTreeMap<RangeId, RangeLog>,
+    /// The tombstone of each range's most recently removed replica ([`crate::replica_tombstone`]).
+    pub(crate) tombstones: BTreeMap<RangeId, ReplicaTombstone>,
+    /// Ranges with a committed merge that is waiting for the right-hand side.
     pub(crate) to_merge: BTreeSet<RangeId>,
-    /// Merges that were proposed here.
-    pub(crate) merges: Vec<Merging>,
-    /// Ranges that others have taken in, ever, with these and their generations from then on.
-    pub(crate) gone: BTreeMap<RangeId, (RangeId, u64)>,
-    /// What may still be needed of them.
-    pub(crate) ended: BTreeMap<RangeId, Ended>,
-    /// The range that was numbered last.
+    /// Merges proposed by this store whose outcome is not yet known.
+    pub(crate) merges: Vec<PendingMerge>,
+    /// Every range that was merged away, with the range that absorbed it and that range's
+    /// generation after the merge.
+    pub(crate) merged_into: BTreeMap<RangeId, (RangeId, u64)>,
+    /// Logs of merged ranges that recovery may still need.
+    pub(crate) merged_logs: BTreeMap<RangeId, MergedRangeLog>,
+    /// The most recently allocated range id.
     pub(crate) last_range: RangeId,
 }
 
-/// What the log may forget.
+/// Log state that can be discarded after a flush.
 #[derive(Default)]
 struct Truncations {
-    /// Range, index and term.
+    /// `(range, index, term)` of each new truncation point.
     points: Vec<(RangeId, u64, u64)>,
-    /// Range and number of markers.
-    ended: Vec<(RangeId, u64)>,
-    /// Ranges that are no more, with numbers as markers have them.
-    gone: Vec<(RangeId, u64)>,
+    /// `(range, number)` of each finished redo marker.
+    ended_markers: Vec<(RangeId, u64)>,
+    /// Merged ranges whose logs can be dropped, each with a new redo marker number.
+    merged_ranges: Vec<(RangeId, u64)>,
 }
 
 impl Truncations {
     fn is_empty(&self) -> bool {
-        self.points.is_empty() && self.ended.is_empty() && self.gone.is_empty()
+        self.points.is_empty() && self.ended_markers.is_empty() && self.merged_ranges.is_empty()
     }
 }
 
-impl Inner {
-    /// Queues work that nobody waits for, for whoever drives next.
-    pub(crate) fn hand_in(&self, work: impl IntoIterator<Item = Work>) {
+impl StoreInner {
+    /// Queues work that needs no reply, for the next batch.
+    pub(crate) fn enqueue(&self, work: impl IntoIterator<Item = WorkItem>) {
         let mut queue = self.queue.lock();
         if queue.failed {
             return;
         }
         for work in work {
-            // What is dropped here is sent again.
-            if !matches!(work, Work::Receive { .. }) || queue.received_bytes <= MAX_RECEIVED_BYTES {
+            // Dropping received messages is safe, because Raft retransmits them.
+            if !matches!(work, WorkItem::Receive { .. }) || queue.received_bytes <= MAX_RECEIVED_BYTES {
                 queue.received_bytes += work.received_bytes();
                 queue.work.push_back(work);
             }
         }
     }
 
-    /// Drives one batch, if there is work and nobody drives.
+    /// Runs one batch if there is work and the loop is idle.
     pub(crate) async fn drive(self: &Arc<Self>) {
-        let core = {
+        let raft_loop = {
             let mut queue = self.queue.lock();
             if queue.work.is_empty() { None } else { queue.idle.take() }
         };
-        if let Some(core) = core {
-            Seat::new(Arc::clone(self), core).drive_inline().await;
+        if let Some(raft_loop) = raft_loop {
+            GroupCommitLeader::new(Arc::clone(self), raft_loop).drive_inline().await;
         }
     }
 
-    /// Queues `work`, drives if the log is idle, and waits for the outcome.
+    /// Queues work, runs the loop if it is idle, and waits for the outcome.
     pub(crate) async fn submit(
         self: &Arc<Self>,
-        make: impl FnOnce(Reply) -> Work,
+        make: impl FnOnce(Reply) -> WorkItem,
     ) -> Result<Applied, ProposeError> {
-        self.submit_telling(None, make).await
+        self.submit_with_notifier(None, make).await
     }
 
-    /// The same for a caller who may want to know as soon as the outcome is certain.
-    pub(crate) async fn submit_telling(
+    /// Like [`StoreInner::submit`], with an optional notification as soon as the command is
+    /// committed.
+    pub(crate) async fn submit_with_notifier(
         self: &Arc<Self>,
-        certainty: Option<Certainty>,
-        make: impl FnOnce(Reply) -> Work,
+        notifier: Option<CommitNotifier>,
+        make: impl FnOnce(Reply) -> WorkItem,
     ) -> Result<Applied, ProposeError> {
-        let waiting = Waiting(Arc::new(Waiter::telling(certainty)));
+        let waiting = WaitGuard(Arc::new(Waiter::with_notifier(notifier)));
         let work = make(Reply::new(Arc::clone(&waiting.0)));
-        let core = {
+        let raft_loop = {
             let mut queue = self.queue.lock();
             let refused = match work {
-                Work::Propose { .. } => queue.refusal.is_some(),
+                WorkItem::Propose { .. } => queue.refusal.is_some(),
                 _ => queue.failed,
             };
             if refused {
@@ -325,58 +351,58 @@ impl Inner {
                 return Err(ProposeError::Unavailable(reason));
             }
             queue.work.push_back(work);
-            if self.cluster.has_met() {
-                self.cluster.work_waits.notify_one();
+            if self.cluster.has_peers() {
+                self.cluster.work_queued.notify_one();
                 None
             } else {
                 queue.idle.take()
             }
         };
-        if let Some(core) = core {
-            Seat::new(Arc::clone(self), core).drive_inline().await;
+        if let Some(raft_loop) = raft_loop {
+            GroupCommitLeader::new(Arc::clone(self), raft_loop).drive_inline().await;
         }
         waiting.outcome().await
     }
 
-    /// [`Inner::submit`] of several proposals, queued together.
+    /// Like [`StoreInner::submit`], for several proposals that are queued together.
     pub(crate) async fn submit_all(
         self: &Arc<Self>,
-        works: impl IntoIterator<Item = impl FnOnce(Reply) -> Work>,
+        works: impl IntoIterator<Item = impl FnOnce(Reply) -> WorkItem>,
     ) -> Vec<Result<Applied, ProposeError>> {
-        let (waiting, works): (Vec<Waiting>, Vec<Work>) = works
+        let (waiting, works): (Vec<WaitGuard>, Vec<WorkItem>) = works
             .into_iter()
             .map(|make| {
-                let waiting = Waiting(Arc::new(Waiter::default()));
+                let waiting = WaitGuard(Arc::new(Waiter::default()));
                 let work = make(Reply::new(Arc::clone(&waiting.0)));
                 (waiting, work)
             })
             .unzip();
-        let core = {
+        let raft_loop = {
             let mut queue = self.queue.lock();
             if let Some(reason) = &queue.refusal {
                 return works.iter().map(|_| Err(ProposeError::Unavailable(reason.clone()))).collect();
             }
             queue.work.extend(works);
-            if self.cluster.has_met() {
-                self.cluster.work_waits.notify_one();
+            if self.cluster.has_peers() {
+                self.cluster.work_queued.notify_one();
                 None
             } else {
                 queue.idle.take()
             }
         };
-        if let Some(core) = core {
-            Seat::new(Arc::clone(self), core).drive_inline().await;
+        if let Some(raft_loop) = raft_loop {
+            GroupCommitLeader::new(Arc::clone(self), raft_loop).drive_inline().await;
         }
-        // Together: any of them may be offered the seat.
-        join_all(waiting.into_iter().map(Waiting::outcome)).await
+        // Wait for all concurrently, because any of them may be made group commit leader.
+        join_all(waiting.into_iter().map(WaitGuard::outcome)).await
     }
 
-    /// [`crate::Store::is_closed`].
+    /// See [`crate::Store::is_closed`].
     pub(crate) fn is_closed(&self) -> bool {
         self.queue.lock().refusal.is_some()
     }
 
-    /// The store has failed: nothing that is queued or comes later is done.
+    /// Marks the store as failed and rejects all queued and future work.
     pub(crate) fn fail(&self, reason: &str) {
         let queued = {
             let mut queue = self.queue.lock();
@@ -390,7 +416,7 @@ impl Inner {
         tracing::error!(reason, "the store has stopped");
         self.withdraw_leases();
         for work in queued {
-            // It never reached the log.
+            // This work never reached the log, so it certainly had no effect.
             let refusal = ProposeError::Unavailable(format!("the store has stopped: {reason}"));
             if let Some(reply) = work.into_reply() {
                 reply.send(Err(refusal));
@@ -400,35 +426,36 @@ impl Inner {
     }
 }
 
-impl Waiting {
-    /// Waits for the outcome, and drives meanwhile where that is asked for.
+impl WaitGuard {
+    /// Waits for the outcome, and runs the loop if this caller is made group commit leader.
     async fn outcome(self) -> Result<Applied, ProposeError> {
         loop {
             match self.0.signal().await {
                 Signal::Done(outcome) => return outcome,
-                Signal::Drive(seat) => seat.drive_inline().await,
+                Signal::Drive(leader) => leader.drive_inline().await,
             }
         }
     }
 }
 
-/// The right, and duty, to drive the log.
-pub(crate) struct Seat {
-    inner: Arc<Inner>,
-    core: Option<Box<Core>>,
+/// Exclusive ownership of the Raft loop. The holder must run a batch or pass the role on.
+pub(crate) struct GroupCommitLeader {
+    inner: Arc<StoreInner>,
+    raft_loop: Option<Box<RaftLoop>>,
 }
 
-impl Seat {
-    fn new(inner: Arc<Inner>, core: Box<Core>) -> Seat {
-        Seat { inner, core: Some(core) }
+impl GroupCommitLeader {
+    fn new(inner: Arc<StoreInner>, raft_loop: Box<RaftLoop>) -> GroupCommitLeader {
+        GroupCommitLeader { inner, raft_loop: Some(raft_loop) }
     }
 
-    /// Drives on the caller's task. If the caller goes away, driving goes on as a task.
-    fn drive_inline(self) -> Driving {
-        Driving { inner: Arc::clone(&self.inner), drive: Some(Box::pin(self.drive())) }
+    /// Runs a batch on the caller's task. If the future is dropped, the batch continues as a
+    /// separate task.
+    fn drive_inline(self) -> InlineBatch {
+        InlineBatch { inner: Arc::clone(&self.inner), drive: Some(Box::pin(self.drive())) }
     }
 
-    /// Drives as a task.
+    /// Runs a batch on a new task.
     pub(crate) fn drive_as_task(self) {
         let runtime = Arc::clone(&self.inner.env.runtime);
         runtime.spawn("log driver", Box::pin(self.drive()));
@@ -439,18 +466,19 @@ impl Seat {
         if !self.take_work(&mut work) {
             return;
         }
-        let core = self.core.as_mut().expect("a driver has the core");
-        match core.process(&self.inner, &mut work).await {
+        let raft_loop = self.raft_loop.as_mut().expect("the leader owns the loop state");
+        match raft_loop.process(&self.inner, &mut work).await {
             Ok(()) => self.hand_over(),
             Err(error) => self.fail(&error.to_string()),
         }
     }
 
-    /// Takes a batch from the queue; leaves the seat there and returns false if there is none.
-    fn take_work(&mut self, batch: &mut Vec<Work>) -> bool {
+    /// Takes a batch from the queue. If the queue is empty, returns the loop state to it and
+    /// returns false.
+    fn take_work(&mut self, batch: &mut Vec<WorkItem>) -> bool {
         let mut queue = self.inner.queue.lock();
         let mut bytes = 0;
-        while bytes < GROUP_BYTES
+        while bytes < MAX_BATCH_BYTES
             && let Some(work) = queue.work.pop_front()
         {
             bytes += work.bytes();
@@ -458,19 +486,19 @@ impl Seat {
             batch.push(work);
         }
         if batch.is_empty() {
-            queue.idle = self.core.take();
+            queue.idle = self.raft_loop.take();
         }
         !batch.is_empty()
     }
 
-    /// Gives the seat to the first in the queue who still waits; to a task if none does. Where there are other stores,
-    /// to whoever reads their messages.
+    /// Passes the leader role to the first queued caller that is still waiting, or else to a new
+    /// task. If the store has peers, leaves it to the Raft task.
     fn hand_over(mut self) {
-        if self.inner.cluster.has_met() {
+        if self.inner.cluster.has_peers() {
             let mut queue = self.inner.queue.lock();
-            queue.idle = self.core.take();
+            queue.idle = self.raft_loop.take();
             if !queue.work.is_empty() {
-                self.inner.cluster.work_waits.notify_one();
+                self.inner.cluster.work_queued.notify_one();
             }
             return;
         }
@@ -479,16 +507,16 @@ impl Seat {
             let waiter = {
                 let mut queue = self.inner.queue.lock();
                 if queue.work.is_empty() {
-                    queue.idle = self.core.take();
+                    queue.idle = self.raft_loop.take();
                     return;
                 }
-                let waiting = queue.work.iter().filter_map(Work::reply);
+                let waiting = queue.work.iter().filter_map(WorkItem::reply);
                 waiting.skip(offered).map(|reply| Arc::clone(reply.waiter())).next()
             };
             match waiter {
                 Some(waiter) => match waiter.offer(self) {
                     Ok(()) => return,
-                    Err(seat) => self = seat,
+                    Err(leader) => self = leader,
                 },
                 None => return self.drive_as_task(),
             }
@@ -497,26 +525,26 @@ impl Seat {
     }
 
     fn fail(&mut self, reason: &str) {
-        if let Some(mut core) = self.core.take() {
+        if let Some(mut raft_loop) = self.raft_loop.take() {
             self.inner.fail(reason);
-            core.abandon(reason);
+            raft_loop.abandon(reason);
         }
     }
 }
 
-impl Drop for Seat {
+impl Drop for GroupCommitLeader {
     fn drop(&mut self) {
-        self.fail("the log's driver ended in the middle of its work");
+        self.fail("the Raft loop was interrupted during a batch");
     }
 }
 
-/// Drives within the caller's future.
-struct Driving {
-    inner: Arc<Inner>,
+/// A batch that runs inside the caller's future.
+struct InlineBatch {
+    inner: Arc<StoreInner>,
     drive: Option<BoxFuture<'static, ()>>,
 }
 
-impl Future for Driving {
+impl Future for InlineBatch {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
@@ -531,9 +559,9 @@ impl Future for Driving {
     }
 }
 
-impl Drop for Driving {
+impl Drop for InlineBatch {
     fn drop(&mut self) {
-        // A driver that panicked must not be polled again: its seat's destructor cleans up.
+        // A future that panicked must not be polled again. Dropping it fails the store.
         if let Some(drive) = self.drive.take()
             && !std::thread::panicking()
         {
@@ -542,52 +570,52 @@ impl Drop for Driving {
     }
 }
 
-impl Core {
+impl RaftLoop {
     pub(crate) fn new(
         log: Log,
-        Together { replicas, unborn, gone, ended, removed }: Together,
-        markers: BTreeMap<RangeId, Marker>,
-    ) -> Core {
+        RecoveredReplicas { replicas, uninitialized, merged_into, merged_logs, tombstones }: RecoveredReplicas,
+        markers: BTreeMap<RangeId, RedoMarker>,
+    ) -> RaftLoop {
         let ranges: Vec<RangeId> = replicas.keys().copied().collect();
         let removals = replicas.values().filter(|replica| !replica.is_member()).map(|r| r.range).collect();
-        let mut core = Core {
+        let mut raft_loop = RaftLoop {
             log,
             replicas,
             record: RecordWriter::default(),
-            waiting: Vec::new(),
-            unpublished: Vec::new(),
+            batch_replies: Vec::new(),
+            deferred_replies: Vec::new(),
             sync_nanos: 0,
             outgoing: BTreeMap::new(),
-            gathered: BTreeMap::new(),
-            ranking: Ranking::default(),
+            batched_appends: BTreeMap::new(),
+            ranking: QuorumRanking::default(),
             touched: Vec::new(),
             awake: BTreeSet::new(),
-            agenda: BTreeSet::new(),
-            crews: Vec::new(),
-            lulls: BTreeMap::new(),
-            last_lull: 0,
-            progress: BTreeMap::new(),
-            is_captain_new: false,
-            early: Vec::new(),
-            unanswered: BTreeMap::new(),
-            parents: Vec::new(),
+            sweep_schedule: BTreeSet::new(),
+            shards: Vec::new(),
+            idle_sets: BTreeMap::new(),
+            last_idle_set: 0,
+            progress_cache: BTreeMap::new(),
+            shard_leader_changed: false,
+            unrouted: Vec::new(),
+            deferred: BTreeMap::new(),
+            split_parents: Vec::new(),
             markers,
             removals,
-            leaving: BTreeSet::new(),
+            pending_removal: BTreeSet::new(),
             installs: Vec::new(),
-            unborn,
-            removed,
+            uninitialized,
+            tombstones,
             to_merge: BTreeSet::new(),
             merges: Vec::new(),
-            gone,
-            ended,
+            merged_into,
+            merged_logs,
             last_range: 0,
         };
-        ranges.into_iter().for_each(|range| core.wake(range));
-        core
+        ranges.into_iter().for_each(|range| raft_loop.register_replica(range));
+        raft_loop
     }
 
-    /// The replica of a range that the present batch has to do with.
+    /// Returns a range's replica and adds it to the current batch.
     pub(crate) fn touch(&mut self, range: RangeId) -> Option<&mut Replica> {
         let replica = self.replicas.get_mut(&range)?;
         if !std::mem::replace(&mut replica.is_touched, true) {
@@ -597,52 +625,52 @@ impl Core {
         Some(replica)
     }
 
-    /// The present batch has to do with a replica that is new, and so has the next tick.
-    pub(crate) fn wake(&mut self, range: RangeId) {
-        // It may have taken the place of another one.
+    /// Registers a new replica with the current batch, the next tick and its shard.
+    pub(crate) fn register_replica(&mut self, range: RangeId) {
+        // The new replica may have replaced one that was already touched.
         self.touched.retain(|touched| *touched != range);
         self.touch(range);
-        self.enlist(range);
+        self.add_to_shard(range);
     }
 
-    /// Publishes who leads a range, and under which lease.
-    pub(crate) fn leadership_changed(&mut self, inner: &Inner, range: RangeId) {
-        self.count_led(range);
-        self.lulls.clear();
-        self.progress.clear();
-        // Perhaps it is to go elsewhere, or somebody has to stand for it.
-        inner.cluster.stir();
+    /// Publishes a range's current leader and lease.
+    pub(crate) fn leadership_changed(&mut self, inner: &StoreInner, range: RangeId) {
+        self.update_led_set(range);
+        self.idle_sets.clear();
+        self.progress_cache.clear();
+        // The range may now need a leadership transfer or an election.
+        inner.cluster.wake_ticker();
         inner.publish_leadership(range, self.replicas.get(&range));
     }
 
-    /// One group commit: steps Raft with `work`, makes durable what is ready, applies what that
-    /// commits and answers, until Raft has nothing more to do.
-    pub(crate) async fn process(&mut self, inner: &Inner, work: &mut Vec<Work>) -> Result<()> {
+    /// Runs one group commit. Steps Raft with `work`, then persists, applies and replies until Raft
+    /// has nothing more to do.
+    pub(crate) async fn process(&mut self, inner: &StoreInner, work: &mut Vec<WorkItem>) -> Result<()> {
         let mut raise_bound = false;
         let (mut points, mut truncations) = (Vec::new(), Truncations::default());
         let now = inner.hlc.reading();
         self.log.live().read_back.store(0, Ordering::Relaxed);
         for work in work.drain(..) {
             match work {
-                Work::Propose { range, lease, payload, effects, reply } => {
-                    self.gather(inner, (range, lease), payload, effects, reply, now);
+                WorkItem::Propose { range, lease, payload, effects, reply } => {
+                    self.queue_proposal(inner, (range, lease), payload, effects, reply, now);
                 }
-                Work::RaiseBound { reply } => {
+                WorkItem::RaiseBound { reply } => {
                     raise_bound = true;
-                    self.waiting.push(reply);
+                    self.batch_replies.push(reply);
                 }
-                Work::Truncate { points: of_flush, ended, reply } => {
-                    points.extend(of_flush);
-                    truncations.ended.extend(ended);
-                    self.removals.extend(&self.leaving);
-                    self.waiting.push(reply);
+                WorkItem::Truncate { points: flushed_points, ended, reply } => {
+                    points.extend(flushed_points);
+                    truncations.ended_markers.extend(ended);
+                    self.removals.extend(&self.pending_removal);
+                    self.batch_replies.push(reply);
                 }
-                Work::Change { range, change, reply } => {
-                    let checked = self.check_crew(inner, range, now);
-                    let terms = inner.cluster.terms.read();
+                WorkItem::ChangeReplicas { range, change, reply } => {
+                    let checked = self.check_shard_lease(inner, range, now);
+                    let liveness = inner.cluster.liveness.read();
                     let refused = match self.touch(range) {
                         Some(replica) => match checked {
-                            Ok(()) => replica.propose_change(&change, &terms, now, Some(reply)).err(),
+                            Ok(()) => replica.propose_change(&change, &liveness, now, Some(reply)).err(),
                             Err(refusal) => Some((refusal, Some(reply))),
                         },
                         None => Some((format!("no range {range} in this store"), Some(reply))),
@@ -651,69 +679,78 @@ impl Core {
                         reply.send(Err(ProposeError::Unavailable(reason)));
                     }
                 }
-                Work::Split { range, at, boundary, apart, blocks, reply } => {
-                    self.split(inner, (range, at, boundary, apart), blocks, reply, now);
+                WorkItem::Split { range, at, split_reason, new_shard, blocks, reply } => {
+                    self.split(inner, (range, at, split_reason, new_shard), blocks, reply, now);
                 }
-                Work::Merge { left, right, lease, is_asked, reply } => {
-                    self.merge(inner, (left, right, is_asked), lease, reply, now);
+                WorkItem::Merge { left, right, lease, is_manual, reply } => {
+                    self.merge(inner, (left, right, is_manual), lease, reply, now);
                 }
-                Work::Mark { range, boundary, reply } => self.mark(inner, (range, boundary), reply, now),
-                Work::Regroup { regrouping, reply } => self.regroup(inner, &regrouping, reply, now),
-                Work::Growth { captain, found, reply } => {
-                    *found.lock() = self.takes_growth(captain);
+                WorkItem::SetSplitReason { range, split_reason, reply } => {
+                    self.set_split_reason(inner, (range, split_reason), reply, now)
+                }
+                WorkItem::Reassign { reassignment, reply } => {
+                    self.reassign_ranges(inner, &reassignment, reply, now)
+                }
+                WorkItem::TakeStatsDeltas { lease_range, result, reply } => {
+                    *result.lock() = self.take_stats_deltas(lease_range);
                     reply.send(Ok(Applied { index: 0 }));
                 }
-                Work::Look { range, crew, seen, reply } => {
-                    let now = inner.now_for_liveness();
-                    *seen.lock() = if crew {
-                        self.progress_of_crew(inner, range)
+                WorkItem::GetProgress { range, shard, result: seen, reply } => {
+                    let now = inner.read_clocks();
+                    *seen.lock() = if shard {
+                        self.shard_progress(inner, range)
                     } else {
                         self.replicas.get(&range).and_then(|replica| replica.progress(now))
                     };
                     reply.send(Ok(Applied { index: 0 }));
                 }
-                Work::Collectable { captain, lease, wanted, found, reply } => {
-                    *found.lock() = self.collectable(&*inner.engine, captain, lease.start, wanted)?;
+                WorkItem::FindGcCandidates { lease_range, lease, target, result, reply } => {
+                    *result.lock() = self.gc_candidates(&*inner.engine, lease_range, lease.start, target)?;
                     reply.send(Ok(Applied { index: 0 }));
                 }
-                Work::Shipped { range, replica, snapshot, staged } => {
+                WorkItem::SnapshotSent { range, replica, snapshot, staged } => {
                     if staged {
                         inner.metrics.snapshots_sent.inc();
                     }
                     if let Some(of) = self.touch(range) {
-                        of.shipped(replica, *snapshot, staged, inner.now_for_liveness());
+                        of.on_snapshot_sent(replica, *snapshot, staged, inner.read_clocks());
                     }
                 }
-                Work::Close { captain, upto, reply } => {
-                    self.close_past(inner, captain, upto);
+                WorkItem::CloseTimestamp { lease_range, upto, reply } => {
+                    self.close_timestamp(inner, lease_range, upto);
                     reply.send(Ok(Applied { index: 0 }));
                 }
-                Work::Cede { range, to, reply } => reply.send(match self.cede(inner, range, to) {
-                    Ok(()) => Ok(Applied { index: 0 }),
-                    Err(reason) => Err(ProposeError::Unavailable(reason)),
-                }),
-                Work::Receive { from, frame } => self.receive(inner, from, frame)?,
-                Work::Tick { reach } => self.tick(inner, reach)?,
-                // As each batch does.
-                Work::Send => {}
+                WorkItem::TransferLeadership { range, to, reply } => {
+                    reply.send(match self.transfer_leadership(inner, range, to) {
+                        Ok(()) => Ok(Applied { index: 0 }),
+                        Err(reason) => Err(ProposeError::Unavailable(reason)),
+                    })
+                }
+                WorkItem::Receive { from, frame } => self.receive(inner, from, frame)?,
+                WorkItem::Tick { scope } => self.tick(inner, scope)?,
+                // Every batch sends the appends that are due.
+                WorkItem::SendBatchedAppends => {}
             }
         }
         for range in &self.touched {
-            if self.replicas.get_mut(range).is_some_and(Replica::step_gathered) {
-                // What gets lost of it is sent again by a tick.
-                inner.cluster.stir();
+            if self.replicas.get_mut(range).is_some_and(Replica::step_queued) {
+                // A tick retransmits any appends that get lost.
+                inner.cluster.wake_ticker();
             }
         }
-        // Someone else's record may have raised it since.
+        // Another record may have raised the bound since the request.
         raise_bound &= inner.bound_is_near();
-        let gone = self.ended.iter().filter(|(_, ended)| ended.is_flushed(&points)).map(|(range, _)| *range);
-        truncations.gone = gone.map(|range| (range, inner.desk.number(inner.hlc.reading().0))).collect();
+        let merged =
+            self.merged_logs.iter().filter(|(_, ended)| ended.is_flushed(&points)).map(|(range, _)| *range);
+        truncations.merged_ranges =
+            merged.map(|range| (range, inner.snapshot_queue.next_number(inner.hlc.reading().0))).collect();
         let oldest = self.log.position().segment.saturating_sub(SEGMENTS_FOR_FOLLOWERS);
         for (range, flushed) in points {
             let Some(replica) = self.replicas.get(&range) else { continue };
             let pending = self.markers.get(&range).map(|marker| (range, marker.number()));
-            if pending.is_some_and(|marker| !truncations.ended.contains(&marker)) {
-                // Recovery would go back to before what is flushed.
+            if pending.is_some_and(|marker| !truncations.ended_markers.contains(&marker)) {
+                // While the redo marker is open, recovery restarts from the snapshot and needs
+                // these entries.
                 continue;
             }
             let index = replica.truncation_point(flushed, inner.config.log_bytes_for_followers, oldest);
@@ -728,56 +765,59 @@ impl Core {
         loop {
             while self.step_ready(inner, forced, &truncations).await? {
                 forced = false;
-                // At once: the next record may begin a segment, whose checkpoint must not bring back what this one has ended.
-                self.forget_truncated(inner, &std::mem::take(&mut truncations))?;
+                // Do this immediately. The next record may start a segment, and its checkpoint must
+                // not restore what this record truncated.
+                self.apply_truncations(inner, &std::mem::take(&mut truncations))?;
             }
-            if self.go_on_merging(inner)? || self.take_early(inner).await? {
+            if self.advance_merges(inner)? || self.process_unrouted(inner).await? {
                 continue;
             }
-            if std::mem::take(&mut self.is_captain_new) {
-                self.tick(inner, Reach::All)?;
+            if std::mem::take(&mut self.shard_leader_changed) {
+                self.tick(inner, TickScope::All)?;
                 continue;
             }
             match self.propose_leases(inner)? {
-                Leases::Proposed => {}
-                // Once: where a sync takes longer than the bound then leads, the next tick tries again.
-                Leases::NeedBound if !raise_bound => (forced, raise_bound) = (true, true),
-                Leases::NeedBound | Leases::NoneWanted => break,
+                LeaseProposals::Proposed => {}
+                // Retry only once. If the sync takes longer than the bound's lead, the next tick
+                // tries again.
+                LeaseProposals::NeedBound if !raise_bound => (forced, raise_bound) = (true, true),
+                LeaseProposals::NeedBound | LeaseProposals::NoneWanted => break,
             }
         }
         if truncates {
-            // First: the disk may be full.
+            // Recycle before rewriting entries, because the disk may be full.
             self.recycle_segments(inner).await?;
-            if self.carry_stranded(inner, oldest).await? {
+            if self.rewrite_stranded_entries(inner, oldest).await? {
                 self.recycle_segments(inner).await?;
             }
         }
-        while self.change_replicas(inner).await? {
+        while self.remove_and_install_replicas(inner).await? {
             while self.step_ready(inner, false, &Truncations::default()).await? {}
         }
         self.start_snapshots(inner)?;
         if !self.touched.is_empty() || truncates {
-            self.progress.clear();
+            self.progress_cache.clear();
         }
         self.touched.retain(|range| {
             let Some(replica) = self.replicas.get_mut(range) else { return false };
-            self.agenda.insert((0, *range));
-            if let Some(lull) = self.lulls.get_mut(&replica.captain()) {
-                lull.disturb(*range);
+            self.sweep_schedule.insert((0, *range));
+            if let Some(idle_set) = self.idle_sets.get_mut(&replica.lease_range()) {
+                idle_set.mark_active(*range);
             }
-            if let Some(upto) = replica.takes_closed() {
-                inner.pasts.close(*range, upto);
+            if let Some(upto) = replica.take_closed_timestamp() {
+                inner.closed_timestamps.close(*range, upto);
             }
-            // One that has had no timestamp for its lease stays for the next batch: only captains are looked at in each.
-            replica.is_touched = replica.wants_lease() && !replica.is_captain();
+            // A replica that is still waiting for a lease timestamp stays in the next batch,
+            // because only lease ranges are checked in every batch.
+            replica.is_touched = replica.wants_lease() && !replica.is_lease_range();
             replica.is_touched
         });
         if !self.touched.is_empty() {
-            inner.cluster.stir();
+            inner.cluster.wake_ticker();
         }
-        // What no replica's step has sent.
+        // Send the messages that no Raft step has sent.
         self.send(inner);
-        for reply in self.waiting.drain(..) {
+        for reply in self.batch_replies.drain(..) {
             reply.send(Ok(Applied { index: 0 }));
         }
         if let Some(fill) = self.log.wants_spare() {
@@ -787,47 +827,56 @@ impl Core {
         Ok(())
     }
 
-    /// Has new leaders propose their leases, captains behind the others ([`crate::together`]).
-    fn propose_leases(&mut self, inner: &Inner) -> Result<Leases> {
-        let mut outcome = Leases::NoneWanted;
+    /// Proposes leases for new leaders. Lease ranges go last ([`crate::colocation`]).
+    fn propose_leases(&mut self, inner: &StoreInner) -> Result<LeaseProposals> {
+        let mut outcome = LeaseProposals::NoneWanted;
         let touched = self.touched.len();
-        for at in 0..touched + self.crews.len() {
-            let is_captain = at >= touched;
-            let range = if is_captain { self.crews[at - touched].captain } else { self.touched[at] };
-            let wants = |replica: &&Replica| replica.wants_lease() && replica.is_captain() == is_captain;
+        for at in 0..touched + self.shards.len() {
+            let is_lease_range = at >= touched;
+            let range = if is_lease_range { self.shards[at - touched].lease_range } else { self.touched[at] };
+            let wants =
+                |replica: &&Replica| replica.wants_lease() && replica.is_lease_range() == is_lease_range;
             let Some(replica) = self.replicas.get(&range).filter(wants) else { continue };
-            // What it waits for may come without a message.
-            inner.cluster.stir();
-            // Up to there its keys may have been read before it had a lease ([`crate::replica`]'s splits).
+            // The conditions for the lease may become true without any message, so keep ticking.
+            inner.cluster.wake_ticker();
+            // The range's keys may have been read up to this timestamp before it had a lease; see
+            // the splits in [`crate::replica`].
             inner.hlc.observe(replica.lease_floor());
-            let may = |core: &Core, at| !is_captain || core.holds_all_others(inner, range, at);
-            if !may(self, inner.hlc.reading()) {
+            let may_propose = |raft_loop: &RaftLoop, at| {
+                !is_lease_range || raft_loop.holds_all_member_leases(inner, range, at)
+            };
+            if !may_propose(self, inner.hlc.reading()) {
                 continue;
             }
-            let Some(start) = inner.hlc.try_now() else { return Ok(Leases::NeedBound) };
-            if may(self, start) {
-                let replica = self.touch(range).expect("it wants one");
-                if is_captain {
-                    replica.propose_roll(&inner.ranges())?;
+            let Some(start) = inner.hlc.try_now() else { return Ok(LeaseProposals::NeedBound) };
+            if may_propose(self, start) {
+                let replica = self.touch(range).expect("the replica exists");
+                if is_lease_range {
+                    replica.propose_lease_spans(&inner.ranges())?;
                 }
                 replica.propose_lease(start)?;
                 inner.metrics.leases.inc();
-                outcome = Leases::Proposed;
+                outcome = LeaseProposals::Proposed;
             }
         }
         Ok(outcome)
     }
 
-    /// Handles what Raft is ready with, over all ranges, in one record. Returns false if there was
-    /// nothing to do.
-    async fn step_ready(&mut self, inner: &Inner, forced: bool, truncations: &Truncations) -> Result<bool> {
+    /// Handles the raft-rs `Ready` of all touched ranges with one log record. Returns false if
+    /// there was nothing to do.
+    async fn step_ready(
+        &mut self,
+        inner: &StoreInner,
+        forced: bool,
+        truncations: &Truncations,
+    ) -> Result<bool> {
         let mut must_write = forced;
         let mut ready: Vec<(RangeId, raft::Ready, Vec<Entry>, Option<HardState>)> = Vec::new();
         let mut messages = Vec::new();
         self.record.clear();
-        for range in &self.parents {
+        for range in &self.split_parents {
             let log = self.replicas.get(range).map(|replica| replica.raw.store());
-            if let Some(log) = log.or_else(|| self.ended.get(range).map(|ended| &ended.log)) {
+            if let Some(log) = log.or_else(|| self.merged_logs.get(range).map(|ended| &ended.log)) {
                 self.record.hard_state(*range, log.hard_state());
             }
         }
@@ -836,7 +885,7 @@ impl Core {
                 continue;
             };
             let mut rd = replica.raw.ready();
-            // A leader's followers write while it does.
+            // A leader's messages go out before its own sync, so that followers write in parallel.
             if !rd.messages().is_empty() {
                 messages.push((*range, rd.take_messages()));
             }
@@ -844,10 +893,12 @@ impl Core {
             for entry in &entries {
                 self.record.entry(*range, entry);
             }
-            // Who has an entry that ends a change of voters has to know after a restart that its beginning is
-            // committed: it would elect itself by the old voters, who may have no say any more.
+            // Persist the commit index with the entries. A replica that has the entry leaving a
+            // joint configuration must know after a restart that the entry entering it is
+            // committed. Otherwise it could be elected by the old voters, who may no longer count.
             let written = replica.raw.store().hard_state();
-            // A range that a split has made begins in a term for which nobody was elected.
+            // A range created by a split starts in a term without an election, so it has no hard
+            // state yet.
             let is_new = written.term == 0;
             let has_others =
                 replica.peers().next().is_some() && !injected!(inner.config.faults, forget_commits);
@@ -857,7 +908,7 @@ impl Core {
             if let Some(state) = &recorded {
                 self.record.hard_state(*range, state);
             }
-            assert!(rd.snapshot().is_empty(), "raft-rs only sees snapshots that it has already");
+            assert!(rd.snapshot().is_empty(), "snapshots are installed before raft-rs sees them");
             must_write |= rd.must_sync();
             ready.push((*range, rd, entries, recorded));
         }
@@ -868,34 +919,37 @@ impl Core {
             for (range, index, term) in &truncations.points {
                 self.record.truncation(*range, *index, *term);
             }
-            for (range, number) in &truncations.ended {
+            for (range, number) in &truncations.ended_markers {
                 self.record.marker_end(*range, *number);
             }
-            for (range, number) in &truncations.gone {
-                // Whatever the log knew of it ends there.
-                self.record.marker(*range, &Marker::Remove { number: *number });
+            for (range, number) in &truncations.merged_ranges {
+                // A removal marker makes recovery discard the range's log.
+                self.record.marker(*range, &RedoMarker::Remove { number: *number });
                 self.record.marker_end(*range, *number);
             }
         }
         for (range, messages) in messages {
-            self.post(inner, range, messages);
+            self.queue_messages(inner, range, messages);
         }
         self.send(inner);
-        // Recovery goes back to a snapshot while that has a marker, and must not find what was split from it since.
+        // End an open redo marker before logging a split. Recovery would otherwise go back to the
+        // snapshot and find ranges that were split off since.
         let splits =
             |entry: &Entry| entry.entry_type == EntryType::EntryNormal as i32 && is_split(&entry.data);
-        let mut settled = Vec::new();
+        let mut ended_markers = Vec::new();
         for (range, _, entries, _) in &ready {
             if let Some(marker) = self.markers.get(range).filter(|_| entries.iter().any(splits)) {
                 flush_engine(&*inner.env.runtime, &inner.engine).await?;
                 self.record.marker_end(*range, marker.number());
-                settled.push((*range, marker.number()));
+                ended_markers.push((*range, marker.number()));
             }
         }
         let position = if must_write {
             let position = self.write(inner).await?;
-            settled.into_iter().try_for_each(|(range, number)| self.end_marker(inner, range, number))?;
-            self.parents.clear();
+            ended_markers
+                .into_iter()
+                .try_for_each(|(range, number)| self.end_marker(inner, range, number))?;
+            self.split_parents.clear();
             position
         } else {
             self.log.position()
@@ -903,13 +957,13 @@ impl Core {
         if let [(range, rd, entries, _)] = &ready[..]
             && let [entry] = &entries[..]
             && rd.committed_entries().is_empty()
-            && self.replicas[range].tells(entry)
+            && self.replicas[range].notify_if_committed(entry)
         {
-            pause().await;
+            yield_to_caller().await;
         }
-        let mut made: Vec<(RangeId, Vec<Made>)> = Vec::new();
+        let mut new_ranges: Vec<(RangeId, Vec<NewRange>)> = Vec::new();
         for (range, mut rd, entries, recorded) in ready {
-            let replica = self.replicas.get_mut(&range).expect("it was ready");
+            let replica = self.replicas.get_mut(&range).expect("the ready replica exists");
             let store = replica.raw.mut_store();
             store.append(entries, position);
             if must_write && let Some(state) = recorded {
@@ -920,50 +974,52 @@ impl Core {
             let mut messages = rd.take_persisted_messages();
             let mut light = replica.raw.advance_append(rd);
             messages.extend(light.take_messages());
-            // The others follow, where there are any.
-            self.is_captain_new |= soft_state_changed && replica.is_captain() && inner.is_split();
+            // The shard's other ranges, if any, must follow the new leader.
+            self.shard_leader_changed |= soft_state_changed && replica.is_lease_range() && inner.is_split();
             let mut stats = ApplyStats { lease_changed: soft_state_changed, ..ApplyStats::default() };
             for committed in [earlier, light.take_committed_entries()] {
                 stats += replica.apply(&*inner.engine, &committed, &inner.hlc)?;
             }
-            self.has_applied(inner, range, stats, &mut made);
+            self.after_apply(inner, range, stats, &mut new_ranges);
             if !messages.is_empty() {
-                self.post(inner, range, messages);
+                self.queue_messages(inner, range, messages);
             }
         }
-        self.end_step(inner, made)?;
+        self.end_step(inner, new_ranges)?;
         self.send(inner);
-        inner.consider_flush();
+        inner.maybe_flush();
         Ok(true)
     }
 
-    /// Does what follows from entries that a range has applied; `made` are the ranges that they have made.
-    pub(crate) fn has_applied(
+    /// Publishes the results of applying a range's entries. Adds ranges created by splits to
+    /// `new_ranges`.
+    pub(crate) fn after_apply(
         &mut self,
-        inner: &Inner,
+        inner: &StoreInner,
         range: RangeId,
         stats: ApplyStats,
-        made: &mut Vec<(RangeId, Vec<Made>)>,
+        new_ranges: &mut Vec<(RangeId, Vec<NewRange>)>,
     ) {
         inner.stats.commits.fetch_add(stats.entries, Ordering::Relaxed);
         inner.flush.keys.fetch_add(stats.keys, Ordering::Relaxed);
         inner.flush.engine_bytes.fetch_add(stats.bytes, Ordering::Relaxed);
-        if stats.crew_changed {
-            self.has_regrouped(inner, range);
-            self.is_captain_new = true;
+        if stats.shard_changed {
+            self.on_range_reassigned(inner, range);
+            self.shard_leader_changed = true;
         }
-        let replica = self.replicas.get_mut(&range).expect("it has applied them");
-        if replica.waits_to_merge() {
+        let replica = self.replicas.get_mut(&range).expect("the applied replica exists");
+        if replica.has_pending_merge() {
             self.to_merge.insert(range);
         }
-        let new = replica.takes_made();
+        let new = replica.take_new_ranges();
         if stats.members_changed {
-            self.unpublished.extend(replica.takes_unpublished());
-            for (departed, store) in replica.settle_members(&inner.cluster.terms.read()) {
-                let told = RangeMessage::removed(range, departed);
-                self.outgoing.entry(store).or_default().push(told);
+            self.deferred_replies.extend(replica.take_deferred_replies());
+            for (departed, store) in replica.finish_membership_change(&inner.cluster.liveness.read()) {
+                let notice = RangeMessage::removed(range, departed);
+                self.outgoing.entry(store).or_default().push(notice);
             }
-            // At once: nobody is to see keys in two ranges, or in none.
+            // Publish both sides of a split atomically, so that no reader sees a key in two ranges
+            // or in none.
             let parts = new.iter().map(|part| Arc::new(part.descriptor.clone()));
             let parts = parts.chain([Arc::clone(replica.descriptor())]);
             inner.publish_descriptors(parts.map(|part| (part.range, Some(part))));
@@ -972,37 +1028,45 @@ impl Core {
             }
         }
         if !new.is_empty() {
-            made.push((range, new));
+            new_ranges.push((range, new));
         }
         if stats.lease_changed || stats.members_changed {
             if let Some((_, fortification)) = replica.leadership() {
-                fortification.update(&inner.cluster.terms.read());
+                fortification.update(&inner.cluster.liveness.read());
             }
             self.leadership_changed(inner, range);
         }
     }
 
-    /// Behind [`Core::has_applied`] of all ranges of a step: those begin that were made by splits, each list by those of one range. With
-    /// that all is published, and who has changed a descriptor is answered.
-    pub(crate) fn end_step(&mut self, inner: &Inner, made: Vec<(RangeId, Vec<Made>)>) -> Result<()> {
-        for (of, made) in &made {
-            made.iter().try_for_each(|made| self.begin_range(inner, *of, made))?;
+    /// Finishes a step after [`RaftLoop::after_apply`] has run for all ranges. Starts the replicas
+    /// created by splits, which are grouped by parent range. All descriptors are then published, so
+    /// it replies to the callers that changed them.
+    pub(crate) fn end_step(
+        &mut self,
+        inner: &StoreInner,
+        new_ranges: Vec<(RangeId, Vec<NewRange>)>,
+    ) -> Result<()> {
+        for (replica, new_ranges) in &new_ranges {
+            new_ranges
+                .iter()
+                .try_for_each(|new_ranges| self.start_split_range(inner, *replica, new_ranges))?;
         }
-        for (reply, applied) in self.unpublished.drain(..) {
+        for (reply, applied) in self.deferred_replies.drain(..) {
             reply.send(Ok(applied));
         }
         Ok(())
     }
 
-    /// Writes the record at hand, with the HLC's next bound, in a new segment if need be.
-    pub(crate) async fn write(&mut self, inner: &Inner) -> Result<crate::log::Position> {
-        // By the time it is durable the bound must still be ahead, also where the disk is slow.
+    /// Writes and syncs the current record, together with the next HLC bound. Starts a new segment
+    /// if necessary.
+    pub(crate) async fn write(&mut self, inner: &StoreInner) -> Result<crate::log::LogPosition> {
+        // The bound must still be ahead of the clock when it becomes durable, even on a slow disk.
         let lead = inner.hlc_lead_micros() + 2 * self.sync_nanos / 1000;
         let bound = inner.hlc.propose_bound(lead).max(inner.hlc.bound());
         self.record.hlc_bound(bound);
         let (bytes, padded) = (self.record.len(), self.record.padded_len());
         let began = inner.env.clock.monotonic_nanos();
-        inner.cluster.sync_begins(began);
+        inner.cluster.sync_started(began);
         if !self.log.fits(padded) {
             let mut checkpoint = self.checkpoint(inner);
             self.log.roll(&mut checkpoint, padded).await?;
@@ -1011,43 +1075,45 @@ impl Core {
         let position = self.log.position();
         self.log.append(&mut self.record).await?;
         inner.cluster.sync_ended();
-        let took = inner.env.clock.monotonic_nanos() - began;
-        inner.metrics.sync.observe(metrics::seconds(took));
-        // One that hung says little of the next, and a restart would wait for the bound that it led to.
-        let counted = took.min(HUNG_NANOS.max(2 * self.sync_nanos));
-        self.sync_nanos = counted.max(self.sync_nanos - self.sync_nanos / 8);
+        let elapsed = inner.env.clock.monotonic_nanos() - began;
+        inner.metrics.sync.observe(metrics::seconds(elapsed));
+        // Cap outliers. A stalled sync says little about the next one, and a restart would have to
+        // wait for the inflated bound.
+        let capped = elapsed.min(DISK_STALL_NANOS.max(2 * self.sync_nanos));
+        self.sync_nanos = capped.max(self.sync_nanos - self.sync_nanos / 8);
         inner.hlc.raise_bound(bound);
         inner.stats.syncs.fetch_add(1, Ordering::Relaxed);
         inner.stats.log_bytes.fetch_add(padded, Ordering::Relaxed);
         inner.stats.log_end.fetch_max(self.log.end(), Ordering::Relaxed);
-        // Padding is read at a restart but costs little then.
+        // Discount padding, which recovery reads but does not decode.
         inner.flush.log_bytes.fetch_add(bytes + (padded - bytes) / 4, Ordering::Relaxed);
         Ok(position)
     }
 
-    fn checkpoint(&self, inner: &Inner) -> RecordWriter {
+    fn checkpoint(&self, inner: &StoreInner) -> RecordWriter {
         let mut record = RecordWriter::default();
         record.clear();
         for (range, marker) in &self.markers {
             record.marker(*range, marker);
         }
         let logs = self.replicas.iter().map(|(range, replica)| (range, replica.raw.store()));
-        for (range, store) in logs.chain(self.ended.iter().map(|(range, ended)| (range, &ended.log))) {
+        for (range, store) in logs.chain(self.merged_logs.iter().map(|(range, ended)| (range, &ended.log))) {
             record.hard_state(*range, store.hard_state());
             let (index, term) = store.truncated();
             record.truncation(*range, index, term);
             record.last_entry(*range, store.last());
         }
-        for (range, log) in &self.unborn {
+        for (range, log) in &self.uninitialized {
             record.hard_state(*range, log.hard_state());
         }
         record.hlc_bound(inner.hlc.bound());
         record
     }
 
-    /// The truncation points are durable: forgets entries, markers and logs.
-    fn forget_truncated(&mut self, inner: &Inner, truncations: &Truncations) -> Result<()> {
-        for (range, number) in &truncations.ended {
+    /// Drops truncated entries, finished redo markers and merged ranges' logs. The truncation
+    /// record must be durable.
+    fn apply_truncations(&mut self, inner: &StoreInner, truncations: &Truncations) -> Result<()> {
+        for (range, number) in &truncations.ended_markers {
             self.end_marker(inner, *range, *number)?;
         }
         for (range, index, _) in &truncations.points {
@@ -1055,50 +1121,61 @@ impl Core {
                 replica.raw.mut_store().truncate(*index);
             }
         }
-        for (range, _) in &truncations.gone {
-            self.ended.remove(range);
+        for (range, _) in &truncations.merged_ranges {
+            self.merged_logs.remove(range);
         }
         Ok(())
     }
 
-    /// Writes entries again that wait to be applied in segments before `oldest`: a range without a quorum would keep all that the others
-    /// write. Recovery takes the first of them for a replacement of all, so those of a range stand in one record. False: there are none.
-    async fn carry_stranded(&mut self, inner: &Inner, oldest: u64) -> Result<bool> {
-        let mut carried: Vec<(RangeId, Vec<Entry>)> = Vec::new();
+    /// Rewrites unapplied entries from segments before `oldest` at the end of the log. Otherwise a
+    /// range without a quorum would pin every segment that other ranges write. Returns false if
+    /// there are none.
+    ///
+    /// Recovery treats the first rewritten entry as replacing all later ones, so all entries of a
+    /// range must go into one record.
+    async fn rewrite_stranded_entries(&mut self, inner: &StoreInner, oldest: u64) -> Result<bool> {
+        let mut rewritten: Vec<(RangeId, Vec<Entry>)> = Vec::new();
         self.record.clear();
         for (range, replica) in &self.replicas {
-            let Some(entries) = replica.raw.store().stranded_before(oldest, STRANDED_BYTES) else { continue };
+            let Some(entries) = replica.raw.store().stranded_before(oldest, MAX_REWRITE_BYTES) else {
+                continue;
+            };
             for entry in &entries {
                 self.record.entry(*range, entry);
             }
-            carried.push((*range, entries));
-            if self.record.len() >= GROUP_BYTES as u64 {
-                // The others follow at the next truncation.
+            rewritten.push((*range, entries));
+            if self.record.len() >= MAX_BATCH_BYTES as u64 {
+                // The next truncation handles the remaining ranges.
                 break;
             }
         }
-        if carried.is_empty() {
+        if rewritten.is_empty() {
             return Ok(false);
         }
         let position = self.write(inner).await?;
-        for (range, entries) in carried {
-            self.replicas.get_mut(&range).expect("it has them").raw.mut_store().append(entries, position);
+        for (range, entries) in rewritten {
+            self.replicas
+                .get_mut(&range)
+                .expect("the replica exists")
+                .raw
+                .mut_store()
+                .append(entries, position);
         }
         Ok(true)
     }
 
-    /// Recycles the segments that no entry is left in.
-    async fn recycle_segments(&mut self, inner: &Inner) -> Result<()> {
+    /// Recycles the segments that contain no needed entries.
+    async fn recycle_segments(&mut self, inner: &StoreInner) -> Result<()> {
         let logs = self.replicas.values().map(|replica| replica.raw.store());
-        let logs = logs.chain(self.ended.values().map(|ended| &ended.log));
+        let logs = logs.chain(self.merged_logs.values().map(|ended| &ended.log));
         let oldest = logs.filter_map(RangeLog::oldest_segment).min();
-        inner.cluster.sync_begins(inner.env.clock.monotonic_nanos());
+        inner.cluster.sync_started(inner.env.clock.monotonic_nanos());
         self.log.release(oldest.unwrap_or(u64::MAX)).await?;
         inner.cluster.sync_ended();
         Ok(())
     }
 
-    /// A record to write: with it alone.
+    /// Clears the record buffer and returns it.
     pub(crate) fn new_record(&mut self) -> &mut RecordWriter {
         self.record.clear();
         &mut self.record
@@ -1108,14 +1185,15 @@ impl Core {
         for replica in self.replicas.values_mut() {
             replica.abandon(reason);
         }
-        for reply in self.waiting.drain(..) {
+        for reply in self.batch_replies.drain(..) {
             reply.send(Err(ProposeError::Ambiguous(reason.into())));
         }
     }
 }
 
-/// Gives way to the driver's caller, who may have something to do before the log goes on. Whoever polls it again, it does.
-async fn pause() {
+/// Yields once, so that the caller running the loop can respond to its client first. The next poll
+/// continues, whichever task makes it.
+async fn yield_to_caller() {
     let mut has_paused = false;
     poll_fn(|context| {
         if std::mem::replace(&mut has_paused, true) {
@@ -1127,5 +1205,6 @@ async fn pause() {
     .await;
 }
 
-const _: () = assert!(2 * GROUP_BYTES + BLOCK as usize <= crate::record::MAX_BODY_BYTES);
-const _: () = assert!(GROUP_BYTES + (STRANDED_BYTES + BLOCK) as usize <= crate::record::MAX_BODY_BYTES);
+const _: () = assert!(2 * MAX_BATCH_BYTES + BLOCK as usize <= crate::record::MAX_BODY_BYTES);
+const _: () =
+    assert!(MAX_BATCH_BYTES + (MAX_REWRITE_BYTES + BLOCK) as usize <= crate::record::MAX_BODY_BYTES);

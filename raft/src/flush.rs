@@ -1,18 +1,19 @@
-//! When the engine is flushed, and the log truncated behind it.
+//! Engine flushes and log truncation, the equivalent of a checkpoint in PostgreSQL.
 //!
-//! The engine has no log of its own: what it has not flushed is replayed from ours. A flush is due
-//! by the bytes and keys that a restart would replay, by memory, and once scans have lost as much time on superseded
-//! values in memory as it takes. It runs beside the writers.
+//! The engine has no write-ahead log, so unflushed writes are replayed from the Raft log after a
+//! crash. A flush is triggered by the number of bytes or keys to replay, by memtable size, or when
+//! scans have spent as much time skipping overwritten memtable entries as a flush would cost. It
+//! runs concurrently with writes.
 //!
-//! | step | a crash after it |
+//! | step | effect of a crash after this step |
 //! |---|---|
-//! | thresholds as applied are read | nothing has happened |
-//! | the engine flushes, all families atomically | replay starts at the new applied index; the log still has more than it needs |
-//! | the flushed applied index is read back from the engine's flushed state | the same |
-//! | the compaction filters get the thresholds of the first step: they are flushed | the same; recovery sets the filters from flushed state |
-//! | a record with the truncation point, and the end of markers of snapshots that were ingested before the flush began, is synced | entries up to it are ignored by recovery, their segments not yet recycled |
-//! | entries that have waited long to be applied are synced again, in a record of their own | recovery puts them in their own place |
-//! | segments are recycled, oldest first, each rename synced | older ones are gone; the rest follow at the next truncation |
+//! | read the applied GC thresholds | none |
+//! | flush all column families atomically | replay starts at the new applied index; the log has surplus entries |
+//! | read the applied index from the flushed state | same |
+//! | give the thresholds from step 1, now flushed, to the compaction filters | same; recovery sets the filters from the flushed state |
+//! | sync a record with the truncation points and the ends of redo markers that finished before the flush | recovery ignores the truncated entries; their segments are not yet recycled |
+//! | rewrite long-unapplied entries in a separate record | recovery replaces the old copies with the new ones |
+//! | recycle segments, oldest first, syncing each rename | the next truncation recycles the rest |
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -20,60 +21,60 @@ use std::time::Duration;
 
 use cairn_kv::encoding::prefix_end;
 use cairn_kv::engine::{Cf, Engine, SharedEngine};
-use cairn_kv::seam::{self, Runtime};
+use cairn_kv::env::{self, Runtime};
 use cairn_kv::thresholds::{FilterThresholds, Thresholds};
 use cairn_kv::{Error, Result, injected, local_keys};
 use parking_lot::Mutex;
 
 use crate::RangeId;
 use crate::command::{decode_descriptor, decode_range_state};
-use crate::driver::Work;
-use crate::store::{Inner, StoreError};
+use crate::driver::WorkItem;
+use crate::store::{StoreError, StoreInner};
 
-/// What has gathered since the last flush.
+/// Counters and state that decide when to flush.
 #[derive(Default)]
 pub(crate) struct FlushState {
-    /// Log bytes that a restart would read and decode.
+    /// Log bytes that recovery would have to read and decode.
     pub(crate) log_bytes: AtomicU64,
-    /// Keys that a restart would write.
+    /// Keys that recovery would have to write.
     pub(crate) keys: AtomicU64,
-    /// Bytes written to the engine: more than the log's where intents are resolved, which moves values
-    /// that stand in the log once.
+    /// Bytes written to the engine. This exceeds the log bytes when intent resolution rewrites
+    /// values that were logged only once.
     pub(crate) engine_bytes: AtomicU64,
-    /// Engine bytes at which memory was looked at last.
+    /// Value of `engine_bytes` at the last memtable size check.
     memory_checked_at: AtomicU64,
-    /// Markers whose engine work is done, by range and number: the next flush ends them.
-    pub(crate) done: Mutex<Vec<(RangeId, u64)>>,
-    /// A flush that the policy asked for is under way.
+    /// `(range, number)` of redo markers whose engine work is complete. The next flush ends them.
+    pub(crate) completed_markers: Mutex<Vec<(RangeId, u64)>>,
+    /// True while a background flush is running.
     running: AtomicBool,
-    /// One flush at a time.
-    turn: tokio::sync::Mutex<()>,
+    /// Serializes flushes.
+    lock: tokio::sync::Mutex<()>,
 }
 
-/// Engine bytes between two looks at the memtables.
+/// Number of engine bytes between memtable size checks.
 const MEMORY_CHECK_BYTES: u64 = 1 << 20;
 
-/// What a flush costs with the compactions that follow, in superseded values that a scan passes: by itself, and for each key.
-const PASSED_FOR_FLUSH: u64 = 1 << 20;
-const PASSED_FOR_KEY: u64 = 4;
+/// Estimated cost of a flush and its compactions, measured in overwritten entries skipped by scans:
+/// a fixed part and a part per key.
+const FLUSH_COST_BASE: u64 = 1 << 20;
+const FLUSH_COST_PER_KEY: u64 = 4;
 
-/// How many times the memtable bytes that cause a flush may be there while one is under way, before those
-/// who write in bulk wait for it.
-const MEMTABLES_WHILE_FLUSHING: u64 = 3;
+/// Bulk writers wait for a flush once the memtables reach this multiple of the flush threshold.
+const MEMTABLE_STALL_FACTOR: u64 = 3;
 
-/// For each table that waits to be merged beyond so many, each command in bulk waits for so long: a pace is found that compactions keep
-/// up with, before the engine slows everybody down.
-const UNMERGED_TABLES: u64 = 20;
-const PAUSE_FOR_A_TABLE: Duration = Duration::from_millis(1);
+/// Each bulk command is delayed by `DELAY_PER_L0_FILE` for every level-0 file above this count.
+/// This lets compactions keep up before the engine stalls all writers.
+const L0_THROTTLE_FILES: u64 = 20;
+const DELAY_PER_L0_FILE: Duration = Duration::from_millis(1);
 
-impl Inner {
-    /// Starts a flush if one is due. Called after every batch: cheap when none is.
-    pub(crate) fn consider_flush(self: &Inner) {
+impl StoreInner {
+    /// Starts a flush if one is due. Called after every batch, so the check must be cheap.
+    pub(crate) fn maybe_flush(self: &StoreInner) {
         let FlushState { log_bytes, keys, engine_bytes, memory_checked_at, .. } = &self.flush;
         let keys = keys.load(Ordering::Relaxed);
         let mut due = log_bytes.load(Ordering::Relaxed) >= self.config.flush_log_bytes
             || keys >= self.config.flush_keys
-            || self.engine.superseded_passed() >= PASSED_FOR_FLUSH + PASSED_FOR_KEY * keys;
+            || self.engine.overwritten_entries_skipped() >= FLUSH_COST_BASE + FLUSH_COST_PER_KEY * keys;
         let bytes = engine_bytes.load(Ordering::Relaxed);
         if !due && bytes >= memory_checked_at.load(Ordering::Relaxed) + MEMORY_CHECK_BYTES {
             memory_checked_at.store(bytes, Ordering::Relaxed);
@@ -82,32 +83,33 @@ impl Inner {
         if due {
             self.flush_in_background();
         }
-        if let Some(span) = self.engine.scattered() {
-            self.merge_in_background(span);
+        if let Some(span) = self.engine.take_fragmented_span() {
+            self.compact_in_background(span);
         }
     }
 
-    /// Merges the many small tables of a span.
-    fn merge_in_background(&self, (cf, start, end): (Cf, Vec<u8>, Vec<u8>)) {
+    /// Compacts a span that has many small SST files.
+    fn compact_in_background(&self, (cf, start, end): (Cf, Vec<u8>, Vec<u8>)) {
         let (runtime, engine) = (self.env.runtime.clone(), self.engine.clone());
-        let merge = async move {
+        let compaction = async move {
             let work = move || engine.compact(cf, &start, &end);
-            if let Err(error) = seam::blocking(&*runtime, "merge of loaded tables", work).await {
-                tracing::warn!(%error, "loaded tables could not be merged");
+            if let Err(error) = env::blocking(&*runtime, "bulk load compaction", work).await {
+                tracing::warn!(%error, "failed to compact bulk-loaded files");
             }
         };
-        self.env.runtime.spawn("merge of loaded tables", Box::pin(merge));
+        self.env.runtime.spawn("bulk load compaction", Box::pin(compaction));
     }
 
-    /// Starts a flush, unless one is under way; another one follows that where markers have come to wait for one meanwhile.
+    /// Starts a flush unless one is running. Flushes again afterwards if redo markers completed in
+    /// the meantime.
     pub(crate) fn flush_in_background(&self) {
         if !self.flush.running.swap(true, Ordering::AcqRel) {
             let inner = self.shared();
             let flush = async move {
-                // A failure has stopped the store already.
+                // On failure, the store has already been stopped.
                 let is_flushed = inner.flush_and_truncate().await.is_ok();
                 inner.flush.running.store(false, Ordering::Release);
-                if is_flushed && !inner.flush.done.lock().is_empty() {
+                if is_flushed && !inner.flush.completed_markers.lock().is_empty() {
                     inner.flush_in_background();
                 }
             };
@@ -115,53 +117,49 @@ impl Inner {
         }
     }
 
-    /// Starts a flush of all that is written by now, behind one that may be under way.
-    pub(crate) fn flush_anew_in_background(&self) {
+    /// Schedules a flush that covers all writes so far, after any flush that is already running.
+    pub(crate) fn force_flush_in_background(&self) {
         let inner = self.shared();
-        // A failure has stopped the store already.
+        // On failure, the store has already been stopped.
         self.env.runtime.spawn("flush", Box::pin(async move { drop(inner.flush_and_truncate().await) }));
     }
 
-    /// Waits where flushes or compactions do not keep up with what is written in bulk.
-    pub(crate) async fn make_room(self: &Arc<Self>) -> Result<(), StoreError> {
-        let (stats, limit) =
-            (self.engine.stats(), MEMTABLES_WHILE_FLUSHING * self.config.flush_memtable_bytes);
-        if stats.unmerged_tables > UNMERGED_TABLES {
-            self.env
-                .runtime
-                .sleep(PAUSE_FOR_A_TABLE * (stats.unmerged_tables - UNMERGED_TABLES) as u32)
-                .await;
+    /// Delays a bulk writer if flushes or compactions are falling behind.
+    pub(crate) async fn throttle_bulk_write(self: &Arc<Self>) -> Result<(), StoreError> {
+        let (stats, limit) = (self.engine.stats(), MEMTABLE_STALL_FACTOR * self.config.flush_memtable_bytes);
+        if stats.l0_files > L0_THROTTLE_FILES {
+            self.env.runtime.sleep(DELAY_PER_L0_FILE * (stats.l0_files - L0_THROTTLE_FILES) as u32).await;
         }
         if stats.memtable_bytes < limit {
             return Ok(());
         }
-        let _turn = self.flush.turn.lock().await;
-        // The flush that was waited for may have been enough.
+        let _guard = self.flush.lock.lock().await;
+        // The flush that held the lock may have freed enough memory.
         if self.engine.stats().memtable_bytes < limit {
             return Ok(());
         }
         self.flush_or_fail().await
     }
 
-    /// Flushes the engine and truncates the log behind it.
+    /// Flushes the engine and truncates the log up to the flushed index.
     pub(crate) async fn flush_and_truncate(self: &Arc<Self>) -> Result<(), StoreError> {
-        let _turn = self.flush.turn.lock().await;
+        let _guard = self.flush.lock.lock().await;
         self.flush_or_fail().await
     }
 
     async fn flush_or_fail(self: &Arc<Self>) -> Result<(), StoreError> {
-        let result = self.flush_in_turn().await;
-        // An engine that cannot be flushed or read must not be written to any more. Where the log
-        // has stopped the store already, its reason stays.
+        let result = self.flush_locked().await;
+        // An engine that cannot be flushed or read must not receive further writes. If the store
+        // has already failed, the first reason is kept.
         if let Err(error) = &result {
             self.fail(&format!("flush of the engine: {error}"));
         }
         result
     }
 
-    async fn flush_in_turn(self: &Arc<Self>) -> Result<(), StoreError> {
+    async fn flush_locked(self: &Arc<Self>) -> Result<(), StoreError> {
         let faults = self.config.faults;
-        // What is written from here on counts towards the next flush.
+        // Writes from here on count towards the next flush.
         self.flush.log_bytes.store(0, Ordering::Relaxed);
         self.flush.keys.store(0, Ordering::Relaxed);
         self.flush.engine_bytes.store(0, Ordering::Relaxed);
@@ -171,7 +169,7 @@ impl Inner {
         if injected!(faults, truncate_before_flush) {
             self.truncate(read_applied(&*self.engine, false)?, Vec::new()).await?;
         }
-        let ended = std::mem::take(&mut *self.flush.done.lock());
+        let ended = std::mem::take(&mut *self.flush.completed_markers.lock());
         flush_engine(&*self.env.runtime, &self.engine).await?;
         let flushed = read_applied(&*self.engine, true)?;
         if injected!(faults, filter_ahead_of_threshold) {
@@ -189,15 +187,15 @@ impl Inner {
         points: Vec<(RangeId, u64)>,
         ended: Vec<(RangeId, u64)>,
     ) -> Result<(), StoreError> {
-        let done = self.submit(|reply| Work::Truncate { points, ended, reply }).await;
-        done.map(|_| ()).map_err(|e| StoreError::Kv(Error::Io(e.to_string())))
+        let result = self.submit(|reply| WorkItem::Truncate { points, ended, reply }).await;
+        result.map(|_| ()).map_err(|e| StoreError::Kv(Error::Io(e.to_string())))
     }
 }
 
-/// The thresholds of the ranges that the engine has. All of one moment, by one iterator: what a range has given away must not go by
-/// what it was raised to since.
+/// Reads the bounds and thresholds of all ranges with one iterator. They must be consistent, or
+/// keys that a range has split off could be collected under thresholds that it raised afterwards.
 pub(crate) fn filter_thresholds(engine: &dyn Engine) -> Result<FilterThresholds> {
-    let (descriptors, thresholds) = (local_keys::range_descriptors(), local_keys::all_thresholds());
+    let (descriptors, thresholds) = (local_keys::range_descriptor_prefix(), local_keys::thresholds_prefix());
     let mut iter = engine.iter(Cf::Local, &descriptors, &prefix_end(&thresholds))?;
     let mut ranges = Vec::new();
     iter.seek(&descriptors);
@@ -218,16 +216,16 @@ pub(crate) fn filter_thresholds(engine: &dyn Engine) -> Result<FilterThresholds>
     Ok(FilterThresholds::new(ranges))
 }
 
-/// Flushes away from the workers.
+/// Flushes the engine on a blocking thread.
 pub(crate) async fn flush_engine(runtime: &dyn Runtime, engine: &SharedEngine) -> Result<()> {
     let engine = Arc::clone(engine);
-    seam::blocking(runtime, "flush", move || engine.flush()).await
+    env::blocking(runtime, "flush", move || engine.flush()).await
 }
 
-/// The applied index of every range, as it stands or as it is flushed.
+/// Returns the applied index of every range, from either the current or the flushed state.
 pub(crate) fn read_applied(engine: &dyn Engine, flushed: bool) -> Result<Vec<(RangeId, u64)>> {
     let mut applied = Vec::new();
-    let prefix = local_keys::range_states();
+    let prefix = local_keys::range_state_prefix();
     let mut iter = engine.iter(Cf::Local, &prefix, &prefix_end(&prefix))?;
     iter.seek_to_first();
     let mut value = Vec::new();

@@ -1,33 +1,44 @@
-//! Replication: ranges as Raft groups whose log is the store's only write-ahead log.
+//! Replication: each range is a Raft group, and the shared Raft log is the store's only write-ahead
+//! log.
 //!
-//! [`store::Store`] owns a node's directory: the log ([`log`], R6) over `Disk`, the range replicas
-//! on raft-rs, the inline group commit that steps Raft, syncs the log and applies to the engine
-//! (whose writes have no log of their own), recovery, and the policy by which the engine is flushed
-//! and the log truncated behind it. It knows nothing of transactions: commands arrive as evaluated
+//! [`store::Store`] owns a node's log ([`log`], invariant `log-durability`) and its range replicas,
+//! which are built on raft-rs. It runs the group commit loop that steps Raft, syncs the log and
+//! applies entries to the engine. It also handles recovery, engine flushes and log truncation. This
+//! crate is independent of transactions: commands arrive already evaluated, as
 //! [`cairn_kv::effects::Effects`].
 //!
-//! Where a range has replicas on several stores, [`liveness`] is what they promise one another, `fortify` how a
-//! leader's lease follows from it, `cluster` the tasks that exchange messages, `exchange` what the driver makes of those,
-//! `membership` how replicas come and go, `snapshot` how they are filled, `closed` when one that does not lead can be read,
-//! `together` how it comes that one store leads all ranges of a crew, `known` what a store knows of ranges that it does not have.
+//! Suggested reading order:
 //!
-//! Reading order: [`store`] (the interface), `driver` (the life of a commit), `replica` (stepping
-//! and applying one range), [`command`] (what stands in an entry), [`log`], [`segment`] and
-//! [`record`] (how it lies on disk), [`entries`] (a range's log as raft-rs sees it), `open` and
-//! `flush` (beginning and end of what the log must keep), [`debug`] and
-//! [`stopped`] (looking at a dead store), [`log_reader`] (at the log of a live one, too).
+//! - [`store`]: the public interface.
+//! - `driver`: the group commit loop.
+//! - `replica`: stepping and applying one range.
+//! - [`command`]: the contents of log entries.
+//! - [`log`], [`segment`] and [`record`]: the on-disk log format.
+//! - [`range_log`]: one range's log, as raft-rs sees it.
+//! - `open` and `flush`: recovery and log truncation.
+//! - [`debug`], [`offline`] and [`log_reader`]: inspection tools.
+//!
+//! These modules matter when there is more than one store:
+//!
+//! - [`liveness`]: store liveness, the support that stores promise each other.
+//! - `fortification`: how a leader's lease derives from that support.
+//! - `cluster`: the background tasks that exchange messages.
+//! - `message_handling`: how the Raft loop handles messages and ticks.
+//! - `membership`: adding and removing replicas.
+//! - `snapshot`: catching up a replica with a snapshot.
+//! - `closed_timestamp`: when a follower may serve reads.
+//! - `colocation`: keeping the leaders of a shard's ranges on one store.
+//! - `range_cache`: descriptors and leaseholders of ranges on other stores.
 
-mod absent;
-mod closed;
+mod append_batching;
+mod closed_timestamp;
 mod cluster;
+mod colocation;
 pub mod command;
 pub mod debug;
 mod driver;
-pub mod entries;
-mod exchange;
 mod flush;
-mod fortify;
-mod known;
+mod fortification;
 mod lease_changes;
 pub mod liveness;
 pub mod log;
@@ -35,27 +46,29 @@ pub mod log_reader;
 mod logger;
 mod membership;
 pub mod message;
+mod message_handling;
 mod metrics;
+pub mod offline;
 mod open;
-mod quorum;
+mod range_cache;
+pub mod range_log;
 pub mod record;
 mod replica;
+mod replica_tombstone;
 pub mod segment;
 mod snapshot;
 pub mod spare;
-pub mod stopped;
 pub mod store;
 mod support_file;
-mod together;
 mod waiter;
 
-pub use closed::Complete;
-pub use command::Boundary;
+pub use closed_timestamp::ClosedTimestamp;
+pub use command::SplitReason;
 pub use lease_changes::LeaseChanges;
 pub use metrics::StoreMetrics;
 pub use snapshot::SnapshotConfig;
 pub use store::{
-    Applied, BlocksFrom, Faults, Founding, Lease, ProposeError, RangeId, Ranges, ReplicaProgress, Store,
-    StoreConfig, StoreError, StoreStats,
+    Applied, BootstrapConfig, IntentBlockHint, Lease, ProposeError, RangeId, Ranges, ReplicaProgress, Store,
+    StoreConfig, StoreError, StoreStats, StoreTestingKnobs,
 };
-pub use waiter::Certainty;
+pub use waiter::CommitNotifier;

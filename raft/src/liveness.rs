@@ -1,70 +1,80 @@
-//! Store liveness: which store supports which, until when (R10).
+//! Store liveness: which stores support which, and until when (invariant `liveness-support`).
 //!
-//! A store asks every other one, ten times a second, to support it for an epoch until a time of the hybrid
-//! clock. Whoever supports it promises that no replica of its store campaigns, or votes for another store,
-//! against a leader on the supported one that it has followed in that epoch; so a leader that is followed
-//! and supported by a quorum knows that there is no other until the earliest of those times
-//! ([`crate::fortify`]). A promise is durable before it is made ([`crate::support_file`]): one that lasts a few
-//! heartbeats longer, so that most need no write. It is withdrawn only
-//! when the supporter's hybrid clock is past its end and, by the monotonic clock, its whole duration has gone
-//! since it was made or since the supporter's restart. A withdrawn epoch is never supported again: the store
-//! has to begin the next one with that supporter, and gets no promise for it while an earlier one is in force:
-//! it may still lead by that. A promise is prolonged only while the store shows that it hears of promises:
-//! one that can speak and not hear could neither lead nor be replaced.
+//! Every 100 ms, a store asks each peer to support it for an epoch, until a hybrid clock timestamp.
+//! A supporter promises that none of its replicas will campaign or vote against a leader on the
+//! supported store that the replica has followed in that epoch. A leader that a quorum follows and
+//! supports thus knows that no other leader exists until that support expires
+//! ([`crate::fortification`]).
 //!
-//! After "Leader leases" of CockroachDB (SIGMOD 2026). [`Terms`] is a step function; its task is in
-//! [`crate::cluster`].
+//! Rules:
+//! - Support is durable before it is granted ([`crate::support_file`]). The persisted expiration is
+//!   a few heartbeats later than the granted one, so most extensions need no write.
+//! - Support is withdrawn only when the supporter's hybrid clock has passed the expiration *and* a
+//!   full support duration of monotonic time has passed since the last grant or the supporter's
+//!   restart.
+//! - A withdrawn epoch is never supported again. The requester must start a new epoch with that
+//!   supporter. It gets no support for the new epoch while an older one is still supported, because
+//!   it may still be leading under the older one.
+//! - Support is extended only while the requester shows that it receives the responses. A store
+//!   that can send but not receive could otherwise neither lead nor be replaced.
+//!
+//! The design follows CockroachDB's leader leases (SIGMOD 2026). [`StoreLiveness`] is a state
+//! machine without I/O, run by a task in [`crate::cluster`].
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use cairn_kv::env::{Clock, NodeId};
 use cairn_kv::hlc::Hlc;
-use cairn_kv::seam::{Clock, NodeId};
 use cairn_kv::{Error, Result, Timestamp};
 use prost::Message as _;
 
 /// Newest format of liveness messages and of the support file's content.
 const FORMAT: u32 = 1;
 
-/// A promise is kept durable for so many heartbeats longer than it is made: after a restart the store is bound by
-/// what it may have promised.
-const KEPT_AHEAD: u32 = 4;
+/// Number of heartbeats by which the persisted expiration exceeds the granted one. After a restart,
+/// the store honours the persisted value.
+const PERSIST_AHEAD_HEARTBEATS: u32 = 4;
 
-/// A promise ends at most so many heartbeats later than the one that its store is known to have heard of. So one that has gone deaf
-/// to its voters is rid of its leases within a second, and one whose answers take two heartbeats keeps them. One that hears nobody at
-/// all notices that itself, and sooner ([`crate::cluster`]).
-const UNHEARD: u32 = 3;
+/// Maximum number of heartbeats by which support may extend past the last expiration that the
+/// requester has acknowledged.
+///
+/// A store that cannot receive from its voters thus loses its leases within 1 s, while one with a
+/// round trip of 2 heartbeats keeps them. A store that receives nothing at all detects this itself,
+/// sooner ([`crate::cluster`]).
+const MAX_UNACKED_HEARTBEATS: u32 = 3;
 
-/// How long a measurement of an offset counts.
-const OFFSET_COUNTS: Duration = Duration::from_secs(5);
+/// How long a clock offset measurement remains valid.
+const OFFSET_TTL: Duration = Duration::from_secs(5);
 
-/// What stores say to one another about liveness: a request, an answer, or both.
+/// A liveness request, response, or both.
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]
 pub struct LivenessMessage {
     /// [`FORMAT`] of the sender.
     #[prost(uint32, tag = "1")]
     pub format: u32,
-    /// The life of the sender's store.
+    /// Incarnation of the sender's store.
     #[prost(uint64, tag = "2")]
     pub incarnation: u64,
-    /// Support me.
+    /// The support that the sender requests.
     #[prost(message, optional, tag = "3")]
-    pub ask: Option<Support>,
-    /// I support you.
+    pub request: Option<Support>,
+    /// The support that the sender grants.
     #[prost(message, optional, tag = "4")]
-    pub give: Option<Support>,
-    /// The sender's wall clock, microseconds.
+    pub grant: Option<Support>,
+    /// The sender's wall clock time.
     #[prost(uint64, tag = "5")]
     pub wall_micros: u64,
-    /// Monotonic nanoseconds of the sender of the request.
+    /// The sender's monotonic time when it made the request.
     #[prost(uint64, tag = "6")]
-    pub asked_nanos: u64,
-    /// Until when the sender of the request knows to be supported, in the epoch it asks for; zero: not, or it may be deaf.
+    pub request_nanos: u64,
+    /// The latest expiration that the requester has received for the requested epoch. Zero if it
+    /// has none or may be unable to receive messages.
     #[prost(uint64, tag = "7")]
-    pub heard_until: u64,
-    /// What the request had as `asked_nanos` that this answers.
+    pub acked_until: u64,
+    /// The `request_nanos` of the request that this message responds to.
     #[prost(uint64, tag = "8")]
-    pub answered_nanos: u64,
+    pub echo_nanos: u64,
 }
 
 /// Support of a store for an epoch.
@@ -73,24 +83,24 @@ pub struct Support {
     /// The supported store's epoch.
     #[prost(uint64, tag = "1")]
     pub epoch: u64,
-    /// Until when; zero: not, and not for any lower epoch.
+    /// The expiration. Zero means that this epoch and all lower ones are no longer supported.
     #[prost(uint64, tag = "2")]
     pub until: u64,
 }
 
-/// Durations of store liveness.
+/// Timing parameters of store liveness.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LivenessConfig {
-    /// Between two requests.
+    /// Interval between support requests.
     pub heartbeat: Duration,
-    /// How long support lasts.
+    /// Duration of the requested support.
     pub support: Duration,
-    /// How far clocks may be off from each other, microseconds.
+    /// Maximum clock offset between nodes.
     pub max_offset_micros: u64,
 }
 
 impl LivenessConfig {
-    /// By how much a clock may be off before its node stops itself, microseconds (R11).
+    /// Returns the measured clock offset above which a node stops itself (invariant `clock-bound`).
     pub fn tolerated_offset_micros(&self) -> u64 {
         self.max_offset_micros * 4 / 5
     }
@@ -106,79 +116,77 @@ impl Default for LivenessConfig {
     }
 }
 
-/// Support that this store gives.
+/// Support that this store grants to another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Given {
+struct GrantedSupport {
     epoch: u64,
-    /// Zero: withdrawn.
+    /// The expiration, or zero if support was withdrawn.
     until: Timestamp,
-    /// Until when by what is kept of it: not earlier, once that is durable.
-    kept: Timestamp,
-    /// Until when as was said in this life; zero: nothing was.
-    said: Timestamp,
-    /// Monotonic time of the last promise, or of this store's start.
+    /// The persisted expiration. It is at least `until` once the state is durable.
+    persisted_until: Timestamp,
+    /// The highest expiration that this incarnation has sent, or zero if it has sent none.
+    sent_until: Timestamp,
+    /// Monotonic time of the last grant, or of this store's startup.
     promised_nanos: u64,
 }
 
-/// Support that another store gives this one.
+/// Support that another store grants to this one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Got {
-    /// The giver's life.
+pub struct ReceivedSupport {
+    /// The supporter's incarnation.
     pub incarnation: u64,
-    /// This store's epoch that is supported.
+    /// The supported epoch of this store.
     pub epoch: u64,
-    /// Until when.
+    /// The expiration.
     pub until: Timestamp,
 }
 
-/// How far another store's wall clock is certainly off from this one's.
+/// A lower bound on the offset between another store's wall clock and this one's.
 #[derive(Clone, Copy, Debug)]
-struct Offset {
+struct ClockOffset {
     micros: u64,
     measured_nanos: u64,
 }
 
-/// The time as a step function is told it.
+/// Simultaneous readings of all clocks, as input to the state machines.
 #[derive(Clone, Copy, Debug)]
-pub struct Now {
-    /// Reading of the hybrid clock.
+pub struct ClockReading {
     pub hlc: Timestamp,
-    /// The wall clock, microseconds.
     pub wall_micros: u64,
-    /// Monotonic nanoseconds.
+    /// Monotonic time.
     pub nanos: u64,
 }
 
-impl Now {
-    /// The present.
-    pub fn read(hlc: &Hlc, clock: &dyn Clock) -> Now {
-        Now { hlc: hlc.reading(), wall_micros: clock.wall_micros(), nanos: clock.monotonic_nanos() }
+impl ClockReading {
+    pub fn read(hlc: &Hlc, clock: &dyn Clock) -> ClockReading {
+        ClockReading { hlc: hlc.reading(), wall_micros: clock.wall_micros(), nanos: clock.monotonic_nanos() }
     }
 }
 
-/// On what terms a store stands with the others.
+/// The support that a store has granted and received.
 #[derive(Clone, Debug)]
-pub struct Terms {
+pub struct StoreLiveness {
     config: LivenessConfig,
     incarnation: u64,
-    /// The first epoch of this life.
+    /// This incarnation's initial epoch.
     first_epoch: u64,
-    /// Epochs with stores that have given up on earlier ones.
+    /// The current epoch with each store that has withdrawn support for an earlier one.
     epochs: BTreeMap<NodeId, u64>,
-    given: BTreeMap<NodeId, Given>,
-    got: BTreeMap<NodeId, Got>,
-    offsets: BTreeMap<NodeId, Offset>,
-    /// How often support began, by another life or for another epoch.
-    begun: u64,
+    granted: BTreeMap<NodeId, GrantedSupport>,
+    received: BTreeMap<NodeId, ReceivedSupport>,
+    offsets: BTreeMap<NodeId, ClockOffset>,
+    /// Number of times that support for this store has started, with a new supporter incarnation or
+    /// epoch.
+    support_starts: u64,
     started_nanos: u64,
-    /// The latest end of what earlier lives have promised.
+    /// The latest expiration that earlier incarnations may have granted.
     promised_before: Timestamp,
-    knows_removals: bool,
+    has_all_tombstones: bool,
 }
 
-/// What is kept of [`Terms`].
+/// The persisted part of [`StoreLiveness`].
 #[derive(Clone, PartialEq, ::prost::Message)]
-struct Kept {
+struct PersistedLiveness {
     #[prost(uint32, tag = "1")]
     format: u32,
     #[prost(uint64, tag = "2")]
@@ -186,14 +194,14 @@ struct Kept {
     #[prost(uint64, tag = "3")]
     epoch: u64,
     #[prost(message, repeated, tag = "4")]
-    given: Vec<KeptSupport>,
-    /// A build that does not remember removals leaves this out, also where it was there before.
+    granted: Vec<PersistedSupport>,
+    /// A binary without replica tombstones drops this field when it rewrites the file.
     #[prost(bool, tag = "5")]
-    knows_removals: bool,
+    has_all_tombstones: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]
-struct KeptSupport {
+struct PersistedSupport {
     #[prost(uint64, tag = "1")]
     store: NodeId,
     #[prost(uint64, tag = "2")]
@@ -202,106 +210,124 @@ struct KeptSupport {
     until: u64,
 }
 
-impl Terms {
-    /// The terms of a life that begins now, after those in `kept`, if there were any. They must be kept
-    /// before they are used: the incarnation and the epoch are new.
-    pub fn begin(kept: Option<&[u8]>, config: LivenessConfig, now: Now) -> Result<Terms> {
-        let kept = match kept {
-            None => Kept { knows_removals: true, ..Kept::default() },
-            Some(bytes) => Kept::decode(bytes)
+impl StoreLiveness {
+    /// Starts a new incarnation from the persisted state, if any. The caller must persist the
+    /// result before using it, because the incarnation and epoch are new.
+    pub fn recover(
+        persisted: Option<&[u8]>,
+        config: LivenessConfig,
+        now: ClockReading,
+    ) -> Result<StoreLiveness> {
+        let persisted = match persisted {
+            None => PersistedLiveness { has_all_tombstones: true, ..PersistedLiveness::default() },
+            Some(bytes) => PersistedLiveness::decode(bytes)
                 .map_err(|e| Error::Corruption(format!("support file: undecodable content: {e}")))?,
         };
-        if kept.format > FORMAT {
-            return Err(Error::NewerFormat { found: kept.format, supported: FORMAT });
+        if persisted.format > FORMAT {
+            return Err(Error::NewerFormat { found: persisted.format, supported: FORMAT });
         }
-        let given: BTreeMap<NodeId, Given> = (kept.given.iter())
+        let granted: BTreeMap<NodeId, GrantedSupport> = (persisted.granted.iter())
             .map(|g| {
                 let until = Timestamp(g.until);
                 (
                     g.store,
-                    Given {
+                    GrantedSupport {
                         epoch: g.epoch,
                         until,
-                        kept: until,
-                        said: Timestamp::ZERO,
+                        persisted_until: until,
+                        sent_until: Timestamp::ZERO,
                         promised_nanos: now.nanos,
                     },
                 )
             })
             .collect();
-        Ok(Terms {
+        Ok(StoreLiveness {
             config,
-            incarnation: kept.incarnation + 1,
-            first_epoch: kept.epoch + 1,
+            incarnation: persisted.incarnation + 1,
+            first_epoch: persisted.epoch + 1,
             epochs: BTreeMap::new(),
-            promised_before: given.values().map(|g| g.until).max().unwrap_or_default(),
-            given,
-            got: BTreeMap::new(),
+            promised_before: granted.values().map(|g| g.until).max().unwrap_or_default(),
+            granted,
+            received: BTreeMap::new(),
             offsets: BTreeMap::new(),
-            begun: 0,
+            support_starts: 0,
             started_nanos: now.nanos,
-            knows_removals: kept.knows_removals,
+            has_all_tombstones: persisted.has_all_tombstones,
         })
     }
 
-    /// What a restart needs. It stays the same until there is a promise that it does not cover.
-    pub fn keep(&mut self) -> Vec<u8> {
-        if self.given.values().any(|g| g.until > g.kept) {
-            let ahead = (self.config.heartbeat * KEPT_AHEAD).as_micros() as u64;
-            for g in self.given.values_mut().filter(|g| !g.until.is_zero()) {
-                g.kept = g.until.add_micros(ahead);
+    /// Encodes the state that must survive a restart. The result stays the same while the persisted
+    /// expirations cover all grants.
+    pub fn encode_durable_state(&mut self) -> Vec<u8> {
+        if self.granted.values().any(|g| g.until > g.persisted_until) {
+            let ahead = (self.config.heartbeat * PERSIST_AHEAD_HEARTBEATS).as_micros() as u64;
+            for g in self.granted.values_mut().filter(|g| !g.until.is_zero()) {
+                g.persisted_until = g.until.add_micros(ahead);
             }
         }
-        let given = (self.given.iter()).map(|(store, g)| KeptSupport {
+        let granted = (self.granted.iter()).map(|(store, g)| PersistedSupport {
             store: *store,
             epoch: g.epoch,
-            until: g.kept.0,
+            until: g.persisted_until.0,
         });
         let epoch = self.epochs.values().copied().max().unwrap_or(0).max(self.first_epoch);
-        let Terms { incarnation, knows_removals, .. } = *self;
-        Kept { format: FORMAT, incarnation, epoch, given: given.collect(), knows_removals }.encode_to_vec()
+        let StoreLiveness { incarnation, has_all_tombstones, .. } = *self;
+        PersistedLiveness {
+            format: FORMAT,
+            incarnation,
+            epoch,
+            granted: granted.collect(),
+            has_all_tombstones,
+        }
+        .encode_to_vec()
     }
 
-    /// Whether the store remembers each replica that was removed from it, of ranges that it still lacks (`absent`).
-    pub fn knows_removals(&self) -> bool {
-        self.knows_removals
+    /// Returns whether the store has a tombstone for every removed replica of a range that it still
+    /// lacks; see the `replica_tombstone` module.
+    pub fn has_all_tombstones(&self) -> bool {
+        self.has_all_tombstones
     }
 
-    /// The store lacks no range, whatever was removed from it before.
-    pub fn has_all_keys(&mut self) {
-        self.knows_removals = true;
+    /// Records that the store has replicas of all keys, so earlier removals without tombstones no
+    /// longer matter.
+    pub fn mark_has_all_keys(&mut self) {
+        self.has_all_tombstones = true;
     }
 
-    /// The epoch for which `store` is asked.
+    /// Returns the epoch to request from `store`.
     fn epoch(&self, store: NodeId) -> u64 {
         self.epochs.get(&store).copied().unwrap_or(self.first_epoch)
     }
 
-    /// The number of this life of the store.
     pub fn incarnation(&self) -> u64 {
         self.incarnation
     }
 
-    /// An answer to `store` that asks for its support, too.
-    pub fn ask_too(&self, store: NodeId, answer: LivenessMessage, now: Now) -> LivenessMessage {
-        let (give, answered_nanos) = (answer.give, answer.answered_nanos);
-        LivenessMessage { give, answered_nanos, ..self.ask(store, now) }
+    /// Adds a support request to a response for `store`.
+    pub fn piggyback_request(
+        &self,
+        store: NodeId,
+        response: LivenessMessage,
+        now: ClockReading,
+    ) -> LivenessMessage {
+        let (grant, echo_nanos) = (response.grant, response.echo_nanos);
+        LivenessMessage { grant, echo_nanos, ..self.request(store, now) }
     }
 
-    /// A request to `store` for support.
-    pub fn ask(&self, store: NodeId, now: Now) -> LivenessMessage {
+    /// Builds a support request for `store`.
+    pub fn request(&self, store: NodeId, now: ClockReading) -> LivenessMessage {
         let until = now.hlc.add_micros(self.config.support.as_micros() as u64).0;
         let epoch = self.epoch(store);
-        let heard = self.got(store).filter(|got| got.epoch == epoch);
+        let acked = self.support_from(store).filter(|received| received.epoch == epoch);
         LivenessMessage {
-            ask: Some(Support { epoch, until }),
-            asked_nanos: now.nanos,
-            heard_until: heard.map_or(0, |got| got.until.0),
+            request: Some(Support { epoch, until }),
+            request_nanos: now.nanos,
+            acked_until: acked.map_or(0, |received| received.until.0),
             ..self.message(now)
         }
     }
 
-    fn message(&self, now: Now) -> LivenessMessage {
+    fn message(&self, now: ClockReading) -> LivenessMessage {
         LivenessMessage {
             format: FORMAT,
             incarnation: self.incarnation,
@@ -310,165 +336,196 @@ impl Terms {
         }
     }
 
-    /// Takes in what `from` says. The answer may be sent only once what [`Terms::keep`] returns is durable.
-    pub fn receive(&mut self, from: NodeId, message: &LivenessMessage, now: Now) -> Option<LivenessMessage> {
+    /// Handles a message from `from` and returns the response, if any. The caller must persist the
+    /// result of [`StoreLiveness::encode_durable_state`] before sending it.
+    pub fn receive(
+        &mut self,
+        from: NodeId,
+        message: &LivenessMessage,
+        now: ClockReading,
+    ) -> Option<LivenessMessage> {
         if message.format > FORMAT {
             return None;
         }
-        if message.answered_nanos != 0 {
-            self.measure(from, message, now);
+        if message.echo_nanos != 0 {
+            self.measure_offset(from, message, now);
         }
-        if let Some(give) = message.give {
-            self.take(from, message.incarnation, give);
+        if let Some(grant) = message.grant {
+            self.handle_grant(from, message.incarnation, grant);
         }
-        let ask = message.ask?;
-        let answer = LivenessMessage { answered_nanos: message.asked_nanos, ..self.message(now) };
-        if self.is_too_far_ahead(ask, now) {
-            // No promise, but word of this store's clock: it has to find out that its own is wrong.
-            return Some(answer);
+        let request = message.request?;
+        let response = LivenessMessage { echo_nanos: message.request_nanos, ..self.message(now) };
+        if self.is_too_far_ahead(request, now) {
+            // Grant nothing, but respond with our clock reading so that the requester can detect
+            // its faulty clock.
+            return Some(response);
         }
-        let give = self.promise(from, ask, Timestamp(message.heard_until), now)?;
-        Some(LivenessMessage { give: Some(give), ..answer })
+        let grant = self.handle_request(from, request, Timestamp(message.acked_until), now)?;
+        Some(LivenessMessage { grant: Some(grant), ..response })
     }
 
-    /// Whether a request shows a clock that is further ahead than clocks may be: a promise would hold this store's votes
-    /// for too long. What this one's hybrid clock shows may come from such a clock.
-    fn is_too_far_ahead(&self, ask: Support, now: Now) -> bool {
-        let most = self.config.support.as_micros() as u64 + self.config.max_offset_micros;
-        ask.until > Timestamp::from_micros(now.wall_micros + most).0
+    /// Returns whether a request implies a clock beyond the maximum offset. Granting it would block
+    /// this store's votes for too long. Compares with the wall clock, because the hybrid clock may
+    /// have been advanced by the faulty one.
+    fn is_too_far_ahead(&self, request: Support, now: ClockReading) -> bool {
+        let limit = self.config.support.as_micros() as u64 + self.config.max_offset_micros;
+        request.until > Timestamp::from_micros(now.wall_micros + limit).0
     }
 
-    /// The answer's sender looked at its wall clock at some time since the request: by what its clock is off
-    /// whenever that was, it certainly is.
-    fn measure(&mut self, from: NodeId, answer: &LivenessMessage, now: Now) {
-        let Some(trip) = now.nanos.checked_sub(answer.answered_nanos) else { return };
-        let (theirs, latest) = (answer.wall_micros, now.wall_micros);
-        let earliest = latest.saturating_sub(trip / 1000);
+    /// Measures the clock offset from a response. The peer read its wall clock at some point during
+    /// the round trip, so the distance from that interval is a lower bound on the offset.
+    fn measure_offset(&mut self, from: NodeId, response: &LivenessMessage, now: ClockReading) {
+        let Some(round_trip) = now.nanos.checked_sub(response.echo_nanos) else { return };
+        let (theirs, latest) = (response.wall_micros, now.wall_micros);
+        let earliest = latest.saturating_sub(round_trip / 1000);
         let micros = if theirs > latest { theirs - latest } else { earliest.saturating_sub(theirs) };
-        self.offsets.insert(from, Offset { micros, measured_nanos: now.nanos });
+        self.offsets.insert(from, ClockOffset { micros, measured_nanos: now.nanos });
     }
 
-    /// By how much at least this store's wall clock is off from those of a majority of the `stores` that there
-    /// are with it, as far as was measured lately, microseconds (R11).
-    pub fn is_off_by(&self, stores: usize, now: Now) -> u64 {
-        let lately = |offset: &&Offset| now.nanos < offset.measured_nanos + OFFSET_COUNTS.as_nanos() as u64;
-        let mut off: Vec<u64> = self.offsets.values().filter(lately).map(|offset| offset.micros).collect();
+    /// Returns a lower bound, in microseconds, on this store's clock offset from a majority of the
+    /// `stores` stores, which include itself. Uses only recent measurements (invariant
+    /// `clock-bound`).
+    pub fn majority_offset_micros(&self, stores: usize, now: ClockReading) -> u64 {
+        let is_recent =
+            |offset: &&ClockOffset| now.nanos < offset.measured_nanos + OFFSET_TTL.as_nanos() as u64;
+        let mut off: Vec<u64> = self.offsets.values().filter(is_recent).map(|offset| offset.micros).collect();
         off.sort_unstable_by(|a, b| b.cmp(a));
         off.get(stores / 2).copied().unwrap_or(0)
     }
 
-    fn promise(&mut self, to: NodeId, ask: Support, heard_until: Timestamp, now: Now) -> Option<Support> {
-        let mut given = Timestamp(ask.until);
-        let (mut until, mut kept, mut said) = (given, Timestamp::ZERO, given);
-        let known = self.given.get(&to).copied();
-        match known {
-            Some(known) if ask.epoch < known.epoch => {
-                // A late request for an epoch that is over, though not because of it the present one.
-                let over = if known.until.is_zero() { known.epoch } else { known.epoch - 1 };
-                return Some(Support { epoch: over, until: 0 });
+    fn handle_request(
+        &mut self,
+        to: NodeId,
+        request: Support,
+        acked_until: Timestamp,
+        now: ClockReading,
+    ) -> Option<Support> {
+        let mut granted = Timestamp(request.until);
+        let (mut until, mut persisted_until, mut sent_until) = (granted, Timestamp::ZERO, granted);
+        let existing = self.granted.get(&to).copied();
+        match existing {
+            Some(existing) if request.epoch < existing.epoch => {
+                // A late request for an old epoch. Reject it without ending the current epoch.
+                let ended_epoch = if existing.until.is_zero() { existing.epoch } else { existing.epoch - 1 };
+                return Some(Support { epoch: ended_epoch, until: 0 });
             }
-            Some(known) if ask.epoch == known.epoch && known.until.is_zero() => {
-                return Some(Support { epoch: known.epoch, until: 0 });
+            Some(existing) if request.epoch == existing.epoch && existing.until.is_zero() => {
+                return Some(Support { epoch: existing.epoch, until: 0 });
             }
-            Some(known) if ask.epoch == known.epoch => {
-                let unheard = (self.config.heartbeat * UNHEARD).as_micros() as u64;
-                let most = heard_until.add_micros(unheard);
-                if heard_until <= now.hlc || most <= known.said {
-                    // Told again, not prolonged. What an earlier life said is not known: what it kept is more.
-                    let until = known.said.0.min(ask.until);
-                    return (until != 0).then_some(Support { epoch: known.epoch, until });
+            Some(existing) if request.epoch == existing.epoch => {
+                let max_unacked = (self.config.heartbeat * MAX_UNACKED_HEARTBEATS).as_micros() as u64;
+                let limit = acked_until.add_micros(max_unacked);
+                if acked_until <= now.hlc || limit <= existing.sent_until {
+                    // Repeat the last grant without extending it. What an earlier incarnation sent
+                    // is unknown, because the persisted value is higher.
+                    let until = existing.sent_until.0.min(request.until);
+                    return (until != 0).then_some(Support { epoch: existing.epoch, until });
                 }
-                given = given.min(most);
-                // A promise does not get shorter.
-                (until, kept, said) = (given.max(known.until), known.kept, given.max(known.said));
+                granted = granted.min(limit);
+                // Support is never shortened.
+                (until, persisted_until, sent_until) =
+                    (granted.max(existing.until), existing.persisted_until, granted.max(existing.sent_until));
             }
-            Some(known) if !known.until.is_zero() => return None,
+            Some(existing) if !existing.until.is_zero() => return None,
             _ => {}
         }
-        self.given.insert(to, Given { epoch: ask.epoch, until, kept, said, promised_nanos: now.nanos });
-        Some(Support { until: given.0, ..ask })
+        self.granted.insert(
+            to,
+            GrantedSupport {
+                epoch: request.epoch,
+                until,
+                persisted_until,
+                sent_until,
+                promised_nanos: now.nanos,
+            },
+        );
+        Some(Support { until: granted.0, ..request })
     }
 
-    fn take(&mut self, from: NodeId, incarnation: u64, give: Support) {
+    fn handle_grant(&mut self, from: NodeId, incarnation: u64, grant: Support) {
         let epoch = self.epoch(from);
-        if give.until == 0 {
-            // It has given up on an epoch: the next one is needed.
-            if give.epoch >= epoch {
-                self.epochs.insert(from, give.epoch + 1);
+        if grant.until == 0 {
+            // The supporter has withdrawn this epoch, so move to the next one.
+            if grant.epoch >= epoch {
+                self.epochs.insert(from, grant.epoch + 1);
             }
             return;
         }
-        if give.epoch != epoch {
+        if grant.epoch != epoch {
             return;
         }
-        let got = Got { incarnation, epoch: give.epoch, until: Timestamp(give.until) };
-        match self.got.get_mut(&from) {
-            // Answers may overtake one another.
-            Some(known) if (known.incarnation, known.epoch) == (got.incarnation, got.epoch) => {
-                known.until = known.until.max(got.until);
+        let received = ReceivedSupport { incarnation, epoch: grant.epoch, until: Timestamp(grant.until) };
+        match self.received.get_mut(&from) {
+            // Responses may be reordered.
+            Some(existing)
+                if (existing.incarnation, existing.epoch) == (received.incarnation, received.epoch) =>
+            {
+                existing.until = existing.until.max(received.until);
             }
-            Some(known) if (known.incarnation, known.epoch) > (got.incarnation, got.epoch) => {}
+            Some(existing)
+                if (existing.incarnation, existing.epoch) > (received.incarnation, received.epoch) => {}
             _ => {
-                self.begun += 1;
-                self.got.insert(from, got);
+                self.support_starts += 1;
+                self.received.insert(from, received);
             }
         }
     }
 
-    /// Withdraws what has ended; whether anything has.
-    pub fn withdraw(&mut self, now: Now) -> bool {
+    /// Withdraws expired support. Returns whether there was any.
+    pub fn withdraw(&mut self, now: ClockReading) -> bool {
         let duration = self.config.support.as_nanos() as u64;
         let mut withdrawn = false;
-        for (store, given) in self.given.iter_mut().filter(|(_, given)| !given.until.is_zero()) {
-            if now.hlc > given.until && now.nanos >= given.promised_nanos + duration {
-                tracing::info!(store, epoch = given.epoch, "a silent store is supported no more");
-                (given.until, given.kept) = (Timestamp::ZERO, Timestamp::ZERO);
+        for (store, granted) in self.granted.iter_mut().filter(|(_, granted)| !granted.until.is_zero()) {
+            if now.hlc > granted.until && now.nanos >= granted.promised_nanos + duration {
+                tracing::info!(store, epoch = granted.epoch, "withdrew liveness support: heartbeat expired");
+                (granted.until, granted.persisted_until) = (Timestamp::ZERO, Timestamp::ZERO);
                 withdrawn = true;
             }
         }
         withdrawn
     }
 
-    /// How long until [`Terms::withdraw`] will find something that has ended, if nothing is prolonged.
-    pub fn ends_in(&self, now: Now) -> Option<Duration> {
+    /// Returns the time until the next support expires, unless it is extended.
+    pub fn next_expiration(&self, now: ClockReading) -> Option<Duration> {
         let duration = self.config.support.as_nanos() as u64;
-        let left = |given: &Given| {
-            let by_clock = given.until.micros().saturating_sub(now.hlc.micros()) + 1;
-            let since_promise = (given.promised_nanos + duration).saturating_sub(now.nanos);
+        let left = |granted: &GrantedSupport| {
+            let by_clock = granted.until.micros().saturating_sub(now.hlc.micros()) + 1;
+            let since_promise = (granted.promised_nanos + duration).saturating_sub(now.nanos);
             Duration::from_micros(by_clock).max(Duration::from_nanos(since_promise))
         };
-        self.given.values().filter(|given| !given.until.is_zero()).map(left).min()
+        self.granted.values().filter(|granted| !granted.until.is_zero()).map(left).min()
     }
 
-    /// The epoch in which this store supports `store`, if it does.
+    /// Returns the epoch in which this store supports `store`, if it does.
     pub fn supports(&self, store: NodeId) -> Option<u64> {
-        self.given.get(&store).filter(|given| !given.until.is_zero()).map(|given| given.epoch)
+        self.granted.get(&store).filter(|granted| !granted.until.is_zero()).map(|granted| granted.epoch)
     }
 
-    /// Whether `store` was promised support in this life.
+    /// Returns whether this incarnation has granted support to `store`.
     pub fn has_promised(&self, store: NodeId) -> bool {
-        self.given.get(&store).is_some_and(|given| !given.said.is_zero())
+        self.granted.get(&store).is_some_and(|granted| !granted.sent_until.is_zero())
     }
 
-    /// How often support for this store has begun, by whichever store and life of it.
-    pub fn begun(&self) -> u64 {
-        self.begun
+    /// Returns how many times support for this store has started, across all supporters.
+    pub fn support_starts(&self) -> u64 {
+        self.support_starts
     }
 
-    /// What support `store` gives this one.
-    pub fn got(&self, store: NodeId) -> Option<Got> {
-        self.got.get(&store).copied()
+    /// Returns the support that `store` grants to this store.
+    pub fn support_from(&self, store: NodeId) -> Option<ReceivedSupport> {
+        self.received.get(&store).copied()
     }
 
-    /// Whether nothing that earlier lives have promised, to leaders that this one does not remember,
-    /// forbids to campaign and vote.
-    pub fn is_free(&self, now: Now) -> bool {
+    /// Returns whether all support granted by earlier incarnations has expired. Until then the
+    /// store must not campaign or vote, because it has forgotten which leaders it followed.
+    pub fn may_vote_after_restart(&self, now: ClockReading) -> bool {
         let duration = self.config.support.as_nanos() as u64;
-        self.is_free_by_what_was_kept(now) && now.nanos >= self.started_nanos + duration
+        self.persisted_support_expired(now) && now.nanos >= self.started_nanos + duration
     }
 
-    /// The first half of [`Terms::is_free`].
-    pub fn is_free_by_what_was_kept(&self, now: Now) -> bool {
+    /// The hybrid clock condition of [`StoreLiveness::may_vote_after_restart`], without the
+    /// monotonic wait.
+    pub fn persisted_support_expired(&self, now: ClockReading) -> bool {
         now.hlc > self.promised_before
     }
 }
@@ -477,181 +534,195 @@ impl Terms {
 mod tests {
     use super::*;
 
-    fn at(ms: u64) -> Now {
-        Now { hlc: Timestamp::from_micros(ms * 1000), wall_micros: ms * 1000, nanos: ms * 1_000_000 }
+    fn at(ms: u64) -> ClockReading {
+        ClockReading { hlc: Timestamp::from_micros(ms * 1000), wall_micros: ms * 1000, nanos: ms * 1_000_000 }
     }
 
-    fn begin(kept: Option<&[u8]>, ms: u64) -> Terms {
-        Terms::begin(kept, LivenessConfig::default(), at(ms)).expect("decodes")
+    fn begin(persisted: Option<&[u8]>, ms: u64) -> StoreLiveness {
+        StoreLiveness::recover(persisted, LivenessConfig::default(), at(ms)).expect("decodes")
     }
 
     #[test]
-    fn support_is_asked_for_given_extended_and_withdrawn_for_good() {
+    fn support_is_granted_extended_and_withdrawn_permanently() {
         let (mut a, mut b) = (begin(None, 0), begin(None, 0));
-        let answer = b.receive(1, &a.ask(2, at(0)), at(1)).expect("an answer");
+        let response = b.receive(1, &a.request(2, at(0)), at(1)).expect("an answer");
         assert_eq!(b.supports(1), Some(1));
-        a.receive(2, &answer, at(2));
-        assert_eq!(a.got(2), Some(Got { incarnation: 1, epoch: 1, until: Timestamp::from_micros(500_000) }));
-        // Extended, then an old request arrives: it is answered, and the promise does not get shorter.
-        let late = a.ask(2, at(50));
-        b.receive(1, &a.ask(2, at(100)), at(101));
-        let answer = b.receive(1, &late, at(102)).expect("an answer");
-        assert_eq!(answer.give.map(|g| g.until), Some(Timestamp::from_micros(550_000).0));
-        assert_eq!(b.ends_in(at(101)), Some(Duration::from_millis(501)));
-        // The hybrid clock alone ends nothing, nor does the monotonic one.
-        b.withdraw(Now { nanos: 601_000_000, ..at(10_000) });
+        a.receive(2, &response, at(2));
+        assert_eq!(
+            a.support_from(2),
+            Some(ReceivedSupport { incarnation: 1, epoch: 1, until: Timestamp::from_micros(500_000) })
+        );
+        // After an extension, an old request is answered but does not shorten the support.
+        let late = a.request(2, at(50));
+        b.receive(1, &a.request(2, at(100)), at(101));
+        let response = b.receive(1, &late, at(102)).expect("an answer");
+        assert_eq!(response.grant.map(|g| g.until), Some(Timestamp::from_micros(550_000).0));
+        assert_eq!(b.next_expiration(at(101)), Some(Duration::from_millis(501)));
+        // Neither the hybrid nor the monotonic clock alone ends support.
+        b.withdraw(ClockReading { nanos: 601_000_000, ..at(10_000) });
         assert_eq!(b.supports(1), Some(1));
-        b.withdraw(Now { nanos: 10_000_000_000, ..at(599) });
+        b.withdraw(ClockReading { nanos: 10_000_000_000, ..at(599) });
         assert_eq!(b.supports(1), Some(1));
         b.withdraw(at(603));
         assert_eq!(b.supports(1), None);
-        // The epoch is over: the next one is supported.
-        let answer = b.receive(1, &a.ask(2, at(700)), at(701)).expect("an answer");
-        assert_eq!(answer.give, Some(Support { epoch: 1, until: 0 }));
-        a.receive(2, &answer, at(702));
-        let answer = b.receive(1, &a.ask(2, at(703)), at(704)).expect("an answer");
-        a.receive(2, &answer, at(705));
-        assert_eq!((b.supports(1), a.got(2).map(|g| g.epoch)), (Some(2), Some(2)));
+        // The epoch has ended, and the next one gets support.
+        let response = b.receive(1, &a.request(2, at(700)), at(701)).expect("an answer");
+        assert_eq!(response.grant, Some(Support { epoch: 1, until: 0 }));
+        a.receive(2, &response, at(702));
+        let response = b.receive(1, &a.request(2, at(703)), at(704)).expect("an answer");
+        a.receive(2, &response, at(705));
+        assert_eq!((b.supports(1), a.support_from(2).map(|g| g.epoch)), (Some(2), Some(2)));
     }
 
     #[test]
-    fn a_store_of_an_earlier_build_knows_its_removals_once_it_lacks_nothing() {
-        assert!(begin(Some(&begin(None, 0).keep()), 0).knows_removals());
-        let earlier = Kept { format: FORMAT, incarnation: 3, ..Kept::default() }.encode_to_vec();
-        let mut later = begin(Some(&begin(Some(&earlier), 0).keep()), 0);
-        assert!(!later.knows_removals());
-        later.has_all_keys();
-        assert!(begin(Some(&later.keep()), 0).knows_removals());
+    fn upgraded_store_trusts_tombstones_once_it_has_all_keys() {
+        assert!(begin(Some(&begin(None, 0).encode_durable_state()), 0).has_all_tombstones());
+        let earlier = PersistedLiveness { format: FORMAT, incarnation: 3, ..PersistedLiveness::default() }
+            .encode_to_vec();
+        let mut later = begin(Some(&begin(Some(&earlier), 0).encode_durable_state()), 0);
+        assert!(!later.has_all_tombstones());
+        later.mark_has_all_keys();
+        assert!(begin(Some(&later.encode_durable_state()), 0).has_all_tombstones());
     }
 
     #[test]
-    fn an_answer_may_ask_too() {
+    fn response_can_carry_a_request() {
         let (mut a, mut b) = (begin(None, 0), begin(None, 0));
-        let answer = b.receive(1, &a.ask(2, at(10)), at(15)).expect("an answer");
-        let back = a.receive(2, &b.ask_too(1, answer, at(15)), at(20)).expect("an answer");
+        let response = b.receive(1, &a.request(2, at(10)), at(15)).expect("an answer");
+        let back = a.receive(2, &b.piggyback_request(1, response, at(15)), at(20)).expect("an answer");
         assert_eq!(b.receive(1, &back, at(25)), None);
         assert_eq!((a.supports(2), b.supports(1)), (Some(1), Some(1)));
         let until = |ms: u64| Some(Timestamp::from_micros(ms * 1_000));
-        assert_eq!((a.got(2).map(|g| g.until), b.got(1).map(|g| g.until)), (until(510), until(515)));
+        assert_eq!(
+            (a.support_from(2).map(|g| g.until), b.support_from(1).map(|g| g.until)),
+            (until(510), until(515))
+        );
         // Each has measured its own round trip.
         assert_eq!((a.offsets[&2].micros, b.offsets[&1].micros), (0, 0));
     }
 
     #[test]
-    fn an_epoch_is_not_supported_while_a_promise_for_an_earlier_one_is_in_force() {
+    fn new_epoch_waits_for_the_old_one_to_expire() {
         let (mut a, mut b) = (begin(None, 0), begin(None, 0));
-        b.receive(1, &a.ask(2, at(0)), at(1));
-        let a = begin(Some(&a.keep()), 100);
-        assert_eq!(b.receive(1, &a.ask(2, at(100)), at(101)), None);
+        b.receive(1, &a.request(2, at(0)), at(1));
+        let a = begin(Some(&a.encode_durable_state()), 100);
+        assert_eq!(b.receive(1, &a.request(2, at(100)), at(101)), None);
         assert_eq!(b.supports(1), Some(1));
         b.withdraw(at(502));
-        b.receive(1, &a.ask(2, at(510)), at(511)).expect("an answer");
+        b.receive(1, &a.request(2, at(510)), at(511)).expect("an answer");
         assert_eq!(b.supports(1), Some(2));
     }
 
     #[test]
-    fn who_does_not_hear_is_not_supported_for_long() {
+    fn support_expires_if_the_requester_cannot_receive() {
         let (mut a, mut b) = (begin(None, 0), begin(None, 0));
-        let answer = b.receive(1, &a.ask(2, at(0)), at(1)).expect("an answer");
-        a.receive(2, &answer, at(2));
+        let response = b.receive(1, &a.request(2, at(0)), at(1)).expect("an answer");
+        a.receive(2, &response, at(2));
         for ms in (100..2_000).step_by(100) {
             b.withdraw(at(ms));
-            b.receive(1, &a.ask(2, at(ms)), at(ms));
+            b.receive(1, &a.request(2, at(ms)), at(ms));
             assert_eq!(b.supports(1).is_some(), ms <= 800, "at {ms}");
         }
     }
 
     #[test]
-    fn a_late_request_for_an_earlier_epoch_leaves_the_present_one_alone() {
+    fn late_request_does_not_end_the_current_epoch() {
         let (mut a, mut b) = (begin(None, 0), begin(None, 0));
-        let late = a.ask(2, at(0));
+        let late = a.request(2, at(0));
         b.receive(1, &late, at(1));
         b.withdraw(at(600));
-        let answer = b.receive(1, &a.ask(2, at(610)), at(610)).expect("an answer");
-        a.receive(2, &answer, at(611));
-        let answer = b.receive(1, &a.ask(2, at(612)), at(612)).expect("an answer");
-        a.receive(2, &answer, at(613));
+        let response = b.receive(1, &a.request(2, at(610)), at(610)).expect("an answer");
+        a.receive(2, &response, at(611));
+        let response = b.receive(1, &a.request(2, at(612)), at(612)).expect("an answer");
+        a.receive(2, &response, at(613));
         assert_eq!(a.epoch(2), 2);
-        let answer = b.receive(1, &late, at(614)).expect("an answer");
-        a.receive(2, &answer, at(615));
+        let response = b.receive(1, &late, at(614)).expect("an answer");
+        a.receive(2, &response, at(615));
         assert_eq!((a.epoch(2), b.supports(1)), (2, Some(2)));
     }
 
     #[test]
-    fn a_restart_honours_what_was_promised_and_begins_an_epoch() {
+    fn restart_honours_granted_support_and_starts_an_epoch() {
         let mut b = begin(None, 0);
         let a = begin(None, 0);
-        b.receive(1, &a.ask(2, at(900)), at(901));
-        let mut b = begin(Some(&b.keep()), 1000);
+        b.receive(1, &a.request(2, at(900)), at(901));
+        let mut b = begin(Some(&b.encode_durable_state()), 1000);
         assert_eq!((b.incarnation(), b.epoch(1), b.supports(1)), (2, 2, Some(1)));
-        // It was kept until 1800. Past that, but not a whole duration after the restart; then also that.
-        b.withdraw(Now { nanos: at(1450).nanos, ..at(1850) });
-        assert!(b.supports(1).is_some() && !b.is_free(Now { nanos: at(1450).nanos, ..at(1850) }));
+        // The persisted expiration is 1800 ms. Withdrawal needs both that time and a full support
+        // duration since the restart.
+        b.withdraw(ClockReading { nanos: at(1450).nanos, ..at(1850) });
+        assert!(
+            b.supports(1).is_some()
+                && !b.may_vote_after_restart(ClockReading { nanos: at(1450).nanos, ..at(1850) })
+        );
         b.withdraw(at(1800));
-        assert!(b.supports(1).is_some() && !b.is_free(at(1800)));
+        assert!(b.supports(1).is_some() && !b.may_vote_after_restart(at(1800)));
         b.withdraw(at(1801));
-        assert!(b.supports(1).is_none() && b.is_free(at(1801)));
-        // Until then it repeats nothing that it does not know to have said.
-        let mut again = begin(Some(&b.keep()), 2000);
-        again.given.insert(1, Given { until: Timestamp::from_micros(2_400_000), ..again.given[&1] });
-        assert_eq!(again.receive(1, &a.ask(2, at(2010)), at(2011)), None);
-        // A wall clock that stepped back lets it wait.
-        assert!(!b.is_free(Now { nanos: at(1900).nanos, ..at(1700) }));
+        assert!(b.supports(1).is_none() && b.may_vote_after_restart(at(1801)));
+        // Until then, the store does not repeat a grant that it cannot be sure it sent.
+        let mut again = begin(Some(&b.encode_durable_state()), 2000);
+        again
+            .granted
+            .insert(1, GrantedSupport { until: Timestamp::from_micros(2_400_000), ..again.granted[&1] });
+        assert_eq!(again.receive(1, &a.request(2, at(2010)), at(2011)), None);
+        // If the wall clock steps back, the store waits longer.
+        assert!(!b.may_vote_after_restart(ClockReading { nanos: at(1900).nanos, ..at(1700) }));
     }
 
     #[test]
-    fn what_is_kept_covers_each_promise_and_seldom_changes() {
+    fn persisted_state_covers_grants_and_rarely_changes() {
         let (mut a, mut b) = (begin(None, 0), begin(None, 0));
-        let (mut kept, mut writes) = (b.keep(), 0);
+        let (mut persisted, mut writes) = (b.encode_durable_state(), 0);
         for ms in (0..10_000).step_by(100) {
-            let answer = b.receive(1, &a.ask(2, at(ms)), at(ms)).expect("an answer");
-            let promised = Timestamp(answer.give.expect("support").until);
-            a.receive(2, &answer, at(ms));
-            let now = b.keep();
-            writes += u32::from(now != kept);
-            kept = now;
-            assert!(begin(Some(&kept), ms).promised_before >= promised, "at {ms}");
+            let response = b.receive(1, &a.request(2, at(ms)), at(ms)).expect("an answer");
+            let promised = Timestamp(response.grant.expect("support").until);
+            a.receive(2, &response, at(ms));
+            let now = b.encode_durable_state();
+            writes += u32::from(now != persisted);
+            persisted = now;
+            assert!(begin(Some(&persisted), ms).promised_before >= promised, "at {ms}");
         }
         assert_eq!(writes, 20);
     }
 
     #[test]
-    fn a_clock_is_off_by_what_no_delay_explains() {
+    fn offset_excludes_network_delay() {
         let mut a = begin(None, 0);
         let off = |ms: u64, by: i64| {
             let now = at(ms);
-            Now {
+            ClockReading {
                 wall_micros: now.wall_micros.checked_add_signed(by * 1000).expect("after the epoch"),
                 ..now
             }
         };
-        let mut answer = |from: NodeId, by: i64, delays: (u64, u64)| {
+        let mut response = |from: NodeId, by: i64, delays: (u64, u64)| {
             let mut other = begin(None, 0);
-            let answer = other.receive(1, &a.ask(2, at(1000)), off(1000 + delays.0, by)).expect("an answer");
-            a.receive(from, &answer, at(1000 + delays.0 + delays.1));
-            a.is_off_by(3, at(1100))
+            let response =
+                other.receive(1, &a.request(2, at(1000)), off(1000 + delays.0, by)).expect("an answer");
+            a.receive(from, &response, at(1000 + delays.0 + delays.1));
+            a.majority_offset_micros(3, at(1100))
         };
-        // One store alone proves nothing.
-        assert_eq!(answer(2, 90, (0, 0)), 0);
-        // A slow answer may hide an offset, never make one up.
-        assert_eq!(answer(3, 90, (10, 50)), 40_000);
-        assert_eq!(answer(3, -90, (10, 50)), 80_000);
-        assert_eq!(answer(3, 0, (50, 50)), 0);
-        assert_eq!(answer(3, -70, (0, 0)), 70_000);
-        assert_eq!(a.is_off_by(3, at(6_500)), 0, "what was measured long ago does not count");
+        // One peer is not a majority.
+        assert_eq!(response(2, 90, (0, 0)), 0);
+        // A slow response can hide an offset but cannot create one.
+        assert_eq!(response(3, 90, (10, 50)), 40_000);
+        assert_eq!(response(3, -90, (10, 50)), 80_000);
+        assert_eq!(response(3, 0, (50, 50)), 0);
+        assert_eq!(response(3, -70, (0, 0)), 70_000);
+        assert_eq!(a.majority_offset_micros(3, at(6_500)), 0, "old measurements have expired");
     }
 
     #[test]
-    fn a_clock_too_far_ahead_gets_no_support_and_is_told() {
+    fn fast_clock_gets_a_response_but_no_support() {
         let (mut a, mut b) = (begin(None, 0), begin(None, 0));
-        let ahead = |ms: u64| Now { nanos: at(ms).nanos, ..at(ms + 101) };
+        let ahead = |ms: u64| ClockReading { nanos: at(ms).nanos, ..at(ms + 101) };
         for store in [2, 3] {
-            let answer = b.receive(1, &a.ask(store, ahead(1000)), at(1000)).expect("an answer");
-            assert_eq!((answer.give, b.supports(1)), (None, None));
-            a.receive(store, &answer, ahead(1001));
+            let response = b.receive(1, &a.request(store, ahead(1000)), at(1000)).expect("an answer");
+            assert_eq!((response.grant, b.supports(1)), (None, None));
+            a.receive(store, &response, ahead(1001));
         }
-        assert_eq!((a.got(2), a.is_off_by(3, ahead(1001))), (None, 101_000));
-        let answer = b.receive(1, &a.ask(2, at(1099)), at(1000)).expect("an answer");
-        assert!(answer.give.is_some());
+        assert_eq!((a.support_from(2), a.majority_offset_micros(3, ahead(1001))), (None, 101_000));
+        let response = b.receive(1, &a.request(2, at(1099)), at(1000)).expect("an answer");
+        assert!(response.grant.is_some());
     }
 }

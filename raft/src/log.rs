@@ -1,58 +1,60 @@
-//! The store's log: the only write-ahead log there is (R6).
+//! The store's Raft log, which is also its only write-ahead log (invariant `log-durability`).
 //!
-//! All ranges share it. It is a sequence of [`segment`](crate::segment)s of which the last is
-//! written to, one [`record`](crate::record) per sync, the next only after it. Recovery reads the
-//! live segments from the oldest on. Where a record is missing, anything valid behind it proves
-//! that it was durable once: that is corruption, and the store refuses to open. With nothing
-//! behind it, it is the torn tail of a write whose sync never returned, and is cut. Rot in the very
-//! last record looks the same as a torn one; no log can tell these apart.
+//! All ranges share the log. It is a sequence of [`segment`](crate::segment)s, and only the last is
+//! written. Each sync writes one [`record`](crate::record), and the next record is not written
+//! until that sync completes.
 //!
-//! Before anything recovered is relied on, the last record is written again and synced: the
-//! process may have died before its sync, or the sync may have failed, after which the operating
-//! system shows pages that the disk does not have.
+//! Recovery reads the live segments in order. If it finds an invalid record with a valid one after
+//! it, the invalid record must once have been durable. That is corruption, and the store refuses to
+//! open. An invalid record with nothing after it is the torn tail of an unfinished write, and is
+//! discarded. Corruption of the very last record cannot be distinguished from a torn write.
 //!
-//! A failed write or sync ends the log's life: it is never retried, for the same reason.
+//! Before using any recovered data, recovery rewrites and syncs the last record. The process may
+//! have died before syncing it, or the sync may have failed, in which case the page cache can hold
+//! data that is not on disk. For the same reason, a failed write or sync is never retried and makes
+//! the log unusable.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use cairn_kv::seam::{Disk, Rng};
+use cairn_kv::env::{Disk, Rng};
 use cairn_kv::{Error, Result, Timestamp, injected};
 use parking_lot::RwLock;
 
 use crate::RangeId;
-use crate::entries::RangeLog;
-use crate::record::{BLOCK, Item, Items, Marker, RecordHeader, RecordKind, RecordWriter};
+use crate::range_log::RangeLog;
+use crate::record::{BLOCK, Item, Items, RecordHeader, RecordKind, RecordWriter, RedoMarker};
 use crate::segment::{self, Identity, Segment, SegmentHeader, live_name, read_full, spare_name};
-use crate::spare::{Fill, SparePool};
-use crate::store::Faults;
+use crate::spare::{SegmentUsage, SparePool};
+use crate::store::StoreTestingKnobs;
 
-/// Bytes of a new store's first segment: an empty store stays small and is made quickly.
+/// Size of a new store's first segment. It is small so that an empty store is small and quick to
+/// create.
 pub const FIRST_SEGMENT_BYTES: u64 = 1 << 20;
 
-/// Bytes of a segment that is made while a commit waits for it, because no spare is ready yet: small
-/// enough to wait for, large enough to last until the spare is.
+/// Size of a segment that must be created while a commit waits, because no spare is ready. It is
+/// small enough to create quickly and large enough to last until a spare is ready.
 pub const INTERIM_SEGMENT_BYTES: u64 = 4 << 20;
 
-/// The live segments, for those who read entries back.
+/// Shared access to the live segments, for reading entries back.
 pub type LiveSegments = Arc<Segments>;
 
-/// What the logs of all ranges share.
+/// State shared by the logs of all ranges.
 #[derive(Default)]
 pub struct Segments {
-    /// By sequence number.
+    /// Live segments by sequence number.
     pub(crate) files: RwLock<BTreeMap<u64, Segment>>,
-    /// Bytes of records that the driver's present batch has read back for followers.
+    /// Bytes that the current batch has read from disk for lagging followers.
     pub(crate) read_back: AtomicU64,
 }
 
-/// A place in the log: segment and offset of a record.
+/// The position of a record in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Position {
-    /// Segment's sequence number.
+pub struct LogPosition {
+    /// Sequence number of the segment.
     pub segment: u64,
-    /// Offset of the record in it.
+    /// Offset of the record within the segment.
     pub offset: u64,
 }
 
@@ -60,36 +62,35 @@ pub struct Position {
 pub struct Log {
     disk: Arc<dyn Disk>,
     rng: Arc<dyn Rng>,
-    faults: Faults,
+    faults: StoreTestingKnobs,
     live: LiveSegments,
     pool: Arc<SparePool>,
     active: Segment,
-    /// Where the next record goes.
+    /// Offset of the next record in the active segment.
     offset: u64,
     next_number: u64,
-    /// Set while a write is under way, so that one that failed or never ended leaves it set.
+    /// Set for the duration of each write, so that it stays set if the write fails or never
+    /// completes.
     failed: bool,
 }
 
-/// What recovery found.
-pub struct Recovered {
-    /// Whose log it is.
+/// The state recovered from the log.
+pub struct RecoveredLog {
     pub identity: Identity,
-    /// Its ranges' logs.
     pub ranges: BTreeMap<RangeId, RangeLog>,
-    /// No timestamp at or above it was handed out.
+    /// All issued timestamps are below this bound.
     pub hlc_bound: Timestamp,
-    /// What the engine may not have gone through to the end, by range.
-    pub markers: BTreeMap<RangeId, Marker>,
+    /// Redo markers of engine operations that may be incomplete, by range.
+    pub markers: BTreeMap<RangeId, RedoMarker>,
 }
 
 impl Log {
-    /// Makes a new log whose first segment holds only `checkpoint`.
+    /// Creates a log whose first segment holds only `checkpoint`.
     pub async fn create(
         disk: Arc<dyn Disk>,
         rng: Arc<dyn Rng>,
         segment_bytes: u64,
-        faults: Faults,
+        faults: StoreTestingKnobs,
         identity: Identity,
         checkpoint: &mut RecordWriter,
     ) -> Result<Log> {
@@ -109,9 +110,9 @@ impl Log {
         disk: Arc<dyn Disk>,
         rng: Arc<dyn Rng>,
         segment_bytes: u64,
-        faults: Faults,
+        faults: StoreTestingKnobs,
         applied: &(dyn Fn(RangeId) -> u64 + Sync),
-    ) -> Result<Option<(Log, Recovered)>> {
+    ) -> Result<Option<(Log, RecoveredLog)>> {
         let live = LiveSegments::default();
         let mut replay = Replay::new(Arc::clone(&live));
         let scan = scan(&*disk, injected!(faults, accept_torn_tail), &mut |segment, offset, _, body| {
@@ -123,7 +124,7 @@ impl Log {
         };
         let recovered = replay.finish(scan.segment.header.identity)?;
 
-        // Make what was read, and the cut behind it, durable.
+        // Make the last record durable, and erase any torn record after it.
         let file = &scan.segment.file;
         let mut bytes = vec![0; (scan.end - scan.last) as usize];
         let read = read_full(&**file, scan.last, &mut bytes)?;
@@ -152,34 +153,35 @@ impl Log {
         Ok(Some((log, recovered)))
     }
 
-    /// The live segments.
     pub fn live(&self) -> &LiveSegments {
         &self.live
     }
 
-    /// The spare segments.
     pub fn pool(&self) -> &Arc<SparePool> {
         &self.pool
     }
 
-    /// What to [`SparePool::catch_up`] with in the background, if that is due: so that the next segment costs no
-    /// commit the time to write it full of zeroes.
-    pub fn wants_spare(&self) -> Option<Fill> {
-        let fill = Fill { used: self.offset, capacity: self.active.capacity };
+    /// Returns the argument for [`SparePool::catch_up`] if more of the next spare should be
+    /// written. Preparing it in the background keeps commits from waiting for a new segment to be
+    /// zeroed.
+    pub fn wants_spare(&self) -> Option<SegmentUsage> {
+        let fill = SegmentUsage { used: self.offset, capacity: self.active.capacity };
         self.pool.is_behind(fill).then_some(fill)
     }
 
-    /// Whether a record of `padded_len` bytes fits the active segment; if not, [`Log::roll`] first.
+    /// Returns whether a record of `padded_len` bytes fits in the active segment. If not, call
+    /// [`Log::roll`] first.
     pub fn fits(&self, padded_len: u64) -> bool {
         self.offset + padded_len <= self.active.capacity
     }
 
-    /// Where the next record will stand.
-    pub fn position(&self) -> Position {
-        Position { segment: self.active.header.sequence, offset: self.offset }
+    /// Returns the position of the next record.
+    pub fn position(&self) -> LogPosition {
+        LogPosition { segment: self.active.header.sequence, offset: self.offset }
     }
 
-    /// Where the log ends, as one number. It grows by what is written, and at the end of a segment by what is left of it.
+    /// Returns the end of the log as a single byte offset, similar to an LSN. A segment switch
+    /// advances it past the unused part of the segment.
     pub fn end(&self) -> u64 {
         self.active.header.sequence * self.pool.segment_bytes() + self.offset
     }
@@ -200,8 +202,8 @@ impl Log {
         Ok(())
     }
 
-    /// Goes on to a new segment, which opens with `checkpoint` and has room for a record of
-    /// `padded_len` bytes behind it.
+    /// Switches to a new segment that starts with `checkpoint` and has room for a further
+    /// `padded_len` bytes.
     pub async fn roll(&mut self, checkpoint: &mut RecordWriter, padded_len: u64) -> Result<()> {
         self.begin_write()?;
         let needed = BLOCK + checkpoint.padded_len() + padded_len;
@@ -226,8 +228,8 @@ impl Log {
         Ok(())
     }
 
-    /// Recycles segments older than `oldest`, of which no entry is needed any more. The truncation
-    /// points that say so are durable.
+    /// Recycles the segments before `oldest`. The truncation points that make them unnecessary must
+    /// be durable.
     pub async fn release(&mut self, oldest: u64) -> Result<()> {
         let oldest = oldest.min(self.active.header.sequence);
         loop {
@@ -239,7 +241,8 @@ impl Log {
             }
             self.begin_write()?;
             self.live.files.write().remove(&segment.header.sequence);
-            // One at a time, oldest first, each durable: a crash leaves no hole in the sequence.
+            // Remove the oldest first and sync each step, so that a crash leaves no gap in the
+            // sequence.
             if segment.capacity == self.pool.segment_bytes() && !self.pool.is_full() {
                 let number = self.pool.new_number();
                 self.disk.rename(&segment.name(), &spare_name(number))?;
@@ -261,14 +264,14 @@ impl Log {
     }
 }
 
-/// Turns a spare into the live segment of `header`; returns it and the offset behind the
-/// checkpoint. Live only once complete: the rename comes after the sync.
+/// Turns a spare into the live segment described by `header`. Returns the segment and the offset
+/// after the checkpoint. The rename follows the sync, so a live segment is always complete.
 async fn open_segment(
     disk: &dyn Disk,
     spare: crate::spare::Spare,
     header: SegmentHeader,
     checkpoint: &mut RecordWriter,
-    faults: Faults,
+    faults: StoreTestingKnobs,
 ) -> Result<(Segment, u64)> {
     let from = spare_name(spare.number);
     let file = disk.open(&from, false)?;
@@ -283,24 +286,25 @@ async fn open_segment(
     Ok((Segment { header, file, capacity: spare.capacity }, BLOCK + record.len() as u64))
 }
 
-/// Where a log ends.
-pub struct Scan {
+/// The end of a scanned log.
+pub struct LogEnd {
     /// The last segment.
     pub segment: Segment,
     /// Offset of the last record.
     pub last: u64,
-    /// Offset behind it.
+    /// Offset after the last record.
     pub end: u64,
     /// Number of the next record.
     pub next_number: u64,
 }
 
-/// Called by [`scan`] with each record: segment, offset, header, body.
-pub type Visit<'a> = dyn FnMut(&Segment, u64, &RecordHeader, &[u8]) -> Result<()> + 'a;
+/// Callback of [`scan`], with each record's segment, offset, header and body.
+pub type RecordVisitor<'a> = dyn FnMut(&Segment, u64, &RecordHeader, &[u8]) -> Result<()> + 'a;
 
-/// Reads the log of `disk` in order without changing anything. `None`: there is no log. Corruption
-/// is an error that names file and offset. `accept_torn` is the injected bug `accept_torn_tail`.
-pub fn scan(disk: &dyn Disk, accept_torn: bool, visit: &mut Visit<'_>) -> Result<Option<Scan>> {
+/// Reads the log of `disk` in order without modifying it. Returns `None` if there is no log. A
+/// corruption error names the file and offset. `accept_torn` enables the injected bug
+/// `accept_torn_tail`.
+pub fn scan(disk: &dyn Disk, accept_torn: bool, visit: &mut RecordVisitor<'_>) -> Result<Option<LogEnd>> {
     let live = segment::list(disk)?.live;
     for pair in live.windows(2) {
         if pair[0] + 1 != pair[1] {
@@ -312,7 +316,7 @@ pub fn scan(disk: &dyn Disk, accept_torn: bool, visit: &mut Visit<'_>) -> Result
             )));
         }
     }
-    let mut previous: Option<(Scan, &'static str)> = None;
+    let mut previous: Option<(LogEnd, &'static str)> = None;
     let mut body = Vec::new();
     for (i, &sequence) in live.iter().enumerate() {
         let segment = Segment::open(disk, sequence)?;
@@ -340,7 +344,7 @@ pub fn scan(disk: &dyn Disk, accept_torn: bool, visit: &mut Visit<'_>) -> Result
             }
         }
         let first_number = segment.header.first_number;
-        let mut at = Scan { segment, last: BLOCK, end: BLOCK, next_number: first_number };
+        let mut at = LogEnd { segment, last: BLOCK, end: BLOCK, next_number: first_number };
         let is_last = i + 1 == live.len();
         let reason = loop {
             let header = match at.segment.read_record(at.end, &mut body)? {
@@ -384,7 +388,7 @@ pub fn scan(disk: &dyn Disk, accept_torn: bool, visit: &mut Visit<'_>) -> Result
     Ok(previous.map(|(scan, _)| scan))
 }
 
-/// An error that names file and offset.
+/// Builds a corruption error that names the file and offset.
 fn corruption(segment: &Segment, offset: u64, what: &str) -> Error {
     Error::Corruption(format!("log file {}, offset {offset}: {what}", segment.name()))
 }
@@ -394,7 +398,7 @@ pub(crate) struct Replay {
     live: LiveSegments,
     ranges: BTreeMap<RangeId, RangeLog>,
     hlc_bound: Timestamp,
-    markers: BTreeMap<RangeId, Marker>,
+    markers: BTreeMap<RangeId, RedoMarker>,
 }
 
 impl Replay {
@@ -410,7 +414,7 @@ impl Replay {
         lenient: bool,
         applied: &dyn Fn(RangeId) -> u64,
     ) -> Result<()> {
-        let position = Position { segment: segment.header.sequence, offset };
+        let position = LogPosition { segment: segment.header.sequence, offset };
         for item in Items::new(body) {
             let item = match item {
                 Ok(item) => item,
@@ -419,8 +423,8 @@ impl Replay {
             };
             let result = match item {
                 Item::Entry { range, index, term, entry_type, data, context: _ } => {
-                    let kept = (index > applied(range)).then(|| data.to_vec());
-                    self.range(range).recover_entry(index, term, entry_type, data.len(), kept, position)
+                    let cached = (index > applied(range)).then(|| data.to_vec());
+                    self.range(range).recover_entry(index, term, entry_type, data.len(), cached, position)
                 }
                 Item::HardState { range, term, vote, commit } => {
                     self.range(range).recover_hard_state(term, vote, commit);
@@ -458,23 +462,24 @@ impl Replay {
         Ok(())
     }
 
-    pub(crate) fn finish(self, identity: Identity) -> Result<Recovered> {
+    pub(crate) fn finish(self, identity: Identity) -> Result<RecoveredLog> {
         for (range, log) in &self.ranges {
             log.recovery_is_complete()
                 .map_err(|reason| Error::Corruption(format!("log of range {range}: {reason}")))?;
         }
         let Replay { ranges, hlc_bound, markers, .. } = self;
-        Ok(Recovered { identity, ranges, hlc_bound, markers })
+        Ok(RecoveredLog { identity, ranges, hlc_bound, markers })
     }
 
-    /// A checkpoint repeats a marker, which changes nothing then.
-    fn marker(&mut self, range: RangeId, marker: Marker) {
+    /// Applies a redo marker, which resets the range's log. A repetition of the marker in a
+    /// checkpoint has no effect.
+    fn marker(&mut self, range: RangeId, marker: RedoMarker) {
         if self.markers.insert(range, marker) == Some(marker) {
             return;
         }
         self.ranges.remove(&range);
-        if let Marker::Ingest { index, term, .. } = marker {
-            let log = RangeLog::behind(range, Arc::clone(&self.live), (index, term));
+        if let RedoMarker::Ingest { index, term, .. } = marker {
+            let log = RangeLog::starting_after(range, Arc::clone(&self.live), (index, term));
             self.ranges.insert(range, log);
         }
     }

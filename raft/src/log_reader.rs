@@ -1,47 +1,48 @@
-//! The entries of a store's log, one record after the other, for people: also while the store writes it.
+//! Reads a store's log entry by entry for inspection tools, even while the store is writing it.
 //!
-//! Whoever reads a live log may be overtaken: what is recycled under the reader is skipped, and the end is where the
-//! last whole record was. That a log is sound is for recovery and [`crate::debug::check_log`] to say.
+//! Segments that are recycled during the read are skipped, and reading ends at the last complete
+//! record. This module does not check integrity; recovery and [`crate::debug::check_log`] do.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_kv::engine::Engine;
-use cairn_kv::seam::{Disk, NodeId};
+use cairn_kv::env::{Disk, NodeId};
 use cairn_kv::thresholds::{self, Thresholds};
 use cairn_kv::{Error, Result, Timestamp};
 
 use crate::RangeId;
 use crate::command::{Body, Payload, RangeDescriptor, RangeState, ReplicaDescriptor, ReplicaRole};
-use crate::debug::payload_of;
+use crate::debug::decode_entry_payload;
 use crate::open::LocalState;
 use crate::record::{BLOCK, Item, Items};
 use crate::segment::{self, Segment};
 
-/// How far the log of a range goes.
+/// The extent of a range's log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogExtent {
-    /// First entry that is still there, truncated or not.
+    /// First index still on disk, even if it has been truncated.
     pub first: u64,
-    /// Last entry.
+    /// Last index.
     pub last: u64,
-    /// The term that the replica is in, as recorded last.
+    /// The replica's last recorded term.
     pub term: u64,
-    /// The commit index recorded last: more may be committed.
+    /// The last recorded commit index. More entries may be committed.
     pub commit: u64,
-    /// Where terms begin: index and term.
+    /// The first index of each term, mapped to that term.
     terms: BTreeMap<u64, u64>,
 }
 
 impl LogExtent {
-    /// Whether the entry of this place and term is part of the log, rather than replaced by another leader's.
+    /// Returns whether the entry with this index and term is in the log and was not overwritten by
+    /// another leader.
     pub fn has(&self, index: u64, term: u64) -> bool {
         index <= self.last && self.terms.range(..=index).next_back().is_some_and(|(_, of)| *of == term)
     }
 
     fn add(&mut self, index: u64, term: u64) {
-        // Whatever stood here or behind is replaced.
+        // A new entry replaces all entries at or after its index.
         self.terms.split_off(&index);
         if self.terms.last_key_value().is_none_or(|(_, before)| *before != term) {
             self.terms.insert(index, term);
@@ -53,32 +54,31 @@ impl LogExtent {
     }
 }
 
-/// A store's replica of a range, by what lies on its disk.
+/// A replica's state as found on disk.
 #[derive(Clone, Debug)]
 pub struct ReplicaInfo {
-    /// The store.
     pub store: NodeId,
-    /// The range.
     pub descriptor: RangeDescriptor,
-    /// How far its state machine has come.
+    /// The applied state.
     pub state: RangeState,
-    /// Its log.
     pub log: LogExtent,
-    /// What garbage collection has passed.
+    /// The range's garbage collection thresholds.
     pub thresholds: Thresholds,
 }
 
 impl ReplicaInfo {
-    /// Its number in its range.
+    /// Returns the replica id, or zero if the descriptor does not include this store.
     pub fn replica(&self) -> u64 {
         let replicas = &self.descriptor.replicas;
         replicas.iter().find(|replica| replica.store == self.store).map_or(0, |replica| replica.replica)
     }
 
-    /// All that was ever committed at or below this is here: everything, where no other replica votes. Else what a
-    /// leader has closed, as far as the log tells: nothing commits below a threshold (R3) or a lease's start (R10)
-    /// behind the entry that says so.
-    pub fn complete_until(&self) -> Timestamp {
+    /// Returns a timestamp at or below which this replica has every commit.
+    ///
+    /// A sole voter has all commits. Otherwise the result is derived from the applied state: after
+    /// the entry that sets a tombstone threshold (invariant `tombstone-threshold`) or starts a
+    /// lease (invariant `liveness-support`), nothing commits below that timestamp.
+    pub fn closed_timestamp(&self) -> Timestamp {
         let others = self.descriptor.replicas.iter().filter(|replica| replica.store != self.store);
         if others.map(ReplicaDescriptor::role).all(|role| role == ReplicaRole::Learner) {
             return Timestamp::MAX;
@@ -87,13 +87,13 @@ impl ReplicaInfo {
     }
 }
 
-/// The replicas of the store with this log and engine, by range. Reads the whole log.
+/// Returns the store's replicas by range. Reads the whole log.
 pub fn replicas(disk: Arc<dyn Disk>, engine: &dyn Engine) -> Result<BTreeMap<RangeId, ReplicaInfo>> {
     let local = LocalState::read(engine)?;
     let Some(identity) = local.identity else { return Ok(BTreeMap::new()) };
     let mut extents = extents(disk)?;
     let info = |(range, descriptor): (RangeId, RangeDescriptor)| {
-        let thresholds = thresholds::of_range(engine, &descriptor.start)?;
+        let thresholds = thresholds::read_for_range(engine, &descriptor.start)?;
         let state = local.states.get(&range).copied().unwrap_or_default();
         let log = extents.remove(&range).unwrap_or_default();
         Ok((range, ReplicaInfo { store: identity.store, descriptor, state, log, thresholds }))
@@ -101,9 +101,9 @@ pub fn replicas(disk: Arc<dyn Disk>, engine: &dyn Engine) -> Result<BTreeMap<Ran
     local.descriptors.into_iter().map(info).collect()
 }
 
-/// How far the ranges' logs go: reads all of it.
+/// Reads the whole log to find each range's extent.
 fn extents(disk: Arc<dyn Disk>) -> Result<BTreeMap<RangeId, LogExtent>> {
-    let mut records = Records::open(disk)?;
+    let mut records = RecordCursor::open(disk)?;
     let mut extents: BTreeMap<RangeId, LogExtent> = BTreeMap::new();
     while records.next()? {
         for item in Items::new(&records.body).flatten() {
@@ -120,65 +120,63 @@ fn extents(disk: Arc<dyn Disk>) -> Result<BTreeMap<RangeId, LogExtent>> {
     Ok(extents)
 }
 
-/// What has become of an entry.
+/// The outcome of a log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
-    /// It is committed and has taken effect.
+pub enum EntryStatus {
+    /// Committed and applied.
     Applied,
-    /// It is committed without effect: its lease was over, or it came twice (R7), or a split had given its keys away (R19).
+    /// Committed but rejected, because its lease had ended, it was a duplicate (invariant
+    /// `apply-at-most-once`), or a split had moved its keys (invariant `bounds-checked-at-apply`).
     Void,
-    /// It is in the log, and this store does not know whether it is committed.
+    /// In the log, but this store does not know whether it is committed.
     Unknown,
-    /// Another leader has put another entry in its place: it never took effect.
+    /// Overwritten by another leader's entry, so it never took effect.
     Replaced,
 }
 
-/// An entry as it stands in the log.
+/// A decoded log entry.
 #[derive(Clone, Debug)]
 pub struct LogEntry {
-    /// Its range.
     pub range: RangeId,
-    /// Its index.
     pub index: u64,
-    /// Its term.
     pub term: u64,
-    /// What has become of it.
-    pub fate: Fate,
-    /// Bytes of its payload.
+    pub status: EntryStatus,
+    /// Payload size.
     pub bytes: usize,
-    /// What it does; none: it only begins a term.
+    /// `None` for the empty entry that starts a term.
     pub payload: Option<Payload>,
 }
 
 /// Reads the entries of a log from its beginning.
 pub struct LogReader {
-    records: Records,
+    records: RecordCursor,
     replicas: BTreeMap<RangeId, ReplicaInfo>,
-    /// The lease in force behind the entries read, and the last place in it, by range.
+    /// Each range's lease sequence number and last lease index, as of the entries read so far.
     leases: BTreeMap<RangeId, (u64, u64)>,
-    /// Where splits among the entries read have ended ranges.
+    /// Each range's end key, as set by the splits and merges read so far.
     ends: BTreeMap<RangeId, Bytes>,
 }
 
 impl LogReader {
-    /// At the beginning of the log on `disk`, which is that of `engine`.
+    /// Opens the log on `disk` at its start. `engine` must belong to the same store.
     pub fn open(disk: Arc<dyn Disk>, engine: &dyn Engine) -> Result<LogReader> {
         let replicas = replicas(Arc::clone(&disk), engine)?;
         Ok(LogReader {
-            records: Records::open(disk)?,
+            records: RecordCursor::open(disk)?,
             replicas,
             leases: BTreeMap::new(),
             ends: BTreeMap::new(),
         })
     }
 
-    /// At the beginning again.
-    pub fn again(&self) -> Result<LogReader> {
-        let (records, replicas) = (Records::open(Arc::clone(&self.records.disk))?, self.replicas.clone());
+    /// Returns a new reader at the start of the log.
+    pub fn reopen(&self) -> Result<LogReader> {
+        let (records, replicas) =
+            (RecordCursor::open(Arc::clone(&self.records.disk))?, self.replicas.clone());
         Ok(LogReader { records, replicas, leases: BTreeMap::new(), ends: BTreeMap::new() })
     }
 
-    /// The entries of the next record, if there is one: it may have none.
+    /// Returns the entries of the next record, which may be empty, or `None` at the end of the log.
     pub fn next_entries(&mut self) -> Result<Option<Vec<LogEntry>>> {
         if !self.records.next()? {
             return Ok(None);
@@ -187,7 +185,8 @@ impl LogReader {
         for item in Items::new(&self.records.body) {
             let item = item.map_err(|reason| Error::Corruption(format!("log: {reason}")))?;
             if let Item::Entry { range, index, term, entry_type, data, .. } = item {
-                let payload = if data.is_empty() { None } else { Some(payload_of(entry_type, data)?) };
+                let payload =
+                    if data.is_empty() { None } else { Some(decode_entry_payload(entry_type, data)?) };
                 if let Some(Payload { body: Body::Split(split), .. }) = &payload {
                     self.ends.insert(range, split.left.end.clone());
                     if !split.right.end.is_empty() {
@@ -195,9 +194,9 @@ impl LogReader {
                     }
                 }
                 if let Some(Payload { body: Body::Merge(merge), .. }) = &payload {
-                    match merge.whole.end.is_empty() {
+                    match merge.merged.end.is_empty() {
                         true => self.ends.remove(&range),
-                        false => self.ends.insert(range, merge.whole.end.clone()),
+                        false => self.ends.insert(range, merge.merged.end.clone()),
                     };
                 }
                 let is_outside = match (&payload, self.ends.get(&range)) {
@@ -206,36 +205,38 @@ impl LogReader {
                     }
                     _ => false,
                 };
-                let fate = match self.replicas.get(&range) {
-                    Some(replica) if !replica.log.has(index, term) => Fate::Replaced,
-                    Some(replica) if index > replica.state.index => Fate::Unknown,
-                    _ if admits(self.leases.entry(range).or_default(), payload.as_ref()) && !is_outside => {
-                        Fate::Applied
+                let status = match self.replicas.get(&range) {
+                    Some(replica) if !replica.log.has(index, term) => EntryStatus::Replaced,
+                    Some(replica) if index > replica.state.index => EntryStatus::Unknown,
+                    _ if passes_lease_check(self.leases.entry(range).or_default(), payload.as_ref())
+                        && !is_outside =>
+                    {
+                        EntryStatus::Applied
                     }
-                    _ => Fate::Void,
+                    _ => EntryStatus::Void,
                 };
-                entries.push(LogEntry { range, index, term, fate, bytes: data.len(), payload });
+                entries.push(LogEntry { range, index, term, status, bytes: data.len(), payload });
             }
         }
         Ok(Some(entries))
     }
 }
 
-/// Whether a committed entry takes effect, as its replica decides it. Where the log begins in the midst of a lease, the
-/// first entry is believed.
-fn admits((sequence, last): &mut (u64, u64), payload: Option<&Payload>) -> bool {
+/// Returns whether a committed entry takes effect, using the same lease check as apply. If the log
+/// starts in the middle of a lease, the first entry is assumed to be valid.
+fn passes_lease_check((sequence, last): &mut (u64, u64), payload: Option<&Payload>) -> bool {
     let Some(payload) = payload else { return true };
     if *sequence == 0 {
         *sequence = payload.lease_sequence;
     }
-    let is_of_lease = payload.lease_sequence == *sequence;
+    let is_current_lease = payload.lease_sequence == *sequence;
     match &payload.body {
-        Body::Lease(grant) if is_of_lease && grant.sequence > *sequence => {
+        Body::Lease(grant) if is_current_lease && grant.sequence > *sequence => {
             (*sequence, *last) = (grant.sequence, 0);
             true
         }
         Body::Lease(_) => false,
-        _ if is_of_lease && payload.lease_index > *last => {
+        _ if is_current_lease && payload.lease_index > *last => {
             *last = payload.lease_index;
             true
         }
@@ -243,31 +244,31 @@ fn admits((sequence, last): &mut (u64, u64), payload: Option<&Payload>) -> bool 
     }
 }
 
-/// The records of a log in order.
-struct Records {
+/// A cursor over the records of a log.
+struct RecordCursor {
     disk: Arc<dyn Disk>,
     segments: VecDeque<u64>,
     /// Segment, offset and number of the next record.
-    at: Option<(Segment, u64, u64)>,
-    /// Of the record read last.
+    position: Option<(Segment, u64, u64)>,
+    /// Body of the most recently read record.
     body: Vec<u8>,
 }
 
-impl Records {
-    fn open(disk: Arc<dyn Disk>) -> Result<Records> {
+impl RecordCursor {
+    fn open(disk: Arc<dyn Disk>) -> Result<RecordCursor> {
         let segments = segment::list(&*disk)?.live.into();
-        Ok(Records { disk, segments, at: None, body: Vec::new() })
+        Ok(RecordCursor { disk, segments, position: None, body: Vec::new() })
     }
 
-    /// Reads the next record; false: there is none.
+    /// Reads the next record. Returns false at the end of the log.
     fn next(&mut self) -> Result<bool> {
         loop {
-            let Some((segment, offset, number)) = &mut self.at else {
+            let Some((segment, offset, number)) = &mut self.position else {
                 let Some(sequence) = self.segments.pop_front() else { return Ok(false) };
-                // One that is not there any more, or another one by now, was recycled.
+                // A segment that is missing or has a different header has been recycled.
                 let segment = Segment::open(&*self.disk, sequence).ok();
                 let segment = segment.filter(|segment| segment.header.sequence == sequence);
-                self.at = segment.map(|segment| {
+                self.position = segment.map(|segment| {
                     let first = segment.header.first_number;
                     (segment, BLOCK, first)
                 });
@@ -279,7 +280,7 @@ impl Records {
                     *number += 1;
                     return Ok(true);
                 }
-                _ => self.at = None,
+                _ => self.position = None,
             }
         }
     }
@@ -290,7 +291,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_extent_knows_what_was_replaced() {
+    fn extent_tracks_overwritten_entries() {
         let mut extent = LogExtent::default();
         for (index, term) in [(5, 1), (6, 1), (7, 2), (8, 2), (6, 3), (7, 3)] {
             extent.add(index, term);

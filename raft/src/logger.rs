@@ -1,4 +1,4 @@
-//! raft-rs logs through slog; what is worth a person's attention goes on to tracing.
+//! Forwards the warnings and errors of raft-rs from `slog` to `tracing`.
 
 use slog::{Drain, Level, Logger, Never, OwnedKVList, Record};
 
@@ -18,7 +18,7 @@ impl Drain for ToTracing {
     }
 }
 
-/// A logger for raft-rs.
+/// Returns the logger to pass to raft-rs.
 pub fn logger() -> Logger {
     Logger::root(ToTracing, slog::o!())
 }

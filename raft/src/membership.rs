@@ -1,58 +1,64 @@
-//! Changes of a range's replicas, as functions of its descriptor.
+//! Plans Raft membership changes, as pure functions of the range descriptor.
 //!
-//! A replica comes as a learner, which has no vote, and is filled by a snapshot. Voters change all at once through a
-//! joint configuration, in which every decision needs the quorum of the old ones and that of the new ones; it is
-//! entered by one entry and left by another. Whoever votes no longer stays as a learner until it is removed. Each
-//! entry carries the descriptor that it leads to, which all replicas keep beside what they have applied; an identity
-//! is never used again, so that what is late or from a replica that was removed can be told from what is not.
+//! A new replica starts as a non-voting learner and is initialized by a snapshot. Voters change
+//! atomically through joint consensus, in which every decision needs a quorum of both the old and
+//! the new voters. One entry enters the joint configuration and another leaves it. A demoted voter
+//! remains a learner until it is removed.
+//!
+//! Each entry carries the resulting descriptor, which replicas store with their applied state.
+//! Replica ids are never reused, so late messages and messages from removed replicas can be
+//! recognized.
 
-use cairn_kv::seam::NodeId;
+use cairn_kv::env::NodeId;
 use raft::eraftpb::{ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, ConfState};
 
 use crate::command::{RangeDescriptor, ReplicaDescriptor, ReplicaRole};
 
 /// A change of a range's replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Change {
-    /// A new replica, without a vote, on a store that has none.
+pub(crate) enum ReplicaChange {
+    /// Add a learner on a store that has no replica.
     AddLearner(NodeId),
-    /// The replicas on these stores are to be the voters.
+    /// Enter a joint configuration that makes the replicas on these stores the voters.
     Voters(Vec<NodeId>),
-    /// The change of voters that is under way is complete.
-    Leave,
-    /// The store's replica, which has no vote, goes.
+    /// Leave the joint configuration.
+    LeaveJoint,
+    /// Remove the learner on this store.
     Remove(NodeId),
 }
 
-/// What a change leads to, and how raft-rs is told.
+/// The descriptor that results from a change, and the matching raft-rs configuration change.
 #[derive(Debug)]
-pub(crate) struct Planned {
+pub(crate) struct PlannedChange {
     pub(crate) descriptor: RangeDescriptor,
     pub(crate) change: ConfChangeV2,
 }
 
-/// The number above every replica's that there was.
+/// Returns the lowest replica id that has never been used.
 pub(crate) fn next_replica(descriptor: &RangeDescriptor) -> u64 {
     let highest = descriptor.replicas.iter().map(|r| r.replica).max().unwrap_or(0);
     descriptor.next_replica.max(highest + 1)
 }
 
-/// Whether a change of voters is under way.
+/// Returns whether the range is in a joint configuration.
 pub(crate) fn is_joint(descriptor: &RangeDescriptor) -> bool {
     descriptor.replicas.iter().any(|r| !matches!(r.role(), ReplicaRole::Voter | ReplicaRole::Learner))
 }
 
-/// Whether a replica of this role votes when the change of voters that is under way is complete.
+/// Returns whether a replica with this role is a voter after any joint configuration ends.
 pub(crate) fn will_vote(role: ReplicaRole) -> bool {
     matches!(role, ReplicaRole::Voter | ReplicaRole::VoterIncoming)
 }
 
-/// What a change comes down to; `None` where it is as asked already.
-pub(crate) fn plan(before: &RangeDescriptor, change: &Change) -> Result<Option<Planned>, String> {
+/// Plans a change. Returns `None` if the range is already in the requested state.
+pub(crate) fn plan(
+    before: &RangeDescriptor,
+    change: &ReplicaChange,
+) -> Result<Option<PlannedChange>, String> {
     let range = before.range;
-    if is_joint(before) != (*change == Change::Leave) {
+    if is_joint(before) != (*change == ReplicaChange::LeaveJoint) {
         return match change {
-            Change::Leave => Ok(None),
+            ReplicaChange::LeaveJoint => Ok(None),
             _ => Err(format!("a change of the voters of range {range} is under way")),
         };
     }
@@ -64,7 +70,7 @@ pub(crate) fn plan(before: &RangeDescriptor, change: &Change) -> Result<Option<P
     let step =
         |kind: ConfChangeType, replica: u64| ConfChangeSingle { change_type: kind as i32, node_id: replica };
     match change {
-        Change::AddLearner(store) => {
+        ReplicaChange::AddLearner(store) => {
             if before.replicas.iter().any(|r| r.store == *store) {
                 return Ok(None);
             }
@@ -74,7 +80,7 @@ pub(crate) fn plan(before: &RangeDescriptor, change: &Change) -> Result<Option<P
             after.replicas.push(ReplicaDescriptor { replica, store: *store, role });
             steps.push(step(ConfChangeType::AddLearnerNode, replica));
         }
-        Change::Voters(stores) => {
+        ReplicaChange::Voters(stores) => {
             if stores.is_empty() {
                 return Err(format!("range {range} needs a voter"));
             }
@@ -101,14 +107,14 @@ pub(crate) fn plan(before: &RangeDescriptor, change: &Change) -> Result<Option<P
             }
             transition = ConfChangeTransition::Explicit;
         }
-        Change::Leave => {
+        ReplicaChange::LeaveJoint => {
             after.replicas.retain(|r| r.role() != ReplicaRole::VoterOutgoing);
             for replica in &mut after.replicas {
                 let role = if will_vote(replica.role()) { ReplicaRole::Voter } else { ReplicaRole::Learner };
                 replica.role = role as i32;
             }
         }
-        Change::Remove(store) => {
+        ReplicaChange::Remove(store) => {
             let Some(at) = before.replicas.iter().position(|r| r.store == *store) else { return Ok(None) };
             if before.replicas[at].role() != ReplicaRole::Learner {
                 return Err(format!("the replica of range {range} on store {store} votes"));
@@ -118,10 +124,10 @@ pub(crate) fn plan(before: &RangeDescriptor, change: &Change) -> Result<Option<P
         }
     }
     let change = ConfChangeV2 { transition: transition as i32, changes: steps, ..ConfChangeV2::default() };
-    Ok(Some(Planned { descriptor: after, change }))
+    Ok(Some(PlannedChange { descriptor: after, change }))
 }
 
-/// Raft's configuration, from the descriptor.
+/// Derives the Raft configuration from a descriptor.
 pub(crate) fn conf_state(descriptor: &RangeDescriptor) -> ConfState {
     let mut conf = ConfState::default();
     for replica in &descriptor.replicas {
@@ -147,7 +153,7 @@ pub(crate) fn conf_state(descriptor: &RangeDescriptor) -> ConfState {
     conf
 }
 
-/// Whether two configurations are the same, in whatever order they name their members.
+/// Returns whether two configurations are equal, ignoring the order of their members.
 pub(crate) fn is_same(a: &ConfState, b: &ConfState) -> bool {
     let sorted = |of: &ConfState| {
         let mut sets =
@@ -183,46 +189,47 @@ mod tests {
     }
 
     #[test]
-    fn a_voter_is_replaced_in_four_steps_and_numbers_are_never_used_again() {
+    fn voter_replacement_takes_four_steps_and_never_reuses_ids() {
         use ReplicaRole::Voter;
         let mut now = descriptor(&[(1, 1, Voter), (2, 2, Voter), (3, 3, Voter)]);
-        let mut step = |change: Change| {
+        let mut step = |change: ReplicaChange| {
             let planned = plan(&now, &change).expect("allowed").expect("a change");
             let joint = planned.change.enter_joint();
             assert_eq!(planned.descriptor.generation, now.generation + 1);
             now = planned.descriptor;
             (show(&now), joint)
         };
-        assert_eq!(step(Change::AddLearner(4)).0, "1@1 Voter, 2@2 Voter, 3@3 Voter, 4@4 Learner");
-        let (joint, explicit) = step(Change::Voters(vec![1, 2, 4]));
+        assert_eq!(step(ReplicaChange::AddLearner(4)).0, "1@1 Voter, 2@2 Voter, 3@3 Voter, 4@4 Learner");
+        let (joint, explicit) = step(ReplicaChange::Voters(vec![1, 2, 4]));
         assert_eq!(joint, "1@1 Voter, 2@2 Voter, 3@3 LearnerNext, 4@4 VoterIncoming");
-        assert_eq!(explicit, Some(false), "joint, and not left by itself");
-        assert_eq!(step(Change::Leave).0, "1@1 Voter, 2@2 Voter, 3@3 Learner, 4@4 Voter");
-        assert_eq!(step(Change::Remove(3)).0, "1@1 Voter, 2@2 Voter, 4@4 Voter");
-        assert_eq!(step(Change::AddLearner(3)).0, "1@1 Voter, 2@2 Voter, 4@4 Voter, 5@3 Learner");
+        assert_eq!(explicit, Some(false), "joint, without auto-leave");
+        assert_eq!(step(ReplicaChange::LeaveJoint).0, "1@1 Voter, 2@2 Voter, 3@3 Learner, 4@4 Voter");
+        assert_eq!(step(ReplicaChange::Remove(3)).0, "1@1 Voter, 2@2 Voter, 4@4 Voter");
+        assert_eq!(step(ReplicaChange::AddLearner(3)).0, "1@1 Voter, 2@2 Voter, 4@4 Voter, 5@3 Learner");
     }
 
     #[test]
-    fn what_cannot_be_is_refused_and_what_is_so_already_changes_nothing() {
+    fn invalid_changes_fail_and_redundant_ones_do_nothing() {
         use ReplicaRole::{Learner, Voter, VoterIncoming};
-        let calm = descriptor(&[(1, 1, Voter), (2, 2, Learner)]);
+        let stable = descriptor(&[(1, 1, Voter), (2, 2, Learner)]);
         for (change, refused) in [
-            (Change::Voters(vec![]), true),
-            (Change::Voters(vec![1, 3]), true),
-            (Change::Remove(1), true),
-            (Change::Voters(vec![1]), false),
-            (Change::AddLearner(2), false),
-            (Change::Remove(3), false),
-            (Change::Leave, false),
+            (ReplicaChange::Voters(vec![]), true),
+            (ReplicaChange::Voters(vec![1, 3]), true),
+            (ReplicaChange::Remove(1), true),
+            (ReplicaChange::Voters(vec![1]), false),
+            (ReplicaChange::AddLearner(2), false),
+            (ReplicaChange::Remove(3), false),
+            (ReplicaChange::LeaveJoint, false),
         ] {
-            match plan(&calm, &change) {
+            match plan(&stable, &change) {
                 Ok(None) => assert!(!refused, "{change:?}"),
                 Ok(Some(planned)) => panic!("{change:?}: {planned:?}"),
                 Err(_) => assert!(refused, "{change:?}"),
             }
         }
         let joint = descriptor(&[(1, 1, Voter), (2, 2, VoterIncoming)]);
-        for change in [Change::AddLearner(3), Change::Voters(vec![1]), Change::Remove(2)] {
+        for change in [ReplicaChange::AddLearner(3), ReplicaChange::Voters(vec![1]), ReplicaChange::Remove(2)]
+        {
             assert!(plan(&joint, &change).is_err(), "{change:?}");
         }
     }

@@ -1,4 +1,4 @@
-//! What a store measures of itself, for its node's `/metrics`.
+//! A store's Prometheus metrics, served at the node's `/metrics` endpoint.
 
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
@@ -7,16 +7,16 @@ use prometheus_client::registry::{Registry, Unit};
 /// A store's metrics; clones share their values.
 #[derive(Clone)]
 pub struct StoreMetrics {
-    /// How long the log's syncs took, seconds.
+    /// Log sync latency in seconds.
     pub(crate) sync: Histogram,
-    /// From a command's proposal to its answer, seconds: group commit, replication, apply.
+    /// Proposal latency in seconds, including group commit, replication and apply.
     pub(crate) propose: Histogram,
-    /// Leases that replicas of this store asked for as new leaders.
+    /// Leases proposed by new leaders on this store.
     pub(crate) leases: Counter,
-    /// Snapshots sent, of which the receiver has all.
+    /// Snapshots that were sent completely.
     pub(crate) snapshots_sent: Counter,
-    /// Snapshots put in a replica's place.
-    pub(crate) snapshots_taken: Counter,
+    /// Snapshots installed.
+    pub(crate) snapshots_installed: Counter,
 }
 
 impl Default for StoreMetrics {
@@ -28,26 +28,26 @@ impl Default for StoreMetrics {
             propose: seconds(),
             leases: Counter::default(),
             snapshots_sent: Counter::default(),
-            snapshots_taken: Counter::default(),
+            snapshots_installed: Counter::default(),
         }
     }
 }
 
 impl StoreMetrics {
-    /// Shows them in `registry`.
+    /// Adds the metrics to `registry`.
     pub fn register(&self, registry: &mut Registry) {
         let seconds = || Unit::Seconds;
-        registry.register_with_unit("log_sync", "Syncs of the log", seconds(), self.sync.clone());
+        registry.register_with_unit("log_sync", "Latency of Raft log syncs", seconds(), self.sync.clone());
         registry.register_with_unit(
             "raft_propose",
-            "Commands, from proposal to answer",
+            "Latency of Raft commands, from proposal to response",
             seconds(),
             self.propose.clone(),
         );
         let counters = [
-            ("raft_leases", "Leases that replicas here asked for as new leaders", &self.leases),
-            ("raft_snapshots_sent", "Snapshots sent whole", &self.snapshots_sent),
-            ("raft_snapshots_taken", "Snapshots put in a replica's place", &self.snapshots_taken),
+            ("raft_leases", "Leases proposed by new leaders on this store", &self.leases),
+            ("raft_snapshots_sent", "Snapshots sent completely", &self.snapshots_sent),
+            ("raft_snapshots_taken", "Snapshots installed", &self.snapshots_installed),
         ];
         for (name, help, counter) in counters {
             registry.register(name, help, counter.clone());
@@ -55,7 +55,7 @@ impl StoreMetrics {
     }
 }
 
-/// Seconds of a duration in nanoseconds.
+/// Converts nanoseconds to seconds.
 pub(crate) fn seconds(nanos: u64) -> f64 {
     nanos as f64 * 1e-9
 }

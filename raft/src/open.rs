@@ -1,47 +1,54 @@
-//! Opening a store: log and engine are brought together, or refused.
+//! Store bootstrap and recovery. Checks that the log and the engine belong together, and creates
+//! the replicas.
 //!
-//! A new store is made in steps, each of which the next open can continue from: the log with its
-//! identity and no entries; the same identity, the first range's descriptor and an empty applied
-//! state in the engine, flushed; only then the first entry.
+//! A new store is bootstrapped in three steps, and the next open can resume after any of them:
+//!
+//! - Create the log, with the store's identity and no entries.
+//! - Write the same identity, the first range's descriptor and an empty applied state to the
+//!   engine, and flush.
+//! - Only then write the first log entry.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_kv::engine::{Cf, Engine, SharedEngine, WriteBatch};
+use cairn_kv::env::{Env, NodeId, Rng};
 use cairn_kv::hlc::Hlc;
-use cairn_kv::seam::{Env, NodeId, Rng};
 use cairn_kv::{Error, Result, Timestamp, encoding, injected, local_keys};
 use prost::Message as _;
 
 use crate::RangeId;
 use crate::cluster;
 use crate::command::{
-    LOCAL_FORMAT, RangeDescriptor, RangeState, RemovedReplica, ReplicaDescriptor, ReplicaRole,
+    LOCAL_FORMAT, RangeDescriptor, RangeState, ReplicaDescriptor, ReplicaRole, ReplicaTombstone,
     decode_descriptor, decode_identity, decode_range_state, encode_identity,
 };
-use crate::driver::{Core, Work};
-use crate::entries::RangeLog;
+use crate::driver::{RaftLoop, WorkItem};
 use crate::flush::{filter_thresholds, flush_engine};
-use crate::liveness::{Now, Terms};
-use crate::log::{LiveSegments, Log, Recovered};
+use crate::liveness::{ClockReading, StoreLiveness};
+use crate::log::{LiveSegments, Log, RecoveredLog};
 use crate::membership::next_replica;
+use crate::range_log::RangeLog;
 use crate::record::RecordWriter;
-use crate::replica::{Ended, Replica};
+use crate::replica::{MergedRangeLog, Replica};
 use crate::segment::Identity;
 use crate::snapshot;
-use crate::store::{FIRST_RANGE, Faults, Founding, Inner, Ranges, StoreConfig, StoreError};
+use crate::store::{
+    BootstrapConfig, FIRST_RANGE, Ranges, StoreConfig, StoreError, StoreInner, StoreTestingKnobs,
+};
 use crate::waiter::Reply;
 
-/// Records after which a store gives up whose disk is too slow for its clock.
+/// Number of attempts to persist an HLC bound that is still ahead of the clock, before the disk is
+/// considered too slow.
 const BOUND_ATTEMPTS: u32 = 20;
 
 pub(crate) async fn open(
     env: Env,
     engine: SharedEngine,
     config: StoreConfig,
-    founding: Founding,
-) -> Result<Arc<Inner>, StoreError> {
+    bootstrap: BootstrapConfig,
+) -> Result<Arc<StoreInner>, StoreError> {
     let faults = config.faults;
     let mut local = LocalState::read(&*engine)?;
     let mut recovered = recover(&env, &config, &local).await?;
@@ -52,7 +59,8 @@ pub(crate) async fn open(
             return Err(mismatch(&found.identity, &engine));
         }
         snapshot::redo(&*env.runtime, &engine, &found.markers).await?;
-        // What the engine has applied may be less than before: more of the log is to be kept in memory.
+        // Redo may have lowered the applied index, so recover again to cache the payloads that are
+        // now needed.
         local = LocalState::read(&*engine)?;
         recovered = recover(&env, &config, &local).await?;
     }
@@ -63,14 +71,14 @@ pub(crate) async fn open(
                 "the engine is that of {engine}, but its log is missing"
             )));
         }
-        (None, None) => create_log(&env, &config, &founding).await?,
+        (None, None) => create_log(&env, &config, &bootstrap).await?,
     };
     let identity = recovered.identity;
     match local.identity {
         Some(engine) if engine == identity => {}
         Some(engine) => return Err(mismatch(&identity, &engine)),
         None if recovered.ranges.values().all(|log| log.last() == 0) => {
-            write_first_state(&env, &engine, &identity, &founding.voters).await?;
+            write_first_state(&env, &engine, &identity, &bootstrap.voters).await?;
             local = LocalState::read(&*engine)?;
         }
         None => {
@@ -80,53 +88,54 @@ pub(crate) async fn open(
         }
     }
 
-    // The engine holds flushed state only, so far.
+    // At this point the engine contains only flushed state.
     engine.set_filter_thresholds(filter_thresholds(&*engine)?);
     let floor = if injected!(faults, hlc_back_after_restart) { Timestamp::ZERO } else { recovered.hlc_bound };
     let markers = recovered.markers.clone();
-    let together = bring_together(log.live(), recovered, &local, faults)?;
-    let replicas = &together.replicas;
+    let recovered_replicas = recover_replicas(log.live(), recovered, &local, faults)?;
+    let replicas = &recovered_replicas.replicas;
     let hlc = Hlc::new(Arc::clone(&env.clock), floor);
-    // A store without a replica waits for others to give it one.
-    let meets = replicas.is_empty()
+    // A store without replicas waits for its peers to give it one.
+    let has_peers = replicas.is_empty()
         || replicas.values().any(|replica| replica.peers().next().is_some())
-        || cluster::has_met_others(&*env.disk)?;
-    let (file, terms) = if meets {
+        || cluster::had_peers(&*env.disk)?;
+    let (file, liveness) = if has_peers {
         wait_for_clock(&env, floor).await;
-        let is_whole = Ranges::new(replicas.values().map(Replica::descriptor)).are_whole();
-        let (file, terms) = cluster::begin_terms(&env, &config, &hlc, is_whole).await?;
-        (Some(file), terms)
+        let has_all_keys = Ranges::new(replicas.values().map(Replica::descriptor)).cover_all_keys();
+        let (file, liveness) = cluster::start_incarnation(&env, &config, &hlc, has_all_keys).await?;
+        (Some(file), liveness)
     } else {
-        (None, Terms::begin(None, config.liveness, Now::read(&hlc, &*env.clock))?)
+        (None, StoreLiveness::recover(None, config.liveness, ClockReading::read(&hlc, &*env.clock))?)
     };
-    let inner = Arc::new_cyclic(|this| Inner::new(this.clone(), env, engine, config, identity, hlc, terms));
+    let inner =
+        Arc::new_cyclic(|this| StoreInner::new(this.clone(), env, engine, config, identity, hlc, liveness));
     for (range, replica) in replicas {
         inner.publish_descriptor(*range, Some(Arc::clone(replica.descriptor())));
     }
     inner.adopt_markers(&markers);
 
-    // Elected, a sole voter commits what the log has, and applies it; then it takes the leases. Who has met other
-    // stores may have promised them not to.
-    let mut core = Core::new(log, together, markers);
-    for replica in core.replicas.values_mut().filter(|r| !meets && r.is_only_voter()) {
+    // A sole voter elects itself, commits and applies its log, and then takes its leases. A store
+    // that has had peers must wait, because it may have promised not to campaign.
+    let mut raft_loop = RaftLoop::new(log, recovered_replicas, markers);
+    for replica in raft_loop.replicas.values_mut().filter(|r| !has_peers && r.is_only_voter()) {
         replica.campaign()?;
-        replica.settle_leadership(&inner.cluster.terms.read());
+        replica.sync_leadership(&inner.cluster.liveness.read());
     }
-    first_timestamp(&mut core, &inner).await?;
-    check_all_known(&core.unborn)?;
+    raise_initial_bound(&mut raft_loop, &inner).await?;
+    check_no_orphan_logs(&raft_loop.uninitialized)?;
     snapshot::clear_gaps(&inner)?;
-    inner.start(core);
+    inner.start(raft_loop);
     match file {
         Some(file) => cluster::start(&inner, file),
-        // What was applied just now has given it company.
-        None if !inner.cluster.peers.read().is_empty() => inner.meet_others().await?,
+        // The entries just applied added a peer.
+        None if !inner.cluster.peers.read().is_empty() => inner.enable_peers().await?,
         None => {}
     }
     Ok(inner)
 }
 
-/// Recovers the log, as far as the engine does not make it superfluous.
-async fn recover(env: &Env, config: &StoreConfig, local: &LocalState) -> Result<Option<(Log, Recovered)>> {
+/// Recovers the log, caching the payloads that the engine has not applied.
+async fn recover(env: &Env, config: &StoreConfig, local: &LocalState) -> Result<Option<(Log, RecoveredLog)>> {
     let applied: BTreeMap<RangeId, u64> = local.states.iter().map(|(range, s)| (*range, s.index)).collect();
     let (disk, rng) = (Arc::clone(&env.disk), Arc::clone(&env.rng));
     Log::recover(disk, rng, config.segment_bytes, config.faults, &|range| {
@@ -135,29 +144,27 @@ async fn recover(env: &Env, config: &StoreConfig, local: &LocalState) -> Result<
     .await
 }
 
-/// R11: an earlier life may have handed out anything below `bound`. Going on from there, this one would be
-/// ahead of the other nodes by more than clocks may be, until the wall clock has caught up.
+/// Waits for the wall clock to reach `bound` (invariant `clock-bound`). An earlier incarnation may
+/// have issued any timestamp below it, and resuming there immediately could exceed the maximum
+/// clock offset.
 async fn wait_for_clock(env: &Env, bound: Timestamp) {
     let behind = bound.micros().saturating_sub(env.clock.wall_micros());
     if behind > 1_000_000 {
         let seconds = behind / 1_000_000;
-        tracing::warn!(
-            seconds,
-            "the clock is behind what this store has used: waiting until it has caught up"
-        );
+        tracing::warn!(seconds, "waiting for the clock to pass the timestamps used before the restart");
     }
     if behind > 0 {
         env.runtime.sleep(Duration::from_micros(behind)).await;
     }
 }
 
-/// The first record raises the clock's durable bound; where it took longer to sync than the bound
-/// leads, the next one does. Then sole voters have their leases.
-async fn first_timestamp(core: &mut Core, inner: &Inner) -> Result<()> {
+/// Raises the durable HLC bound until the clock can issue timestamps and sole voters have their
+/// leases. This takes several records if a sync lasts longer than the bound's lead.
+async fn raise_initial_bound(raft_loop: &mut RaftLoop, inner: &StoreInner) -> Result<()> {
     for _ in 0..BOUND_ATTEMPTS {
         let reply = Reply::new(Arc::default());
-        core.process(inner, &mut vec![Work::RaiseBound { reply }]).await?;
-        if !core.replicas.values().any(|r| r.wants_lease()) && inner.hlc.try_now().is_some() {
+        raft_loop.process(inner, &mut vec![WorkItem::RaiseBound { reply }]).await?;
+        if !raft_loop.replicas.values().any(|r| r.wants_lease()) && inner.hlc.try_now().is_some() {
             return Ok(());
         }
     }
@@ -165,17 +172,17 @@ async fn first_timestamp(core: &mut Core, inner: &Inner) -> Result<()> {
     Err(Error::Io(format!("each of {BOUND_ATTEMPTS} syncs of the log took longer than {lead_ms} ms")))
 }
 
-/// A log and an engine of different stores.
+/// Builds the error for a log and an engine that belong to different stores.
 pub(crate) fn mismatch(log: &Identity, engine: &Identity) -> StoreError {
     StoreError::Mismatch(format!("the log is that of {log}, the engine that of {engine}"))
 }
 
-/// What the engine says about this store.
+/// The store and range metadata in the engine's `local` column family.
 pub(crate) struct LocalState {
     pub(crate) identity: Option<Identity>,
     pub(crate) descriptors: BTreeMap<RangeId, RangeDescriptor>,
     pub(crate) states: BTreeMap<RangeId, RangeState>,
-    removed: BTreeMap<RangeId, RemovedReplica>,
+    tombstones: BTreeMap<RangeId, ReplicaTombstone>,
 }
 
 impl LocalState {
@@ -192,25 +199,25 @@ impl LocalState {
         let found = engine.get(Cf::Local, &local_keys::ident(), &mut value)?;
         let identity = found.then(|| decode_identity(&value)).transpose()?;
         let mut descriptors = BTreeMap::new();
-        for_each(engine, &local_keys::range_descriptors(), |_, value| {
+        for_each(engine, &local_keys::range_descriptor_prefix(), |_, value| {
             let descriptor = decode_descriptor(value)?;
             descriptors.insert(descriptor.range, descriptor);
             Ok(())
         })?;
         let mut states = BTreeMap::new();
-        for_each(engine, &local_keys::range_states(), |key, value| {
+        for_each(engine, &local_keys::range_state_prefix(), |key, value| {
             let range = local_keys::parse_range_state(key)?;
             states.insert(range, decode_range_state(range, value)?);
             Ok(())
         })?;
-        let mut removed = BTreeMap::new();
-        for_each(engine, &local_keys::removed_replicas(), |_, value| {
-            let replica = RemovedReplica::decode(value)
+        let mut tombstones = BTreeMap::new();
+        for_each(engine, &local_keys::replica_tombstone_prefix(), |_, value| {
+            let replica = ReplicaTombstone::decode(value)
                 .map_err(|e| Error::Corruption(format!("local: undecodable removed replica: {e}")))?;
-            removed.insert(replica.descriptor.range, replica);
+            tombstones.insert(replica.descriptor.range, replica);
             Ok(())
         })?;
-        Ok(LocalState { identity, descriptors, states, removed })
+        Ok(LocalState { identity, descriptors, states, tombstones })
     }
 }
 
@@ -228,16 +235,24 @@ fn for_each(
     iter.status()
 }
 
-async fn create_log(env: &Env, config: &StoreConfig, founding: &Founding) -> Result<(Log, Recovered)> {
-    let cluster = founding.cluster.unwrap_or_else(|| random_id(&*env.rng));
-    let identity = Identity { cluster, store: founding.store };
+async fn create_log(
+    env: &Env,
+    config: &StoreConfig,
+    bootstrap: &BootstrapConfig,
+) -> Result<(Log, RecoveredLog)> {
+    let cluster = bootstrap.cluster.unwrap_or_else(|| random_id(&*env.rng));
+    let identity = Identity { cluster, store: bootstrap.store };
     let mut checkpoint = RecordWriter::default();
     checkpoint.clear();
     checkpoint.hlc_bound(Timestamp::ZERO);
     let (disk, rng) = (Arc::clone(&env.disk), Arc::clone(&env.rng));
     let log = Log::create(disk, rng, config.segment_bytes, config.faults, identity, &mut checkpoint).await?;
-    let recovered =
-        Recovered { identity, ranges: BTreeMap::new(), hlc_bound: Timestamp::ZERO, markers: BTreeMap::new() };
+    let recovered = RecoveredLog {
+        identity,
+        ranges: BTreeMap::new(),
+        hlc_bound: Timestamp::ZERO,
+        markers: BTreeMap::new(),
+    };
     Ok((log, recovered))
 }
 
@@ -248,8 +263,9 @@ fn random_id(rng: &dyn Rng) -> [u8; 16] {
     id
 }
 
-/// The engine's part of a new store, whose range has a replica on each of `stores`, numbered alike; without stores
-/// it has none yet.
+/// Writes and flushes a new store's initial state. The first range gets a replica on each of
+/// `stores`, with the store id as its replica id. If `stores` is empty, this store starts without a
+/// range.
 async fn write_first_state(
     env: &Env,
     engine: &SharedEngine,
@@ -279,9 +295,10 @@ async fn write_first_state(
     flush_engine(&*env.runtime, engine).await
 }
 
-/// Whether the engine knows the ranges that the log has, but for those in which it has only voted ([`crate::absent`]).
-pub(crate) fn check_all_known(unborn: &BTreeMap<RangeId, RangeLog>) -> Result<(), StoreError> {
-    match unborn.iter().find(|(_, log)| log.last() > 0 || log.hard_state().commit > 0) {
+/// Checks that no range exists only in the log, apart from those in which the store has merely
+/// voted ([`crate::replica_tombstone`]).
+pub(crate) fn check_no_orphan_logs(uninitialized: &BTreeMap<RangeId, RangeLog>) -> Result<(), StoreError> {
+    match uninitialized.iter().find(|(_, log)| log.last() > 0 || log.hard_state().commit > 0) {
         Some((range, _)) => {
             Err(StoreError::Mismatch(format!("the log has range {range}, which the engine does not know")))
         }
@@ -289,26 +306,29 @@ pub(crate) fn check_all_known(unborn: &BTreeMap<RangeId, RangeLog>) -> Result<()
     }
 }
 
-/// What log and engine come to.
-pub(crate) struct Together {
+/// The replicas and related state recovered from the log and the engine.
+pub(crate) struct RecoveredReplicas {
     pub(crate) replicas: BTreeMap<RangeId, Replica>,
-    /// Logs of ranges that the engine does not know: they must have been made by splits that are still to be applied to it.
-    pub(crate) unborn: BTreeMap<RangeId, RangeLog>,
-    /// Ranges that others have taken in, with these and their generations from then on.
-    pub(crate) gone: BTreeMap<RangeId, (RangeId, u64)>,
-    /// What the log has of them.
-    pub(crate) ended: BTreeMap<RangeId, Ended>,
-    /// Of each range the last replica that was removed here.
-    pub(crate) removed: BTreeMap<RangeId, RemovedReplica>,
+    /// Logs of ranges that the engine does not have. Splits that still have to be replayed must
+    /// create them.
+    pub(crate) uninitialized: BTreeMap<RangeId, RangeLog>,
+    /// Ranges that were merged away, with the range that absorbed each and its generation after the
+    /// merge.
+    pub(crate) merged_into: BTreeMap<RangeId, (RangeId, u64)>,
+    /// The remaining logs of merged ranges.
+    pub(crate) merged_logs: BTreeMap<RangeId, MergedRangeLog>,
+    /// The tombstone of each range's most recently removed replica.
+    pub(crate) tombstones: BTreeMap<RangeId, ReplicaTombstone>,
 }
 
-/// Makes replicas of what log and engine have, or says why they are not two halves of one store.
-pub(crate) fn bring_together(
+/// Creates replicas from the recovered log and the engine's state. Fails if the two are
+/// inconsistent.
+pub(crate) fn recover_replicas(
     live: &LiveSegments,
-    mut recovered: Recovered,
+    mut recovered: RecoveredLog,
     local: &LocalState,
-    faults: Faults,
-) -> Result<Together, StoreError> {
+    faults: StoreTestingKnobs,
+) -> Result<RecoveredReplicas, StoreError> {
     let mut replicas = BTreeMap::new();
     for (&range, descriptor) in &local.descriptors {
         let mismatch = |what: String| Err(StoreError::Mismatch(format!("range {range}: {what}")));
@@ -317,7 +337,8 @@ pub(crate) fn bring_together(
         };
         let store = recovered.identity.store;
         let own = descriptor.replicas.iter().find(|r| r.store == store).map(|r| r.replica);
-        // One that has applied its own removal is about to go. It does under the highest number that it can have had.
+        // A replica that has applied its own removal is about to be deleted. Give it the highest id
+        // that it can have had.
         let is_free = |replica: &u64| descriptor.replicas.iter().all(|r| r.replica != *replica);
         let Some(replica) = own.or_else(|| (1..next_replica(descriptor)).rev().find(is_free)) else {
             return mismatch(format!("its descriptor names no replica on {}", recovered.identity));
@@ -350,10 +371,16 @@ pub(crate) fn bring_together(
         }
         replicas.insert(range, Replica::new(descriptor, store, replica, state, entries, faults)?);
     }
-    let gone = local.states.iter().filter(|(_, state)| state.taken_in_by != 0);
-    let gone = gone.map(|(range, state)| (*range, (state.taken_in_by, state.taken_in_at)));
-    let gone: BTreeMap<RangeId, (RangeId, u64)> = gone.collect();
-    let logs = recovered.ranges.extract_if(.., |range, _| gone.contains_key(range));
-    let ended = logs.map(|(range, log)| (range, Ended { log, merge: None })).collect();
-    Ok(Together { replicas, unborn: recovered.ranges, gone, ended, removed: local.removed.clone() })
+    let merged_into = local.states.iter().filter(|(_, state)| state.merged_into != 0);
+    let merged_into = merged_into.map(|(range, state)| (*range, (state.merged_into, state.merge_generation)));
+    let merged_into: BTreeMap<RangeId, (RangeId, u64)> = merged_into.collect();
+    let logs = recovered.ranges.extract_if(.., |range, _| merged_into.contains_key(range));
+    let merged_logs = logs.map(|(range, log)| (range, MergedRangeLog { log, merge: None })).collect();
+    Ok(RecoveredReplicas {
+        replicas,
+        uninitialized: recovered.ranges,
+        merged_into,
+        merged_logs,
+        tombstones: local.tombstones.clone(),
+    })
 }

@@ -1,12 +1,13 @@
-//! Records of the log: one per sync, a batch of many ranges' items behind one header.
+//! The format of log records. Each sync writes one record, which holds items of many ranges.
 //!
-//! A record starts on a block boundary of its segment and is padded to one. Its header carries a
-//! store-wide running number and two checksums, both seeded with the segment incarnation's random
-//! salt: one over the header, so that a header alone can be trusted, one over the body. Neither
-//! what a recycled segment held before nor a copy of another log inside a value passes them.
+//! A record starts on a block boundary and is padded to the next one. Its header has a store-wide
+//! sequence number and two checksums. One covers the header, so that a header can be trusted by
+//! itself, and the other covers the body. Both are seeded with the segment's random salt, so
+//! neither the old contents of a recycled segment nor a copy of another log inside a value can pass
+//! them.
 //!
-//! The body is a sequence of items, `kind` (one byte) and varint fields. A kind that this binary
-//! does not know is an error, never skipped: what it meant may have mattered.
+//! The body is a sequence of items, each with a 1-byte kind followed by varint fields. An unknown
+//! kind is an error and is never skipped, because the item may affect correctness.
 
 use bytes::BufMut;
 use cairn_kv::Timestamp;
@@ -14,7 +15,7 @@ use raft::eraftpb::{Entry, HardState};
 
 use crate::RangeId;
 
-/// Alignment of records, and the unit that a disk is assumed to write whole.
+/// Alignment of records, and the unit that the disk is assumed to write atomically.
 pub const BLOCK: u64 = 4096;
 
 /// Bytes of a record's header.
@@ -22,40 +23,38 @@ pub const HEADER_BYTES: usize = 32;
 
 const MAGIC: u32 = u32::from_le_bytes(*b"CREC");
 
-/// Largest body that a reader believes: far above [`crate::store::MAX_COMMAND_BYTES`] and the group limit.
+/// Maximum body size that a reader accepts. It is far above [`crate::store::MAX_COMMAND_BYTES`] and
+/// the batch limit.
 pub const MAX_BODY_BYTES: usize = 64 << 20;
 
-/// What a record is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum RecordKind {
     /// Entries and state changes of one group commit.
     Batch = 1,
-    /// The first record of a segment: hard states, truncation points and HLC bound as they stand,
-    /// so that older segments are needed for their entries alone.
+    /// The first record of a segment. It holds the current hard states, truncation points and HLC
+    /// bound, so that older segments are needed only for their entries.
     Checkpoint = 2,
 }
 
 /// A record's header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecordHeader {
-    /// Store-wide running number.
+    /// Store-wide sequence number.
     pub number: u64,
-    /// What it is.
     pub kind: RecordKind,
-    /// Bytes of the body.
     pub body_len: u32,
     /// Checksum of the body.
     pub body_crc: u32,
 }
 
 impl RecordHeader {
-    /// Bytes that the record takes in its segment.
+    /// Returns the record's size in its segment, including padding.
     pub fn padded_len(&self) -> u64 {
         (HEADER_BYTES as u64 + u64::from(self.body_len)).next_multiple_of(BLOCK)
     }
 
-    /// Decodes a header, or says why it is none of this incarnation's.
+    /// Decodes a header. The error says why the bytes are not a valid header for this salt.
     pub fn decode(bytes: &[u8], salt: u64) -> Result<RecordHeader, &'static str> {
         let header: &[u8; HEADER_BYTES] =
             bytes.get(..HEADER_BYTES).and_then(|b| b.try_into().ok()).ok_or("short header")?;
@@ -77,7 +76,7 @@ impl RecordHeader {
         Ok(RecordHeader { number: le64(&header[8..]), kind, body_len, body_crc: le32(&header[20..]) })
     }
 
-    /// Whether `body` is what the record's writer wrote.
+    /// Checks the body's length and checksum.
     pub fn body_is_valid(&self, body: &[u8], salt: u64) -> bool {
         body.len() == self.body_len as usize && salted_crc(salt, body) == self.body_crc
     }
@@ -95,29 +94,28 @@ impl RecordWriter {
         self.buf.clear();
         self.buf.resize(HEADER_BYTES, 0);
         if self.buf.capacity() > 1 << 20 {
-            // One bulk command should not pin its size for ever.
+            // Do not keep a large buffer after a bulk command.
             self.buf.shrink_to(1 << 16);
         }
     }
 
-    /// Whether no item was added.
     pub fn is_empty(&self) -> bool {
         self.buf.len() <= HEADER_BYTES
     }
 
-    /// Bytes of header and body so far.
+    /// Returns the size of the header and body so far.
     pub fn len(&self) -> u64 {
         self.buf.len() as u64
     }
 
-    /// Bytes that the record will take in its segment.
+    /// Returns the size that the record will have in its segment, including padding.
     pub fn padded_len(&self) -> u64 {
         (self.buf.len() as u64).next_multiple_of(BLOCK)
     }
 
     /// Adds a log entry.
     pub fn entry(&mut self, range: RangeId, entry: &Entry) {
-        // With the padding, for which a large entry would else be moved.
+        // Also reserve the padding, so that sealing does not reallocate a large entry.
         self.buf.reserve(48 + entry.data.len() + entry.context.len() + BLOCK as usize);
         self.buf.push(ITEM_ENTRY);
         self.varint(range);
@@ -139,7 +137,7 @@ impl RecordWriter {
         self.varint(state.commit);
     }
 
-    /// Adds a truncation point: what is at or below `index` (of `term`) is flushed.
+    /// Adds a truncation point: all entries up to `index`, which has `term`, are flushed.
     pub fn truncation(&mut self, range: RangeId, index: u64, term: u64) {
         self.buf.push(ITEM_TRUNCATION);
         self.varint(range);
@@ -147,24 +145,24 @@ impl RecordWriter {
         self.varint(term);
     }
 
-    /// Adds, to a checkpoint, the last entry of a range: whichever segments are gone, recovery knows
-    /// how far the range's log must reach.
+    /// Adds a range's last index to a checkpoint. Recovery then knows how far the range's log must
+    /// reach, even if segments are missing.
     pub fn last_entry(&mut self, range: RangeId, index: u64) {
         self.buf.push(ITEM_LAST_ENTRY);
         self.varint(range);
         self.varint(index);
     }
 
-    /// Adds a marker of what the engine is about to go through: whatever the log knew of the range ends here.
-    pub fn marker(&mut self, range: RangeId, marker: &Marker) {
+    /// Adds a redo marker. Recovery discards all earlier log state of the range.
+    pub fn marker(&mut self, range: RangeId, marker: &RedoMarker) {
         match *marker {
-            Marker::Ingest { index, term, snapshot, tables } => {
+            RedoMarker::Ingest { index, term, snapshot, tables } => {
                 self.buf.push(ITEM_INGEST);
                 for number in [range, index, term, snapshot.term, snapshot.number, tables] {
                     self.varint(number);
                 }
             }
-            Marker::Remove { number } => {
+            RedoMarker::Remove { number } => {
                 self.buf.push(ITEM_REMOVE);
                 self.varint(range);
                 self.varint(number);
@@ -172,20 +170,20 @@ impl RecordWriter {
         }
     }
 
-    /// Adds that what a range's marker stands for is flushed.
+    /// Adds the end of a redo marker, whose work has been flushed.
     pub fn marker_end(&mut self, range: RangeId, number: u64) {
         self.buf.push(ITEM_MARKER_END);
         self.varint(range);
         self.varint(number);
     }
 
-    /// Adds the bound below which timestamps may be handed out (R11).
+    /// Adds the bound below which timestamps may be issued (invariant `clock-bound`).
     pub fn hlc_bound(&mut self, bound: Timestamp) {
         self.buf.push(ITEM_HLC_BOUND);
         self.varint(bound.0);
     }
 
-    /// Completes the record: header, checksums, padding. The result is to be written as it is.
+    /// Fills in the header, checksums and padding. Returns the bytes to write.
     pub fn seal(&mut self, kind: RecordKind, number: u64, salt: u64) -> &[u8] {
         let body = &self.buf[HEADER_BYTES..];
         assert!(body.len() <= MAX_BODY_BYTES, "groups are bounded far below the record limit");
@@ -221,43 +219,42 @@ const ITEM_LAST_ENTRY: u8 = 6;
 const ITEM_REMOVE: u8 = 7;
 const ITEM_MARKER_END: u8 = 8;
 
-/// Which snapshot of a range: the one with the greater term, then number, is the later one.
+/// Identifies a snapshot of a range. Snapshots are ordered by term and then by number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SnapshotId {
-    /// The term of the leader that has sent it.
+    /// Term of the leader that sent the snapshot.
     pub term: u64,
-    /// Its number among that leader's.
+    /// Increases with each snapshot from that leader.
     pub number: u64,
 }
 
-/// What the engine is going through, which takes more than one step (R9): recovery does all of it again, unless the
-/// marker has ended.
+/// Marks a multi-step engine operation (invariant `restartable-range-changes`). Recovery repeats
+/// the whole operation unless the log also records the marker's end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Marker {
-    /// A snapshot's staged tables are ingested, in place of all that was there of the range.
+pub enum RedoMarker {
+    /// A snapshot's staged SST files replace all data of the range.
     Ingest {
-        /// The log goes on behind this entry.
+        /// The snapshot's applied index. The log continues after it.
         index: u64,
-        /// Its term.
+        /// Term of that entry.
         term: u64,
-        /// Which snapshot.
         snapshot: SnapshotId,
-        /// How many tables it has.
+        /// Number of SST files.
         tables: u64,
     },
     /// The replica is removed.
     Remove {
-        /// Tells one removal from another.
+        /// Distinguishes removals of the same range.
         number: u64,
     },
 }
 
-impl Marker {
-    /// Tells it from others of its range.
+impl RedoMarker {
+    /// Returns the number that distinguishes this marker from others of its range.
     pub fn number(&self) -> u64 {
         match self {
-            Marker::Ingest { snapshot, .. } => snapshot.number,
-            Marker::Remove { number } => *number,
+            RedoMarker::Ingest { snapshot, .. } => snapshot.number,
+            RedoMarker::Remove { number } => *number,
         }
     }
 }
@@ -267,58 +264,32 @@ impl Marker {
 pub enum Item<'a> {
     /// A log entry.
     Entry {
-        /// Range.
         range: RangeId,
-        /// Raft index.
         index: u64,
-        /// Raft term.
         term: u64,
         /// `raft::eraftpb::EntryType` as a number.
         entry_type: i32,
-        /// Payload.
         data: &'a [u8],
-        /// Context.
         context: &'a [u8],
     },
     /// A range's hard state.
-    HardState {
-        /// Range.
-        range: RangeId,
-        /// Term.
-        term: u64,
-        /// Vote.
-        vote: u64,
-        /// Commit index.
-        commit: u64,
-    },
+    HardState { range: RangeId, term: u64, vote: u64, commit: u64 },
     /// A truncation point.
     Truncation {
-        /// Range.
         range: RangeId,
-        /// Last index dropped.
+        /// Last truncated index.
         index: u64,
-        /// Its term.
+        /// Term of that entry.
         term: u64,
     },
-    /// How far a range's log reached at a checkpoint.
-    LastEntry {
-        /// Range.
-        range: RangeId,
-        /// Index of its last entry.
-        index: u64,
-    },
+    /// A range's last index at a checkpoint.
+    LastEntry { range: RangeId, index: u64 },
     /// The HLC's durable bound.
     HlcBound(Timestamp),
-    /// What the engine is about to go through.
-    Marker {
-        /// Range.
-        range: RangeId,
-        /// What.
-        marker: Marker,
-    },
-    /// The engine has flushed what a marker stands for.
+    /// The start of a multi-step engine operation.
+    Marker { range: RangeId, marker: RedoMarker },
+    /// The operation of a redo marker has been flushed.
     MarkerEnd {
-        /// Range.
         range: RangeId,
         /// The marker's number.
         number: u64,
@@ -331,7 +302,6 @@ pub struct Items<'a> {
 }
 
 impl<'a> Items<'a> {
-    /// The items of `body`.
     pub fn new(body: &'a [u8]) -> Items<'a> {
         Items { rest: body }
     }
@@ -362,12 +332,12 @@ impl<'a> Items<'a> {
                 let range = self.varint()?;
                 let (index, term) = (self.varint()?, self.varint()?);
                 let snapshot = SnapshotId { term: self.varint()?, number: self.varint()? };
-                let marker = Marker::Ingest { index, term, snapshot, tables: self.varint()? };
+                let marker = RedoMarker::Ingest { index, term, snapshot, tables: self.varint()? };
                 Item::Marker { range, marker }
             }
             ITEM_REMOVE => {
                 let range = self.varint()?;
-                Item::Marker { range, marker: Marker::Remove { number: self.varint()? } }
+                Item::Marker { range, marker: RedoMarker::Remove { number: self.varint()? } }
             }
             ITEM_MARKER_END => Item::MarkerEnd { range: self.varint()?, number: self.varint()? },
             _ => return Err("unknown item in a record"),
@@ -418,7 +388,7 @@ impl<'a> Iterator for Items<'a> {
     }
 }
 
-/// CRC32C over the salt, then `bytes`.
+/// Computes the CRC-32C of the salt followed by `bytes`.
 fn salted_crc(salt: u64, bytes: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&salt.to_le_bytes()), bytes)
 }

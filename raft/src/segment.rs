@@ -1,31 +1,30 @@
-//! Segments: the log's files. A segment's first block is its header; records follow.
+//! Log segment files. The first block of a segment is its header, and records follow.
 //!
-//! A file is live under its sequence number (`log-…`) or a spare (`log-spare-…`). It becomes live
-//! by a rename, after its header and its first record, a checkpoint, are synced: so a live segment
-//! always has both, and one without is corrupt. A live segment that is no longer needed becomes a
-//! spare by the reverse rename, synced before its bytes are touched. What a spare contains does
-//! not matter: its next incarnation has a new salt.
+//! A file is either live (`log-…`, named by sequence number) or a spare (`log-spare-…`). A spare
+//! becomes live through a rename, after its header and initial checkpoint record are synced. A live
+//! segment without both is therefore corrupt. A segment that is no longer needed is renamed back to
+//! a spare, and that rename is synced before the file is overwritten. A spare's contents do not
+//! matter, because each reuse has a new salt.
 
 use std::sync::Arc;
 
-use cairn_kv::seam::{Disk, DiskFile};
+use cairn_kv::env::{Disk, DiskFile};
 use cairn_kv::{Error, Result};
 
 use crate::record::{BLOCK, HEADER_BYTES, RecordHeader, le32, le64};
 
-/// Newest log format that this binary reads; it writes this one.
+/// The log format that this binary writes, and the newest that it reads.
 pub const LOG_FORMAT: u32 = 1;
 
 const MAGIC: &[u8; 8] = b"CAIRNLOG";
 const LIVE_PREFIX: &str = "log-";
 const SPARE_PREFIX: &str = "log-spare-";
 
-/// Which store of which cluster a log or an engine belongs to.
+/// The cluster and store that a log or engine belongs to.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Identity {
-    /// Random, made once, at the cluster's birth.
+    /// A random id, generated when the cluster is bootstrapped.
     pub cluster: [u8; 16],
-    /// Number of the store within its cluster.
     pub store: u64,
 }
 
@@ -46,17 +45,16 @@ impl std::fmt::Debug for Identity {
 pub struct SegmentHeader {
     /// Position among the log's segments.
     pub sequence: u64,
-    /// Seeds the checksums of this incarnation's records.
+    /// Seeds the record checksums. Each reuse of the file has a new salt.
     pub salt: u64,
-    /// Number of its first record, the checkpoint.
+    /// Number of the first record, which is the checkpoint.
     pub first_number: u64,
-    /// Whose log it is.
     pub identity: Identity,
 }
 
 impl SegmentHeader {
-    /// The header's block. The format version and its own checksum stand first and never move, so
-    /// that any version of Cairn can tell that a log is too new for it.
+    /// Encodes the header block. The format version and its checksum have fixed positions at the
+    /// start, so that any version of Cairn can detect a newer log.
     pub fn encode(&self) -> Vec<u8> {
         let mut block = Vec::with_capacity(BLOCK as usize);
         block.extend_from_slice(MAGIC);
@@ -105,12 +103,12 @@ impl SegmentHeader {
     }
 }
 
-/// Name of the live segment `sequence`.
+/// Returns the file name of a live segment.
 pub fn live_name(sequence: u64) -> String {
     format!("{LIVE_PREFIX}{sequence:016x}")
 }
 
-/// Name of a spare.
+/// Returns the file name of a spare segment.
 pub fn spare_name(number: u64) -> String {
     format!("{SPARE_PREFIX}{number:016x}")
 }
@@ -124,7 +122,7 @@ pub struct Listing {
     pub spares: Vec<u64>,
 }
 
-/// Lists the log's files; others are not looked at.
+/// Lists the log's files and ignores all others.
 pub fn list(disk: &dyn Disk) -> Result<Listing> {
     let mut listing = Listing::default();
     let number = |hex: &str| (hex.len() == 16).then(|| u64::from_str_radix(hex, 16).ok()).flatten();
@@ -140,14 +138,12 @@ pub fn list(disk: &dyn Disk) -> Result<Listing> {
     Ok(listing)
 }
 
-/// An open segment as readers see it.
+/// An open live segment.
 #[derive(Clone)]
 pub struct Segment {
-    /// Its header.
     pub header: SegmentHeader,
-    /// Its file.
     pub file: Arc<dyn DiskFile>,
-    /// Bytes of the file.
+    /// File size, rounded down to whole blocks.
     pub capacity: u64,
 }
 
@@ -161,20 +157,23 @@ impl Segment {
         Ok(Segment { header, file, capacity })
     }
 
-    /// Its file's name.
     pub fn name(&self) -> String {
         live_name(self.header.sequence)
     }
 
-    /// Reads the record at `offset` into `body`. The inner error says why there is no valid one;
-    /// then `body` holds what was read of it, and the header is given if that was valid.
-    pub fn read_record(&self, offset: u64, body: &mut Vec<u8>) -> Result<Result<RecordHeader, Invalid>> {
+    /// Reads the record at `offset` into `body`. The inner error says why there is no valid record,
+    /// and includes the header if that was valid. In that case `body` holds whatever was read.
+    pub fn read_record(
+        &self,
+        offset: u64,
+        body: &mut Vec<u8>,
+    ) -> Result<Result<RecordHeader, InvalidRecord>> {
         body.clear();
         let header = match self.read_header(offset)? {
             Ok(header) => header,
-            Err(reason) => return Ok(Err(Invalid { reason, header: None })),
+            Err(reason) => return Ok(Err(InvalidRecord { reason, header: None })),
         };
-        let invalid = |reason| Ok(Err(Invalid { reason, header: Some(header) }));
+        let invalid = |reason| Ok(Err(InvalidRecord { reason, header: Some(header) }));
         if offset + header.padded_len() > self.capacity {
             return invalid("record reaches beyond the file");
         }
@@ -186,7 +185,7 @@ impl Segment {
         Ok(Ok(header))
     }
 
-    /// Reads the record header at `offset`, or says why there is none.
+    /// Reads the record header at `offset`. The inner error says why there is none.
     pub fn read_header(&self, offset: u64) -> Result<Result<RecordHeader, &'static str>> {
         if offset + BLOCK > self.capacity {
             return Ok(Err("end of file"));
@@ -196,10 +195,10 @@ impl Segment {
         Ok(RecordHeader::decode(&header[..read], self.header.salt))
     }
 
-    /// The first block behind `offset` that starts with a valid record header numbered `least` or
-    /// higher. The next record is only written after the sync of the one before it, so such a
-    /// header proves that what stands before it was durable once.
-    pub fn find_later(&self, offset: u64, least: u64) -> Result<Option<(u64, u64)>> {
+    /// Returns the offset and number of the first valid record header after `offset` whose number
+    /// is at least `min_number`. A record is written only after its predecessor is synced, so such
+    /// a header proves that the earlier records were once durable.
+    pub fn find_later(&self, offset: u64, min_number: u64) -> Result<Option<(u64, u64)>> {
         const CHUNK: u64 = 1 << 20;
         let mut chunk = vec![0; CHUNK as usize];
         let mut start = offset + BLOCK;
@@ -207,7 +206,7 @@ impl Segment {
             let read = read_full(&*self.file, start, &mut chunk)?;
             for at in (0..read).step_by(BLOCK as usize) {
                 match RecordHeader::decode(&chunk[at..read], self.header.salt) {
-                    Ok(header) if header.number >= least => {
+                    Ok(header) if header.number >= min_number => {
                         return Ok(Some((start + at as u64, header.number)));
                     }
                     _ => {}
@@ -224,14 +223,13 @@ impl Segment {
 
 /// Why there is no valid record at an offset.
 #[derive(Clone, Copy, Debug)]
-pub struct Invalid {
-    /// For messages.
+pub struct InvalidRecord {
     pub reason: &'static str,
-    /// The header, where that much is valid.
+    /// The header, if it was valid.
     pub header: Option<RecordHeader>,
 }
 
-/// Reads until `buf` is full or the file ends; returns how many bytes.
+/// Reads until `buf` is full or the file ends. Returns the number of bytes read.
 pub(crate) fn read_full(file: &dyn DiskFile, offset: u64, buf: &mut [u8]) -> Result<usize> {
     let mut filled = 0;
     while filled < buf.len() {

@@ -1,58 +1,65 @@
-//! Spare segments: files made ready before they are needed, new or recycled.
+//! The pool of preallocated and recycled log segments.
 //!
-//! A new one is written full of zeroes, so that a later sync of a record has no metadata to write
-//! along. That takes long for a full-size segment, and a burst of that size holds up the syncs of commits on the same
-//! device. So it is written in the background, bit by bit as the active one fills: a log that grows slowly gets few zeroes at a time.
+//! A new segment is filled with zeroes, so that syncing a record later does not also have to write
+//! file metadata. Zeroing a full-size segment at once would delay the syncs of commits on the same
+//! device. It is therefore done in the background, in steps that keep pace with the active segment.
 
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_kv::Result;
-use cairn_kv::seam::{Disk, Runtime};
+use cairn_kv::env::{Disk, Runtime};
 use parking_lot::Mutex;
 
 use crate::record::BLOCK;
 use crate::segment::spare_name;
 
-/// Recycled segments kept; more than the log needs between two flushes only waste space.
+/// Maximum number of recycled segments to keep. More than the log uses between two flushes would
+/// waste space.
 const MAX_SPARES: usize = 2;
 
-/// Zeroes written per step, at least and at most.
+/// Minimum and maximum number of zero bytes written per step.
 const SMALL_STEP_BYTES: u64 = 256 << 10;
 const STEP_BYTES: u64 = 1 << 20;
 
-/// A new spare is so many times as large as the active segment, up to the full size.
+/// Size of a new spare as a multiple of the active segment's size, up to the full segment size.
 const GROWTH: u64 = 4;
 
 /// A file ready to become a segment.
 #[derive(Clone, Copy, Debug)]
 pub struct Spare {
-    /// Number in its name.
+    /// The number in the file name.
     pub number: u64,
-    /// Bytes.
+    /// File size in bytes.
     pub capacity: u64,
 }
 
 /// How full the active segment is.
 #[derive(Clone, Copy, Debug)]
-pub struct Fill {
-    /// Bytes that are written.
+pub struct SegmentUsage {
+    /// Bytes written.
     pub used: u64,
-    /// Bytes that it has.
+    /// Segment size in bytes.
     pub capacity: u64,
 }
 
-impl Fill {
-    /// How many of a spare's `bytes` are to be there: none while half of the segment is free, as one may be recycled
-    /// meanwhile, and all when a quarter is.
-    fn due(self, bytes: u64) -> u64 {
-        let (come, way) = (self.used.saturating_sub(self.capacity / 2), self.capacity / 4);
-        come.saturating_mul(bytes).div_ceil(way).min(bytes).next_multiple_of(SMALL_STEP_BYTES).min(bytes)
+impl SegmentUsage {
+    /// Returns how many of a spare's `bytes` should be zeroed by now. That is none until the active
+    /// segment is half full, because a segment may be recycled in the meantime, and all when it is
+    /// three quarters full.
+    fn bytes_due(self, bytes: u64) -> u64 {
+        let (progress, distance) = (self.used.saturating_sub(self.capacity / 2), self.capacity / 4);
+        progress
+            .saturating_mul(bytes)
+            .div_ceil(distance)
+            .min(bytes)
+            .next_multiple_of(SMALL_STEP_BYTES)
+            .min(bytes)
     }
 }
 
-/// The spares of a log.
+/// The spare segments of a log.
 pub struct SparePool {
     disk: Arc<dyn Disk>,
     segment_bytes: u64,
@@ -63,15 +70,16 @@ pub struct SparePool {
 struct PoolState {
     spares: Vec<Spare>,
     next_number: u64,
-    /// The one that is being made, and how many of its bytes are there.
-    begun: Option<(Spare, u64)>,
+    /// The spare being zeroed, and the number of bytes written so far.
+    partial: Option<(Spare, u64)>,
     preparing: bool,
-    /// The last one could not be made: not tried again before the log has had to go on without.
+    /// True if the last attempt failed. Background preparation resumes only after the log has had
+    /// to create a segment itself.
     failed: bool,
 }
 
 impl SparePool {
-    /// An empty pool whose spares grow to `segment_bytes`, rounded to whole blocks.
+    /// Creates an empty pool whose spares grow to `segment_bytes`, rounded to whole blocks.
     pub fn new(disk: Arc<dyn Disk>, segment_bytes: u64) -> SparePool {
         let segment_bytes = segment_bytes.next_multiple_of(BLOCK).max(4 * BLOCK);
         SparePool {
@@ -81,25 +89,26 @@ impl SparePool {
         }
     }
 
-    /// Bytes of a full-size segment.
+    /// Returns the size of a full segment.
     pub fn segment_bytes(&self) -> u64 {
         self.segment_bytes
     }
 
-    /// Takes over the spares of an earlier life; those of another size, or left half made, go.
+    /// Adopts the spares left by a previous process. Deletes those that are incomplete, have
+    /// another size or exceed the limit.
     pub(crate) async fn adopt(&self, numbers: &[u64]) -> Result<()> {
         let mut removed = false;
         for &number in numbers {
             let name = spare_name(number);
             let capacity = self.disk.open(&name, false)?.len()?;
-            let wanted = capacity == self.segment_bytes && !self.is_full();
-            if !wanted {
+            let keep = capacity == self.segment_bytes && !self.is_full();
+            if !keep {
                 self.disk.remove(&name)?;
                 removed = true;
             }
             let mut state = self.state.lock();
             state.next_number = state.next_number.max(number + 1);
-            if wanted {
+            if keep {
                 state.spares.push(Spare { number, capacity });
             }
         }
@@ -109,14 +118,14 @@ impl SparePool {
         Ok(())
     }
 
-    /// Whether there is none, nobody is at work on one, and more of one is due and worth a try.
-    pub fn is_behind(&self, fill: Fill) -> bool {
+    /// Returns whether [`SparePool::catch_up`] should run: no spare is ready, no preparation is
+    /// running or has failed, and more bytes are due.
+    pub fn is_behind(&self, usage: SegmentUsage) -> bool {
         let state = self.state.lock();
-        let (bytes, written) = state.begun.map_or((1, 0), |(spare, written)| (spare.capacity, written));
-        state.spares.is_empty() && !state.preparing && !state.failed && written < fill.due(bytes)
+        let (bytes, written) = state.partial.map_or((1, 0), |(spare, written)| (spare.capacity, written));
+        state.spares.is_empty() && !state.preparing && !state.failed && written < usage.bytes_due(bytes)
     }
 
-    /// Whether no more should be kept.
     pub fn is_full(&self) -> bool {
         self.state.lock().spares.len() >= MAX_SPARES
     }
@@ -128,7 +137,7 @@ impl SparePool {
         Some(state.spares.swap_remove(at))
     }
 
-    /// A number for a new spare's name.
+    /// Allocates a number for a new spare's file name.
     pub fn new_number(&self) -> u64 {
         let mut state = self.state.lock();
         state.next_number += 1;
@@ -140,7 +149,7 @@ impl SparePool {
         self.state.lock().spares.push(Spare { number, capacity });
     }
 
-    /// Makes a file of at least `needed` bytes and waits for it.
+    /// Creates a spare of at least `needed` bytes and waits until it is durable.
     pub async fn prepare_now(&self, needed: u64) -> Result<Spare> {
         let spare = Spare { number: self.new_number(), capacity: needed.next_multiple_of(BLOCK) };
         self.write_zeroes(spare, 0..spare.capacity, None).await?;
@@ -148,22 +157,23 @@ impl SparePool {
         Ok(spare)
     }
 
-    /// Writes as much of the next spare as is due.
-    pub async fn catch_up(self: Arc<Self>, fill: Fill, runtime: Arc<dyn Runtime>) {
+    /// Zeroes as much of the next spare as is due.
+    pub async fn catch_up(self: Arc<Self>, usage: SegmentUsage, runtime: Arc<dyn Runtime>) {
         if std::mem::replace(&mut self.state.lock().preparing, true) {
             return;
         }
-        let begun = self.state.lock().begun.take();
-        let capacity = (GROWTH * fill.capacity).min(self.segment_bytes);
-        let (spare, written) = begun.unwrap_or_else(|| (Spare { number: self.new_number(), capacity }, 0));
-        let due = fill.due(spare.capacity).max(written);
+        let partial = self.state.lock().partial.take();
+        let capacity = (GROWTH * usage.capacity).min(self.segment_bytes);
+        let (spare, written) = partial.unwrap_or_else(|| (Spare { number: self.new_number(), capacity }, 0));
+        let due = usage.bytes_due(spare.capacity).max(written);
         let result = self.write_zeroes(spare, written..due, Some(&*runtime)).await;
         if let Err(error) = &result {
-            // The log tries again by itself when it has to, and fails then if it must.
+            // Not fatal. The log creates a segment itself when it needs one, and fails then if
+            // necessary.
             tracing::warn!(%error, "could not prepare a spare log segment");
-            // What there is of it takes up space that others may lack.
+            // Free the space that the partial file uses.
             if let Err(error) = self.disk.remove(&spare_name(spare.number)) {
-                tracing::warn!(%error, "could not remove a half made log segment");
+                tracing::warn!(%error, "could not remove a partial log segment");
             }
         }
         let mut state = self.state.lock();
@@ -171,12 +181,12 @@ impl SparePool {
         state.failed = result.is_err();
         match result {
             Ok(()) if due == spare.capacity => state.spares.push(spare),
-            Ok(()) => state.begun = Some((spare, due)),
+            Ok(()) => state.partial = Some((spare, due)),
             Err(_) => {}
         }
     }
 
-    /// Writes a part of a spare. With the last one it is durable.
+    /// Zeroes part of a spare. The file is durable after its last part.
     async fn write_zeroes(&self, spare: Spare, part: Range<u64>, pace: Option<&dyn Runtime>) -> Result<()> {
         let file = self.disk.open(&spare_name(spare.number), true)?;
         let zeroes = vec![0; STEP_BYTES.min(part.end - part.start) as usize];

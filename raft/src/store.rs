@@ -1,4 +1,7 @@
-//! A store: one node's log, ranges and engine.
+//! The public interface of a store: one node's Raft log, range replicas and storage engine.
+//!
+//! Methods that change state submit work to the Raft loop (the `driver` module) and wait for the
+//! result. Queries read the leases, leaders and descriptors that the loop has published.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -8,70 +11,72 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::effects::Effects;
 use cairn_kv::engine::{Cf, SharedEngine};
-use cairn_kv::growth::Growth;
+use cairn_kv::env::{BoxFuture, Env, NodeId};
 use cairn_kv::hlc::Hlc;
 use cairn_kv::local_keys;
-use cairn_kv::seam::{BoxFuture, Env, NodeId};
+use cairn_kv::stats::StatsDelta;
 use cairn_kv::thresholds::Thresholds;
 use cairn_kv::version::in_span;
 use cairn_kv::{Timestamp, injected};
 use parking_lot::{Mutex, RwLock};
 use prost::Message as _;
 
-use crate::closed::{Complete, Pasts};
+use crate::closed_timestamp::{ClosedTimestamp, ClosedTimestamps};
 use crate::cluster::Cluster;
-use crate::command::{Boundary, RangeDescriptor, ReplicaRole, decode_range_state, encode_command};
-use crate::driver::{Core, Queue, Work};
+use crate::command::{RangeDescriptor, ReplicaRole, SplitReason, decode_range_state, encode_command};
+use crate::driver::{RaftLoop, WorkItem, WorkQueue};
 use crate::flush::FlushState;
-use crate::fortify::Fortification;
-use crate::known::Known;
-use crate::lease_changes::{LeaseChanges, Notice};
-use crate::liveness::{LivenessConfig, Now, Terms};
-use crate::membership::{self, Change};
+use crate::fortification::Fortification;
+use crate::lease_changes::{LeaseChanges, LeaseNotifier};
+use crate::liveness::{ClockReading, LivenessConfig, StoreLiveness};
+use crate::membership::{self, ReplicaChange};
 use crate::metrics::{self, StoreMetrics};
 use crate::open;
-use crate::replica::{Regrouping, Replica};
+use crate::range_cache::RangeCache;
+use crate::replica::{Reassignment, Replica};
 use crate::segment::Identity;
-use crate::snapshot::{Desk, SnapshotConfig};
-use crate::waiter::Certainty;
+use crate::snapshot::{SnapshotConfig, SnapshotQueue};
+use crate::waiter::CommitNotifier;
 
-/// Identity of a range; never reused.
+/// Identifies a range. Never reused.
 pub type RangeId = u64;
 
-/// Number of a cluster's first store.
+/// Id of a cluster's first store.
 pub const FIRST_STORE: NodeId = 1;
 
-/// The range that a cluster begins with: it has all keys, and keeps the first ones where it is split.
+/// The range that a cluster starts with. It initially has all keys, and keeps the lowest ones when
+/// it splits.
 pub const FIRST_RANGE: RangeId = 1;
 
-/// How often it is looked whether a clock or a replica has caught up with what it has to.
-const CATCH_UP: Duration = Duration::from_millis(10);
+/// Polling interval while waiting for a clock or a replica to catch up.
+const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// How often a leader looks again whether the replica that it is to give way to has caught up.
-const CEDE_AGAIN: usize = 3;
+/// Number of retries of a leadership transfer whose target is still catching up.
+const TRANSFER_RETRIES: usize = 3;
 
 /// Sizes and limits of a store.
 #[derive(Clone, Debug)]
 pub struct StoreConfig {
-    /// Bytes of a log segment once the store is past its small first one.
+    /// Size of a full log segment. A new store starts with smaller ones.
     pub segment_bytes: u64,
-    /// Log bytes since the last flush that cause one (R8, restart within a second).
+    /// Flush after this many log bytes, so that a restart takes under 1 s (invariant
+    /// `command-size-limit`).
     pub flush_log_bytes: u64,
-    /// Keys written since the last flush that cause one.
+    /// Flush after this many written keys.
     pub flush_keys: u64,
-    /// Memtable bytes that cause a flush.
+    /// Flush when the memtables reach this size.
     pub flush_memtable_bytes: u64,
-    /// How far ahead of use the HLC bound is made durable, microseconds (R11); with other stores at most half of
-    /// what clocks may be off.
+    /// How far ahead of the clock its durable bound is set (invariant `clock-bound`). With peers,
+    /// this is capped at half the maximum clock offset.
     pub hlc_lead_micros: u64,
-    /// Bytes of log that are kept for followers that lack them; who lacks more gets a snapshot.
+    /// Size of the log retained for lagging followers. A follower that lags further gets a
+    /// snapshot.
     pub log_bytes_for_followers: u64,
-    /// The stream of a snapshot.
     pub snapshot: SnapshotConfig,
-    /// Store liveness, where there are other stores.
+    /// Used only if the store has peers.
     pub liveness: LivenessConfig,
-    /// Planted bugs; none in production.
-    pub faults: Faults,
+    /// Injected bugs. Empty in production.
+    pub faults: StoreTestingKnobs,
 }
 
 impl Default for StoreConfig {
@@ -85,93 +90,96 @@ impl Default for StoreConfig {
             log_bytes_for_followers: 64 << 20,
             snapshot: SnapshotConfig::default(),
             liveness: LivenessConfig::default(),
-            faults: Faults::default(),
+            faults: StoreTestingKnobs::default(),
         }
     }
 }
 
-/// What a leaseholder knows of the blocks of intents ([`cairn_kv::mvcc::block`]) that a split has to cut.
+/// The leaseholder's hint about where to search for intent blocks ([`cairn_kv::mvcc::block`]) that
+/// a split must divide.
 #[derive(Clone, Debug)]
-pub struct BlocksFrom {
-    /// None begins before this key, nor will until the split is through.
+pub struct IntentBlockHint {
+    /// No such block starts before this key, or will until the split completes.
     pub key: Bytes,
-    /// The crew's lease under which that is so.
+    /// The shard lease under which the hint is valid.
     pub lease: Lease,
 }
 
-/// Whose store a new one is.
+/// The identity and initial replicas of a new store.
 #[derive(Clone, Debug)]
-pub struct Founding {
-    /// The cluster; none: a new one.
+pub struct BootstrapConfig {
+    /// The cluster to join, or `None` to create one.
     pub cluster: Option<[u8; 16]>,
-    /// The store's number in it.
+    /// The store's id within the cluster.
     pub store: NodeId,
-    /// The stores whose replicas are the first range's first voters. None: the store joins a cluster, which gives
-    /// it replicas.
+    /// The stores of the first range's initial voters. Empty if the store joins an existing
+    /// cluster, which will give it replicas.
     pub voters: Vec<NodeId>,
 }
 
-impl Default for Founding {
+impl Default for BootstrapConfig {
     /// The only store of a new cluster.
-    fn default() -> Founding {
-        Founding { cluster: None, store: FIRST_STORE, voters: vec![FIRST_STORE] }
+    fn default() -> BootstrapConfig {
+        BootstrapConfig { cluster: None, store: FIRST_STORE, voters: vec![FIRST_STORE] }
     }
 }
 
 cairn_kv::bug_switches! {
-    /// Bugs planted on purpose, for tests that prove that the simulator finds them. For tests only.
+    /// Deliberate bugs, which tests enable to prove that the simulator finds them.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-    pub struct Faults {
+    pub struct StoreTestingKnobs {
         /// The log is written but never synced.
         pub skip_sync: bool,
-        /// Promises of support are made before they are durable, and a restarted store goes by what was kept of them alone.
+        /// Support is granted before it is durable, and a restarted store skips the monotonic wait
+        /// before voting.
         pub skip_support_sync: bool,
-        /// A proposal is answered when it is in the leader's hands, whoever else has it.
+        /// A proposal is acknowledged as soon as the leader has it, without a quorum.
         pub answer_before_quorum: bool,
-        /// What is closed is taken for complete before the entry that goes with it is applied.
+        /// A closed timestamp takes effect before its log index is applied.
         pub close_early: bool,
-        /// A restart forgets the HLC's durable bound, and is not reminded by what it applies again.
+        /// A restart ignores the durable HLC bound and the timestamps of replayed entries.
         pub hlc_back_after_restart: bool,
-        /// The log is truncated behind what is applied, flushed or not.
+        /// The log is truncated up to the applied index before the engine is flushed.
         pub truncate_before_flush: bool,
-        /// A leader serves reads for as long as it believes to lead.
+        /// A leader serves reads for as long as it believes that it leads.
         pub serve_beyond_support: bool,
-        /// Replicas campaign and vote whatever their stores have promised.
+        /// Replicas campaign and vote regardless of the support that their stores have granted.
         pub ignore_promises: bool,
-        /// A restarted store votes at once, as if its earlier life had promised nothing.
+        /// A restarted store votes immediately, ignoring the support granted before the restart.
         pub free_after_restart: bool,
-        /// A leader that has told another to take over serves on until it hears from it.
+        /// A leader keeps serving after starting a leadership transfer, until it hears from the new
+        /// leader.
         pub serve_after_ceding: bool,
         /// A new leader serves under the lease of an earlier term.
         pub lease_of_older_term: bool,
-        /// A leader counts its followers by the voters that its term began with.
+        /// A leader keeps using the voters from the start of its term for fortification.
         pub keep_old_voters: bool,
-        /// What is committed is not recorded with entries.
+        /// The commit index is not persisted with new entries.
         pub forget_commits: bool,
-        /// A replica that leads no longer hands what was proposed to it to whoever does, and a command applies whatever
-        /// lease it was evaluated under.
+        /// A former leader forwards its proposals to the new leader, and commands apply regardless
+        /// of their lease.
         pub forward_proposals: bool,
-        /// A leader proposes each command again a little later, and a command applies however often it comes.
+        /// A leader proposes each command a second time, and duplicates are applied.
         pub propose_twice: bool,
-        /// A command applies where it was proposed, though a split has given its keys to another range.
+        /// A command applies even if a split has moved its keys to another range.
         pub cross_splits: bool,
-        /// A store takes the lease of a captain, and with it its crew, whoever leads the others.
+        /// A store takes a shard's lease without leading the shard's other ranges.
         pub lead_apart: bool,
-        /// Who splits a range apart goes on under the lease that stood for its keys before.
+        /// A split that creates a shard does not end the old shard's lease.
         pub keep_lease_apart: bool,
-        /// A captain's lease is taken by who has not heard of ranges that have joined its crew.
+        /// A store takes a shard's lease without knowing about ranges that have joined the shard.
         pub ignore_roll: bool,
-        /// A range takes commands on while a merge is under way that ends it.
+        /// The right-hand side of a merge keeps accepting commands.
         pub merge_unfrozen: bool,
-        /// A store wants a snapshot of a range, and puts it in place, whatever other replicas have some of its keys.
+        /// A store requests and installs a snapshot even if it overlaps other local replicas.
         pub overlapping_snapshots: bool,
-        /// A snapshot leaves the superseded versions out.
+        /// Snapshots omit the `history` column family.
         pub snapshot_without_history: bool,
-        /// A snapshot is ingested without a marker that has recovery do it again.
+        /// A snapshot is ingested without a redo marker.
         pub no_redo_marker: bool,
-        /// Recovery takes a torn last record for a whole one.
+        /// Recovery accepts a torn last record.
         pub accept_torn_tail: bool,
-        /// Compaction filters run on a threshold that is not replicated, let alone flushed.
+        /// Compaction filters use a threshold that is neither replicated nor flushed.
         pub filter_ahead_of_threshold: bool,
     }
 }
@@ -179,45 +187,44 @@ cairn_kv::bug_switches! {
 /// The right to serve a range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lease {
-    /// Rises with every new lease (R7).
+    /// Increases with every new lease (invariant `apply-at-most-once`).
     pub sequence: u64,
-    /// Nothing was served under this lease below it: the floor of the timestamp cache.
+    /// Earlier leases served only below this timestamp. It is the low-water mark of the timestamp
+    /// cache.
     pub start: Timestamp,
 }
 
-/// How far a replica has come, as its leader knows.
+/// A replica's replication progress, as seen by its leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplicaProgress {
-    /// The store that has it.
     pub store: NodeId,
-    /// Its number in its range.
+    /// The replica id.
     pub replica: u64,
-    /// Its part in Raft's configuration.
     pub role: ReplicaRole,
-    /// It has the log up to this entry.
+    /// Highest log index known to be on the replica.
     pub matched: u64,
-    /// It lacks so few entries that it may get a vote.
-    pub is_close: bool,
-    /// The log does not go back to what it lacks: it gets a snapshot.
+    /// Whether the replica is close enough to the commit index to become a voter.
+    pub is_caught_up: bool,
+    /// Whether the replica is receiving a snapshot or needs entries that were truncated.
     pub needs_snapshot: bool,
-    /// How long nothing was heard of it; none: not in this term.
-    pub silent: Option<Duration>,
+    /// Time since the replica's last response, or `None` if it has not responded in this term.
+    pub since_last_response: Option<Duration>,
 }
 
-/// Where a command took effect.
+/// The log position at which a command was applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Applied {
     /// Raft log index.
     pub index: u64,
 }
 
-/// Why a proposal has no known effect.
+/// The reason why a proposal failed or has an unknown outcome.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ProposeError {
-    /// Certainly not applied: the lease changed or the store refuses new work.
+    /// Definitely not applied: the lease changed or the store is rejecting new work.
     #[error("range is not available: {0}")]
     Unavailable(String),
-    /// Above the limit of one command (R8).
+    /// The command exceeds the size limit (invariant `command-size-limit`).
     #[error("command of {bytes} bytes exceeds the limit of {limit}")]
     TooLarge {
         /// Encoded size.
@@ -225,29 +232,31 @@ pub enum ProposeError {
         /// The limit.
         limit: usize,
     },
-    /// Certainly not applied: the range does not have all of the keys that it touches (R19). Here it is again.
+    /// Definitely not applied: the range does not contain all of the command's keys (invariant
+    /// `bounds-checked-at-apply`). Returns the effects so that the caller can route them again.
     #[error("another range has the keys by now")]
-    Outside(Box<Effects>),
-    /// It may or may not take effect (the log failed under it): 40003.
+    RangeKeyMismatch(Box<Effects>),
+    /// The command may or may not take effect, for example because the log failed. Reported as
+    /// SQLSTATE 40003.
     #[error("outcome unknown: {0}")]
     Ambiguous(String),
 }
 
-/// Why a store does not open or has stopped.
+/// The reason why a store failed to open or has stopped.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum StoreError {
     /// A storage error.
     #[error(transparent)]
     Kv(#[from] cairn_kv::Error),
-    /// The store belongs to another cluster, or its parts do not belong together.
+    /// The store belongs to another cluster, or its log and engine do not match.
     #[error("{0}")]
     Mismatch(String),
 }
 
-/// Largest encoded command (R8).
+/// Maximum size of an encoded command (invariant `command-size-limit`).
 pub const MAX_COMMAND_BYTES: usize = 4 << 20;
 
-/// What a store has done since it opened, and how full it is.
+/// A store's counters since it was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StoreStats {
     /// Log entries applied.
@@ -256,41 +265,49 @@ pub struct StoreStats {
     pub syncs: u64,
     /// Bytes written to the log, padding included.
     pub log_bytes: u64,
-    /// Where the log ends ([`crate::log::Log::end`]); zero before the first write.
+    /// The end of the log ([`crate::log::Log::end`]), or zero before the first write.
     pub log_end: u64,
     /// Flushes completed.
     pub flushes: u64,
-    /// Replicas that were looked at because time has passed: those to which nothing happens are to cost nothing.
+    /// Replicas visited by periodic work. Idle replicas should not add to this.
     pub visits: u64,
-    /// Bytes of snapshots that were sent, without what was sent again for being lost.
-    pub shipped_bytes: u64,
+    /// Snapshot bytes sent, excluding retransmissions.
+    pub snapshot_bytes_sent: u64,
 }
 
-/// A store to be. Boxed, as the code of a future is made wherever it is awaited, with all that it awaits.
-pub type Opening = BoxFuture<'static, Result<Arc<Store>, StoreError>>;
+/// The future that opens a store. It is boxed because an unboxed future's code is instantiated in
+/// every crate that awaits it.
+pub type OpenFuture = BoxFuture<'static, Result<Arc<Store>, StoreError>>;
 
-/// One node's log, ranges and engine. Cheap to share.
+/// One node's Raft log, range replicas and storage engine.
 pub struct Store {
-    inner: Arc<Inner>,
+    inner: Arc<StoreInner>,
 }
 
 impl Store {
-    /// Opens or creates the store on `env.disk` and `engine`: reads the log, refuses corruption,
-    /// cuts a torn tail, replays what the engine has not flushed, elects itself and takes the
-    /// lease of its ranges where nobody else votes.
-    pub fn open(env: Env, engine: SharedEngine, config: StoreConfig) -> Opening {
-        Store::open_or_found(env, engine, config, Founding::default())
+    /// Opens or creates the store on `env.disk` and `engine`.
+    ///
+    /// Recovery rejects a corrupt log, discards a torn tail and replays unflushed entries. Ranges
+    /// in which this store is the only voter elect it and take their leases.
+    pub fn open(env: Env, engine: SharedEngine, config: StoreConfig) -> OpenFuture {
+        Store::open_or_bootstrap(env, engine, config, BootstrapConfig::default())
     }
 
-    /// As [`Store::open`]; a new store is founded as `founding` says.
-    pub fn open_or_found(env: Env, engine: SharedEngine, config: StoreConfig, founding: Founding) -> Opening {
+    /// Like [`Store::open`], but bootstraps a new store with the given configuration.
+    pub fn open_or_bootstrap(
+        env: Env,
+        engine: SharedEngine,
+        config: StoreConfig,
+        bootstrap: BootstrapConfig,
+    ) -> OpenFuture {
         Box::pin(async move {
-            let inner = open::open(env, engine, config, founding).await?;
+            let inner = open::open(env, engine, config, bootstrap).await?;
             Ok(Arc::new(Store { inner }))
         })
     }
 
-    /// A new timestamp; waits for the log where the HLC's durable bound must rise first (R11).
+    /// Returns a new timestamp. Waits for a log write if the durable HLC bound must be raised first
+    /// (invariant `clock-bound`).
     pub async fn now(&self) -> Result<Timestamp, ProposeError> {
         loop {
             if let Some(now) = self.inner.hlc.try_now() {
@@ -299,129 +316,132 @@ impl Store {
                 }
                 return Ok(now);
             }
-            Box::pin(self.inner.submit(|reply| Work::RaiseBound { reply })).await?;
+            Box::pin(self.inner.submit(|reply| WorkItem::RaiseBound { reply })).await?;
         }
     }
 
-    /// The node's clock.
     pub fn hlc(&self) -> &Hlc {
         &self.inner.hlc
     }
 
-    /// The engine, for reads at the leaseholder.
+    /// Returns the engine, for local reads.
     pub fn engine(&self) -> &SharedEngine {
         &self.inner.engine
     }
 
-    /// The seams.
     pub fn env(&self) -> &Env {
         &self.inner.env
     }
 
-    /// Whose store this is.
     pub fn identity(&self) -> Identity {
         self.inner.identity
     }
 
-    /// The lease under which this store leads the range, as far as it knows. That of a captain is the one under which it
-    /// evaluates commands for all of its crew: its leader has the others. Reads need more: [`Store::serves`].
+    /// Returns the range's lease if this store believes that it holds it. A lease range's lease is
+    /// the one under which commands for the whole shard are evaluated. Reads must also check
+    /// [`Store::can_serve`].
     pub fn lease(&self, range: RangeId) -> Option<Lease> {
         self.inner.leases.read().get(&range).map(|(lease, _)| *lease)
     }
 
-    /// The same where the range is a captain, and its lease stands for a crew.
-    pub fn crew_lease(&self, captain: RangeId) -> Option<Lease> {
-        // A range has another lease only after it is known to be no captain, and has none any more when it is known to be one.
-        let lease = self.lease(captain)?;
-        let is_captain = self.descriptor(captain)?.is_captain();
-        (is_captain && self.lease(captain) == Some(lease)).then_some(lease)
+    /// Like [`Store::lease`], but returns `None` unless the range is currently a shard's lease
+    /// range.
+    pub fn shard_lease(&self, lease_range: RangeId) -> Option<Lease> {
+        // Read the lease twice. A range gets a new lease only after it is published as an ordinary
+        // range, and loses its lease before it is published as a lease range.
+        let lease = self.lease(lease_range)?;
+        let is_lease_range = self.descriptor(lease_range)?.is_lease_range();
+        (is_lease_range && self.lease(lease_range) == Some(lease)).then_some(lease)
     }
 
-    /// The node whose store leads the range or is about to, as far as this one knows: by its replica or, of a captain that has none here, by
-    /// what it has heard.
+    /// Returns the node that leads the range or is about to, according to the local replica. For a
+    /// lease range without a local replica, uses the range cache.
     pub fn leaseholder_hint(&self, range: RangeId) -> Option<NodeId> {
         let leader = self.inner.leaders.read().get(&range).copied();
         if leader.is_some() || self.descriptor(range).is_some() {
             return leader;
         }
-        self.inner.known.read().leases.get(&range).map(|(_, node)| *node)
+        self.inner.range_cache.read().leases.get(&range).map(|(_, node)| *node)
     }
 
-    /// The ranges of the whole cluster, as they are applied here or were heard of: they have all keys, and may be late. Keys of which nothing
-    /// is known are taken for the first range's, in generation zero.
-    pub fn known(&self) -> Arc<Ranges> {
-        self.inner.known()
+    /// Returns the range cache's view of all ranges in the cluster. It covers all keys but may be
+    /// stale. Unknown keys are attributed to the first range, with generation zero.
+    pub fn cached_ranges(&self) -> Arc<Ranges> {
+        self.inner.cached_ranges()
     }
 
-    /// Takes up descriptors that other stores know.
-    pub fn hear_of_ranges(&self, ranges: Vec<RangeDescriptor>) {
-        if !ranges.is_empty() && self.inner.known.write().hear(ranges.into_iter().map(Arc::new)) {
-            self.inner.lease_notice.give();
+    /// Adds descriptors from other stores to the range cache.
+    pub fn update_range_cache(&self, ranges: Vec<RangeDescriptor>) {
+        if !ranges.is_empty() && self.inner.range_cache.write().update(ranges.into_iter().map(Arc::new)) {
+            self.inner.lease_notifier.notify();
         }
     }
 
-    /// Takes up that `node` has had the lease of a captain with this sequence.
-    pub fn hear_of_lease(&self, captain: RangeId, sequence: u64, node: NodeId) {
+    /// Records in the range cache that `node` acquired a shard's lease with this sequence number.
+    pub fn update_cached_lease(&self, lease_range: RangeId, sequence: u64, node: NodeId) {
         {
-            let mut known = self.inner.known.write();
-            if known.leases.get(&captain).is_some_and(|(newest, _)| *newest >= sequence) {
+            let mut cache = self.inner.range_cache.write();
+            if cache.leases.get(&lease_range).is_some_and(|(newest, _)| *newest >= sequence) {
                 return;
             }
-            known.leases.insert(captain, (sequence, node));
+            cache.leases.insert(lease_range, (sequence, node));
         }
-        if self.descriptor(captain).is_none() {
-            self.inner.lease_notice.give();
+        if self.descriptor(lease_range).is_none() {
+            self.inner.lease_notifier.notify();
         }
     }
 
-    /// Whether the store of `node`, which has a replica of a range that this one has too, has not been heard of for as long
-    /// as support lasts. One that was not heard since this store started has longer.
-    pub fn is_silent(&self, node: NodeId) -> bool {
-        self.inner.cluster.is_silent(node, &*self.inner.env.clock)
+    /// Returns whether `node` shares a range with this store and has sent no heartbeat for a full
+    /// support duration. A node that has not been heard from since startup gets a longer grace
+    /// period.
+    pub fn is_unresponsive(&self, node: NodeId) -> bool {
+        self.inner.cluster.is_unresponsive(node, &*self.inner.env.clock)
     }
 
-    /// Whether this store supports that of `node`, which has asked for it lately.
+    /// Returns whether this store currently supports `node` in store liveness.
     pub fn supports(&self, node: NodeId) -> bool {
-        self.inner.cluster.terms.read().supports(node).is_some()
+        self.inner.cluster.liveness.read().supports(node).is_some()
     }
 
-    /// Tells from now on when [`Store::lease`] or [`Store::leaseholder_hint`] may have changed, or whose leases there are
-    /// ([`Ranges::captains`]), here or anywhere, or whether all keys are here.
+    /// Subscribes to changes of [`Store::lease`], [`Store::leaseholder_hint`], the local or cached
+    /// set of shards ([`Ranges::lease_ranges`]), and whether this store has all keys.
     pub fn lease_changes(&self) -> LeaseChanges {
-        LeaseChanges::of(&self.inner.lease_notice)
+        LeaseChanges::subscribe(&self.inner.lease_notifier)
     }
 
-    /// Whether this store has never had to do with others: then nobody else has ever had a lease.
+    /// Returns whether this store has never had peers. If so, no other store has ever held a lease.
     #[inline]
     pub fn is_alone(&self) -> bool {
-        !self.inner.cluster.has_met()
+        !self.inner.cluster.has_peers()
     }
 
-    /// Waits until reads at its present time are served under `lease`; false: that lease is over.
-    pub async fn supported(&self, range: RangeId, lease: Lease) -> bool {
+    /// Waits until reads at the current time can be served under `lease`. Returns false if the
+    /// lease has ended.
+    pub async fn wait_for_support(&self, range: RangeId, lease: Lease) -> bool {
         let mut changes = self.lease_changes();
         loop {
             let Some(fortification) = self.inner.fortification(range, lease) else { return false };
             let changed = fortification.changed();
-            if self.serves(range, lease, self.inner.hlc.reading()) {
+            if self.can_serve(range, lease, self.inner.hlc.reading()) {
                 return true;
             }
             tokio::select! {
                 biased;
                 () = changed => {}
                 _ = changes.changed() => {}
-                // The wall clock, too, may have to catch up.
-                () = self.inner.env.runtime.sleep(CATCH_UP) => {}
+                // Also poll, because the wall clock may need to catch up.
+                () = self.inner.env.runtime.sleep(CATCH_UP_POLL_INTERVAL) => {}
             }
         }
     }
 
-    /// How far the clocks of nodes may be off from each other.
+    /// Returns the maximum clock offset between nodes.
     pub fn max_offset(&self) -> Duration {
         Duration::from_micros(self.inner.config.liveness.max_offset_micros)
     }
 
-    /// Takes over another node's reading of its clock; false for one that no clock within its limits can show.
+    /// Advances the hybrid clock to another node's reading. Returns false if the reading exceeds
+    /// the maximum clock offset.
     pub fn observe(&self, seen: Timestamp) -> bool {
         if self.is_alone() {
             self.inner.hlc.observe(seen);
@@ -430,28 +450,33 @@ impl Store {
         self.inner.observe(seen)
     }
 
-    /// Whether this store may serve a read of the range at `read_ts` under `lease` (R10): with the greatest
-    /// offset of clocks on top it lies within the time for which there is certainly no other leader. The
-    /// clock passes it, so that the next lease, wherever it is, starts above.
-    pub fn serves(&self, range: RangeId, lease: Lease, read_ts: Timestamp) -> bool {
+    /// Returns whether this store may serve a read at `read_ts` under `lease` (invariant
+    /// `liveness-support`).
+    ///
+    /// `read_ts` plus the maximum clock offset must be below the time until which no other leader
+    /// can exist. The hybrid clock is advanced to `read_ts`, so that the next lease starts above it
+    /// on any store.
+    pub fn can_serve(&self, range: RangeId, lease: Lease, read_ts: Timestamp) -> bool {
         let is_ahead = read_ts > self.inner.hlc.last();
         let mut until = self.serves_until(range, lease);
         if until <= read_ts
             && let Some(fortification) = self.inner.fortification(range, lease)
         {
-            // Those of captains are kept up to date, others only where it matters.
-            fortification.update(&self.inner.cluster.terms.read());
+            // Only lease ranges are updated eagerly. Update the others on demand.
+            fortification.update(&self.inner.cluster.liveness.read());
             until = self.serves_until(range, lease);
         }
-        if until == Timestamp::MAX && self.inner.cluster.has_met() {
-            // The only voter now is not so for ever: no clock within its limits asks for more than this.
+        if until == Timestamp::MAX && self.inner.cluster.has_peers() {
+            // A sole voter may gain peers later. Limit reads to the maximum offset, which no
+            // correct clock exceeds.
             let wall = Timestamp::from_micros(self.inner.env.clock.wall_micros());
             until = wall.add_micros(self.inner.config.liveness.max_offset_micros);
         }
         if until < Timestamp::MAX {
             self.inner.hlc.observe(read_ts.min(until));
         }
-        // Who has given the lease up in between may have done so by a lower time.
+        // If the read advanced the clock, check again. The lease may have been given up in between,
+        // based on the lower clock value.
         read_ts < until && (!is_ahead || read_ts < self.serves_until(range, lease))
     }
 
@@ -470,31 +495,35 @@ impl Store {
         }
     }
 
-    /// The highest thresholds of garbage collection that any range has applied here.
+    /// Returns the highest garbage collection thresholds of any range on this store.
     pub fn thresholds(&self) -> Thresholds {
         self.inner.engine.thresholds()
     }
 
-    /// Replicates and applies a command that was evaluated under `lease`, which is that of the range's captain; completes once
-    /// applied here. On an idle store that is alone the caller itself steps Raft, syncs and applies (inline group commit);
-    /// under load, and where there are other stores, it joins a batch. Dropping the future does not take the command back.
+    /// Replicates and applies a command that was evaluated under `lease`, the lease of the range's
+    /// shard. Completes when the command is applied locally.
+    ///
+    /// On an idle single-node store, the caller's task steps Raft, syncs the log and applies the
+    /// command itself. Otherwise the command joins a batch. Dropping the future does not cancel the
+    /// command.
     pub async fn propose(
         &self,
         range: RangeId,
         lease: Lease,
         effects: Effects,
     ) -> Result<Applied, ProposeError> {
-        self.propose_telling(range, lease, effects, None).await
+        self.propose_with_notifier(range, lease, effects, None).await
     }
 
-    /// The same; `certainty` may be told in between that the command is durable and will take effect. Whoever goes on with
-    /// something else then has this polled to its end soon: the log waits for it.
-    pub async fn propose_telling(
+    /// Like [`Store::propose`], but may set `notifier` earlier, once the command is durable and
+    /// certain to apply. A caller that does other work at that point must poll this future to
+    /// completion soon, because the Raft loop is blocked until then.
+    pub async fn propose_with_notifier(
         &self,
         range: RangeId,
         lease: Lease,
         effects: Effects,
-        certainty: Option<Certainty>,
+        notifier: Option<CommitNotifier>,
     ) -> Result<Applied, ProposeError> {
         let bytes = effects.encoded_len();
         if bytes > MAX_COMMAND_BYTES {
@@ -505,146 +534,176 @@ impl Store {
         let began = clock.monotonic_nanos();
         let outcome = self
             .inner
-            .submit_telling(certainty, |reply| Work::Propose { range, lease, payload, effects, reply })
+            .submit_with_notifier(notifier, |reply| WorkItem::Propose {
+                range,
+                lease,
+                payload,
+                effects,
+                reply,
+            })
             .await;
         self.inner.metrics.propose.observe(metrics::seconds(clock.monotonic_nanos() - began));
         outcome
     }
 
-    /// The same of several commands, one to a range, in as few records of the log as may be. Each has an outcome of its own:
-    /// they are never one commit.
+    /// Proposes several commands, at most one per range, in as few log records as possible. They
+    /// are not atomic: each has its own outcome.
     pub async fn propose_all(
         &self,
         commands: Vec<(RangeId, Lease, Effects)>,
     ) -> Vec<Result<Applied, ProposeError>> {
         let works = commands.into_iter().map(|(range, lease, effects)| {
             let payload = encode_command(lease.sequence, &effects);
-            move |reply| Work::Propose { range, lease, payload, effects, reply }
+            move |reply| WorkItem::Propose { range, lease, payload, effects, reply }
         });
         self.inner.submit_all(works).await
     }
 
-    /// Has a range begin with the key `at`, as [asked for](Boundary::Asked), also where one does already. It can be proposed to when this
-    /// returns. For the leader of the key.
+    /// Ensures that a range starts at `at` and marks the split as [manual](SplitReason::Manual).
+    /// The new range accepts proposals when this returns. This store must lead the key's range.
     pub async fn split(&self, at: &Bytes) -> Result<(), ProposeError> {
         loop {
-            self.split_for(at, Boundary::Asked).await?;
-            // A boundary that nobody had asked for may be gone by now.
-            if self.mark(at, Boundary::Asked).await? {
+            self.split_with_reason(at, SplitReason::Manual).await?;
+            // An existing automatic split may have been merged away in the meantime.
+            if self.set_split_reason(at, SplitReason::Manual).await? {
                 return Ok(());
             }
         }
     }
 
-    /// Splits the range that has the key `at` before it, for a reason. Where one begins there it stays as it is.
-    pub async fn split_for(&self, at: &Bytes, boundary: Boundary) -> Result<(), ProposeError> {
-        self.split_as(at, boundary, None, None).await
+    /// Splits the range that contains `at`, recording the given reason. Does nothing if a range
+    /// already starts there.
+    pub async fn split_with_reason(&self, at: &Bytes, split_reason: SplitReason) -> Result<(), ProposeError> {
+        self.split_impl(at, split_reason, None, None).await
     }
 
-    /// The same for who knows where blocks of intents lie. Else each replica looks through those of the range for them, which
-    /// may be a GiB, while the log waits.
-    pub async fn split_among(
+    /// Like [`Store::split_with_reason`], with a hint about intent blocks. Without one, each
+    /// replica scans all of the range's intents, possibly 1 GiB, while the Raft loop waits.
+    pub async fn split_with_hint(
         &self,
         at: &Bytes,
-        boundary: Boundary,
-        blocks: BlocksFrom,
+        split_reason: SplitReason,
+        blocks: IntentBlockHint,
     ) -> Result<(), ProposeError> {
-        self.split_as(at, boundary, None, Some(blocks)).await
+        self.split_impl(at, split_reason, None, Some(blocks)).await
     }
 
-    /// Has the range that begins with the key `at` do so for this reason from now on; false: none begins there. For its leader.
-    pub async fn mark(&self, at: &Bytes, boundary: Boundary) -> Result<bool, ProposeError> {
+    /// Sets the split reason of the range that starts at `at`. Returns false if no range starts
+    /// there. This store must lead the range.
+    pub async fn set_split_reason(
+        &self,
+        at: &Bytes,
+        split_reason: SplitReason,
+    ) -> Result<bool, ProposeError> {
         loop {
             let found = self.ranges().find(at).filter(|found| found.start == *at).cloned();
             let Some(found) = found else { return Ok(false) };
-            if found.boundary() == boundary {
+            if found.split_reason() == split_reason {
                 return Ok(true);
             }
             let range = found.range;
-            match self.inner.submit(|reply| Work::Mark { range, boundary, reply }).await {
-                // Now it is so, or its bounds change.
-                Ok(_) | Err(ProposeError::Outside(_)) => self.inner.env.runtime.yield_now().await,
+            match self.inner.submit(|reply| WorkItem::SetSplitReason { range, split_reason, reply }).await {
+                // Either the change succeeded or the range's bounds are changing. Check again.
+                Ok(_) | Err(ProposeError::RangeKeyMismatch(_)) => self.inner.env.runtime.yield_now().await,
                 Err(error) => return Err(error),
             }
         }
     }
 
-    /// Has a range begin with the key `at` for a reason, if none does, and be led by itself from now on: by a lease of its own,
-    /// that another store can have, and that stands for what is split from it. `lease`, which stands for the key now, ends with
-    /// that; under another one nothing happens. For who has it.
-    pub async fn split_apart(
+    /// Starts a new shard at `at`, splitting there if necessary.
+    ///
+    /// The range that starts at `at` becomes a lease range. Its lease can move to another store and
+    /// also covers ranges later split from it. This store must hold `lease`, which currently covers
+    /// the key and ends as a result. Under any other lease, nothing happens.
+    pub async fn split_into_new_shard(
         &self,
         at: &Bytes,
-        boundary: Boundary,
+        split_reason: SplitReason,
         lease: Lease,
     ) -> Result<(), ProposeError> {
         if self.is_alone() {
-            // Then leases never change, which spares whoever is alone to look.
-            let reason = "a range can be led apart only where there are other nodes";
+            // A single-node store relies on its leases never changing, to avoid checking them.
+            let reason = "cannot create a shard on a single-node cluster";
             return Err(ProposeError::Unavailable(reason.into()));
         }
-        self.split_as(at, boundary, Some(lease), None).await
+        self.split_impl(at, split_reason, Some(lease), None).await
     }
 
-    /// Has ranges that go by `lease` join the crew of a captain that begins before them, and has its replicas on the same nodes. For who
-    /// has both leases, which end with that. Each range goes or not by itself; this tells of the last one.
+    /// Moves ranges from the shard of `lease` to another shard. The target's lease range must start
+    /// before them and have its replicas on the same nodes. This store must hold both leases, and
+    /// both end. Each range moves independently, and the result is that of the last one.
     ///
-    /// Their own captain can go when it is alone, and that ends its crew. Before that the leaseholders of all other keys must have said,
-    /// while `lease` lasted, that they serve them: else a range may be on its way to the crew, and be left without a captain.
-    pub async fn regroup(
+    /// The old shard's lease range can move only when it is the last range left, which dissolves
+    /// the shard. Before that, the leaseholders of all other keys must have confirmed during
+    /// `lease` that they serve those keys. Otherwise a range could be moving into the dissolved
+    /// shard and be left without a lease range.
+    pub async fn reassign_ranges(
         &self,
         ranges: Vec<RangeId>,
         lease: Lease,
-        captain: RangeId,
+        lease_range: RangeId,
     ) -> Result<(), ProposeError> {
-        let regrouping = Box::new(Regrouping { ranges, lease, captain, boundary: None });
-        self.inner.submit(|reply| Work::Regroup { regrouping, reply }).await.map(|_| ())
+        let reassignment = Box::new(Reassignment { ranges, lease, lease_range, split_reason: None });
+        self.inner.submit(|reply| WorkItem::Reassign { reassignment, reply }).await.map(|_| ())
     }
 
-    async fn split_as(
+    async fn split_impl(
         &self,
         at: &Bytes,
-        boundary: Boundary,
-        apart: Option<Lease>,
-        blocks: Option<BlocksFrom>,
+        split_reason: SplitReason,
+        new_shard: Option<Lease>,
+        blocks: Option<IntentBlockHint>,
     ) -> Result<(), ProposeError> {
         loop {
             let Some(found) = self.ranges().find(at).cloned() else {
                 return Err(ProposeError::Unavailable("this store has no replica of the range".into()));
             };
             let (range, begins) = (found.range, found.start == *at);
-            if begins && (apart.is_none() || found.is_captain()) {
+            if begins && (new_shard.is_none() || found.is_lease_range()) {
                 return Ok(());
             }
-            let work = |reply| match apart.filter(|_| begins) {
+            let work = |reply| match new_shard.filter(|_| begins) {
                 Some(lease) => {
-                    // What was asked for stays so.
-                    let boundary = Some(boundary).filter(|_| found.boundary() != Boundary::Asked);
-                    let regrouping = Regrouping { ranges: vec![range], lease, captain: range, boundary };
-                    Work::Regroup { regrouping: Box::new(regrouping), reply }
+                    // A manual split stays manual.
+                    let split_reason =
+                        Some(split_reason).filter(|_| found.split_reason() != SplitReason::Manual);
+                    let reassignment =
+                        Reassignment { ranges: vec![range], lease, lease_range: range, split_reason };
+                    WorkItem::Reassign { reassignment: Box::new(reassignment), reply }
                 }
-                None => Work::Split { range, at: at.clone(), boundary, apart, blocks: blocks.clone(), reply },
+                None => WorkItem::Split {
+                    range,
+                    at: at.clone(),
+                    split_reason,
+                    new_shard,
+                    blocks: blocks.clone(),
+                    reply,
+                },
             };
             match self.inner.submit(work).await {
-                // Now it is there, or another split was faster.
-                Ok(_) | Err(ProposeError::Outside(_)) => self.inner.env.runtime.yield_now().await,
+                // Either the split succeeded or another split came first. Check again.
+                Ok(_) | Err(ProposeError::RangeKeyMismatch(_)) => self.inner.env.runtime.yield_now().await,
                 Err(error) => return Err(error),
             }
         }
     }
 
-    /// Has the range that begins with the key `at` become a part of the one before; where none begins there, it is so. Both must go by `lease`,
-    /// which stays as it is; under another one nothing happens. It may be refused for a moment: while the range is written to, or one of its replicas is behind.
+    /// Merges the range that starts at `at` into its left neighbour. Succeeds without effect if no
+    /// range starts there.
+    ///
+    /// Both ranges must be covered by `lease`, which remains valid. Under any other lease, nothing
+    /// happens. The merge may fail temporarily while the range is being written or one of its
+    /// replicas is lagging.
     pub async fn merge(&self, at: &Bytes, lease: Lease) -> Result<(), ProposeError> {
-        self.merge_as(at, lease, true).await
+        self.merge_impl(at, lease, true).await
     }
 
-    /// The same where nobody asks for it: refused if somebody has [asked for](Boundary::Asked) the range.
-    pub async fn merge_unasked(&self, at: &Bytes, lease: Lease) -> Result<(), ProposeError> {
-        self.merge_as(at, lease, false).await
+    /// Like [`Store::merge`], but refuses to remove a [manual](SplitReason::Manual) split.
+    pub async fn auto_merge(&self, at: &Bytes, lease: Lease) -> Result<(), ProposeError> {
+        self.merge_impl(at, lease, false).await
     }
 
-    async fn merge_as(&self, at: &Bytes, lease: Lease, is_asked: bool) -> Result<(), ProposeError> {
+    async fn merge_impl(&self, at: &Bytes, lease: Lease, is_manual: bool) -> Result<(), ProposeError> {
         loop {
             let ranges = self.ranges();
             let Some(found) = ranges.find(at) else {
@@ -653,50 +712,51 @@ impl Store {
             if found.start != *at || at.is_empty() {
                 return Ok(());
             }
-            let Some(before) = ranges.before(at) else {
+            let Some(before) = ranges.ending_at(at) else {
                 return Err(ProposeError::Unavailable(
-                    "this store has no replica of the range before".into(),
+                    "this store has no replica of the preceding range".into(),
                 ));
             };
             let (left, right) = (before.range, found.range);
-            match self.inner.submit(|reply| Work::Merge { left, right, lease, is_asked, reply }).await {
-                // Now it is so, or other bounds have changed.
-                Ok(_) | Err(ProposeError::Outside(_)) => self.inner.env.runtime.yield_now().await,
+            match self.inner.submit(|reply| WorkItem::Merge { left, right, lease, is_manual, reply }).await {
+                // Either the merge succeeded or other bounds have changed. Check again.
+                Ok(_) | Err(ProposeError::RangeKeyMismatch(_)) => self.inner.env.runtime.yield_now().await,
                 Err(error) => return Err(error),
             }
         }
     }
 
-    /// Whether a range is here that does not have all keys.
+    /// Returns whether some local range does not cover the whole key space.
     #[inline]
     pub fn is_split(&self) -> bool {
         self.inner.is_split()
     }
 
-    /// The ranges that have a replica here, as applied.
+    /// Returns the applied descriptors of the local replicas.
     pub fn ranges(&self) -> Arc<Ranges> {
         self.inner.ranges()
     }
 
-    /// Waits until commands can be proposed to the range under `lease`, its captain's. For a moment another store may lead
-    /// it: that changes nothing there, and it comes back ([`crate::together`]).
-    pub async fn leads(&self, range: RangeId, lease: Lease) -> Result<(), ProposeError> {
+    /// Waits until commands can be proposed to the range under `lease`, its shard's lease. Another
+    /// store may lead the range briefly. That store cannot change it, and leadership returns here
+    /// ([`crate::colocation`]).
+    pub async fn wait_for_leadership(&self, range: RangeId, lease: Lease) -> Result<(), ProposeError> {
         if self.is_alone() && self.lease(range).is_some() {
             return Ok(());
         }
         let mut changes = self.lease_changes();
         loop {
-            let Some(captain) = self.descriptor(range).map(|descriptor| descriptor.captain()) else {
-                // Another one has taken it in: what is proposed to it comes back.
+            let Some(lease_range) = self.descriptor(range).map(|descriptor| descriptor.lease_range()) else {
+                // The range was merged away. A proposal to it will be returned for rerouting.
                 return Ok(());
             };
-            if self.lease(captain) != Some(lease) {
+            if self.lease(lease_range) != Some(lease) {
                 let reason = format!("lease {} is not in force here", lease.sequence);
                 return Err(ProposeError::Unavailable(reason));
             }
             if let Some(own) = self.lease(range)
-                && self.supported(range, own).await
-                && self.supported(captain, lease).await
+                && self.wait_for_support(range, own).await
+                && self.wait_for_support(lease_range, lease).await
             {
                 return Ok(());
             }
@@ -706,50 +766,56 @@ impl Store {
         }
     }
 
-    /// Gives the range's leadership, and with it the lease, to the replica on `to` (on drain): serves the range
-    /// no more, and has that one campaign at once. With a captain goes its crew. Where that comes to nothing this
-    /// store may lead again. What is under way is not lost. Fails where this store does not lead or the other one is behind.
-    pub async fn cede(&self, range: RangeId, to: NodeId) -> Result<(), ProposeError> {
-        let cede = async || self.inner.submit(|reply| Work::Cede { range, to, reply }).await.map(|_| ());
-        for _ in 0..CEDE_AGAIN {
-            match cede().await {
-                // It may lack no more than what was gathered for it ([`crate::quorum`]).
+    /// Transfers the range's leadership and lease to the replica on `to`, for example during a
+    /// drain. Transferring a lease range moves its whole shard.
+    ///
+    /// This store stops serving the range and asks the target to campaign immediately. If the
+    /// transfer fails, this store may lead again. Proposals in flight are not lost. Returns an
+    /// error if this store is not the leader or the target is lagging.
+    pub async fn transfer_leadership(&self, range: RangeId, to: NodeId) -> Result<(), ProposeError> {
+        let transfer = async || {
+            self.inner.submit(|reply| WorkItem::TransferLeadership { range, to, reply }).await.map(|_| ())
+        };
+        for _ in 0..TRANSFER_RETRIES {
+            match transfer().await {
+                // The target may only be missing its batched appends ([`crate::append_batching`]).
                 Err(ProposeError::Unavailable(_)) if self.lease(range).is_some() => {}
                 outcome => return outcome,
             }
-            self.inner.env.runtime.sleep(CATCH_UP).await;
+            self.inner.env.runtime.sleep(CATCH_UP_POLL_INTERVAL).await;
         }
-        cede().await
+        transfer().await
     }
 
-    /// Gives the range a replica on `store`, without a vote, where it has none. It is filled from then on. For its
-    /// leader, as all changes of replicas; what it cannot do now may be tried again. The other ranges of a crew are to have replicas
-    /// where its captain has.
+    /// Adds a learner on `store` unless it already has a replica. The learner then catches up in
+    /// the background.
+    ///
+    /// As with all membership changes, this store must lead the range, and a rejected change may be
+    /// retried. All ranges of a shard should have replicas on the same stores as its lease range.
     pub async fn add_learner(&self, range: RangeId, store: NodeId) -> Result<(), ProposeError> {
-        // Before the entry that gives this store company: it has to have promised nothing by then.
-        let met = self.inner.meet_others().await;
-        met.map_err(|error| ProposeError::Unavailable(error.to_string()))?;
-        self.change(range, Change::AddLearner(store)).await
+        // Start store liveness before proposing the entry that adds the first peer, while this
+        // store has promised nothing.
+        let result = self.inner.enable_peers().await;
+        result.map_err(|error| ProposeError::Unavailable(error.to_string()))?;
+        self.change(range, ReplicaChange::AddLearner(store)).await
     }
 
-    /// Begins to make the replicas on these stores the range's voters: when this completes it has a joint configuration,
-    /// which its leader leaves. See [`Store::change_voters`].
-    pub async fn begin_to_change_voters(
-        &self,
-        range: RangeId,
-        voters: &[NodeId],
-    ) -> Result<(), ProposeError> {
-        self.change(range, Change::Voters(voters.to_vec())).await
+    /// Enters a joint configuration that makes the replicas on these stores the voters. The leader
+    /// leaves the joint configuration by itself. See [`Store::change_voters`].
+    pub async fn begin_voter_change(&self, range: RangeId, voters: &[NodeId]) -> Result<(), ProposeError> {
+        self.change(range, ReplicaChange::Voters(voters.to_vec())).await
     }
 
-    /// Makes the replicas on these stores the range's voters, through a joint configuration; completes when that is
-    /// left. Those that voted before and do not now stay, without a vote. Where this store is one of them, another
-    /// one leads first, and completes the change. New voters must have caught up.
+    /// Makes the replicas on these stores the range's voters, and waits until the joint
+    /// configuration has ended.
+    ///
+    /// New voters must have caught up. Former voters become learners. If this store is demoted, it
+    /// first transfers leadership, and the new leader completes the change.
     pub async fn change_voters(&self, range: RangeId, voters: &[NodeId]) -> Result<(), ProposeError> {
-        self.begin_to_change_voters(range, voters).await?;
-        let mut wanted = voters.to_vec();
-        wanted.sort_unstable();
-        wanted.dedup();
+        self.begin_voter_change(range, voters).await?;
+        let mut target = voters.to_vec();
+        target.sort_unstable();
+        target.dedup();
         loop {
             let changed = self.inner.members_changed.notified();
             let Some(descriptor) = self.descriptor(range) else {
@@ -759,7 +825,7 @@ impl Store {
                 let voters = descriptor.replicas.iter().filter(|r| r.role() == ReplicaRole::Voter);
                 let mut voters: Vec<NodeId> = voters.map(|r| r.store).collect();
                 voters.sort_unstable();
-                if voters == wanted {
+                if voters == target {
                     return Ok(());
                 }
                 return Err(ProposeError::Ambiguous(format!("range {range} has other voters since")));
@@ -772,116 +838,123 @@ impl Store {
         }
     }
 
-    /// Removes the range's replica, which has no vote, from a store.
+    /// Removes the range's learner from `store`.
     pub async fn remove_replica(&self, range: RangeId, store: NodeId) -> Result<(), ProposeError> {
-        self.change(range, Change::Remove(store)).await
+        self.change(range, ReplicaChange::Remove(store)).await
     }
 
-    async fn change(&self, range: RangeId, change: Change) -> Result<(), ProposeError> {
-        self.inner.submit(|reply| Work::Change { range, change, reply }).await.map(|_| ())
+    async fn change(&self, range: RangeId, change: ReplicaChange) -> Result<(), ProposeError> {
+        self.inner.submit(|reply| WorkItem::ChangeReplicas { range, change, reply }).await.map(|_| ())
     }
 
-    /// The range's bounds and replicas, as applied here; `None`: there is no replica here.
+    /// Returns the range's applied descriptor, or `None` if there is no local replica.
     pub fn descriptor(&self, range: RangeId) -> Option<Arc<RangeDescriptor>> {
         self.inner.descriptors.read().get(&range).cloned()
     }
 
-    /// How far the range's replicas have come; `None` where this store does not lead.
+    /// Returns the progress of the range's replicas, or `None` if this store is not the leader.
     pub async fn progress(&self, range: RangeId) -> Option<Vec<ReplicaProgress>> {
-        self.look(range, false).await
+        self.query_progress(range, false).await
     }
 
-    /// How far the stores have come that have replicas of a captain, with all ranges of its crew together: of each what is
-    /// worst. `None` where this store does not lead all.
-    pub async fn progress_of_crew(&self, captain: RangeId) -> Option<Vec<ReplicaProgress>> {
-        self.look(captain, true).await
+    /// Returns each store's progress over all ranges of a shard, reporting its worst state. Returns
+    /// `None` unless this store leads all of them.
+    pub async fn shard_progress(&self, lease_range: RangeId) -> Option<Vec<ReplicaProgress>> {
+        self.query_progress(lease_range, true).await
     }
 
-    async fn look(&self, range: RangeId, crew: bool) -> Option<Vec<ReplicaProgress>> {
+    async fn query_progress(&self, range: RangeId, shard: bool) -> Option<Vec<ReplicaProgress>> {
         let seen = Arc::new(Mutex::new(None));
-        let looked = Arc::clone(&seen);
-        self.inner.submit(|reply| Work::Look { range, crew, seen: looked, reply }).await.ok()?;
+        let slot = Arc::clone(&seen);
+        self.inner.submit(|reply| WorkItem::GetProgress { range, shard, result: slot, reply }).await.ok()?;
         seen.lock().take()
     }
 
-    /// The ranges of a captain's crew that have something to collect, and keep it until their thresholds rise to `wanted`. For who has
-    /// its lease, and raises them: the others cost nothing.
-    pub async fn collectable(
+    /// Returns the shard's ranges that have garbage which raising their thresholds to `target`
+    /// would release. The leaseholder raises thresholds only for these, so other ranges cost
+    /// nothing.
+    pub async fn gc_candidates(
         &self,
-        captain: RangeId,
+        lease_range: RangeId,
         lease: Lease,
-        wanted: Thresholds,
+        target: Thresholds,
     ) -> Result<Vec<Arc<RangeDescriptor>>, ProposeError> {
         let found: Arc<Mutex<Vec<Arc<RangeDescriptor>>>> = Arc::default();
-        let looked = Arc::clone(&found);
-        let look = |reply| Work::Collectable { captain, lease, wanted, found: looked, reply };
-        self.inner.submit(look).await?;
+        let slot = Arc::clone(&found);
+        let request = |reply| WorkItem::FindGcCandidates { lease_range, lease, target, result: slot, reply };
+        self.inner.submit(request).await?;
         Ok(std::mem::take(&mut *found.lock()))
     }
 
-    /// What the commands that were applied here since this was last asked have done to the sizes of a crew's ranges; those that are as they
-    /// were are left out. A range tells of those that it has taken in, too, and of keys that it has given away since.
-    pub async fn growth(&self, captain: RangeId) -> Result<BTreeMap<RangeId, Growth>, ProposeError> {
-        let found: Arc<Mutex<BTreeMap<RangeId, Growth>>> = Arc::default();
-        let looked = Arc::clone(&found);
-        self.inner.submit(|reply| Work::Growth { captain, found: looked, reply }).await?;
+    /// Takes the size changes of a shard's ranges since the previous call, omitting unchanged
+    /// ranges. A range's delta includes those of ranges merged into it, and changes to keys that it
+    /// has since split off.
+    pub async fn take_stats_deltas(
+        &self,
+        lease_range: RangeId,
+    ) -> Result<BTreeMap<RangeId, StatsDelta>, ProposeError> {
+        let found: Arc<Mutex<BTreeMap<RangeId, StatsDelta>>> = Arc::default();
+        let slot = Arc::clone(&found);
+        self.inner.submit(|reply| WorkItem::TakeStatsDeltas { lease_range, result: slot, reply }).await?;
         Ok(std::mem::take(&mut *found.lock()))
     }
 
-    /// Closes a timestamp in all ranges of a captain's crew: see [`Complete`]. For the leaseholder, which has made sure that
-    /// nothing commits there at or below it any more, nor is under way, and that it may serve a read there.
-    pub async fn close_past(&self, captain: RangeId, upto: Timestamp) -> Result<(), ProposeError> {
-        self.inner.submit(|reply| Work::Close { captain, upto, reply }).await.map(|_| ())
+    /// Closes a timestamp for all ranges of a shard; see [`ClosedTimestamp`]. The caller must be
+    /// the leaseholder and must have ensured that it can serve a read at `upto`, and that no commit
+    /// at or below it is in flight or can still occur.
+    pub async fn close_timestamp(&self, lease_range: RangeId, upto: Timestamp) -> Result<(), ProposeError> {
+        self.inner.submit(|reply| WorkItem::CloseTimestamp { lease_range, upto, reply }).await.map(|_| ())
     }
 
-    /// The last entry of the range's log whose effects are in the engine here; `None`: there is no replica here.
+    /// Returns the range's applied index in the engine, or `None` if there is no local replica.
     pub fn applied(&self, range: RangeId) -> cairn_kv::Result<Option<u64>> {
         let mut state = Vec::new();
         let found = self.inner.engine.get(Cf::Local, &local_keys::range_state(range), &mut state)?;
         found.then(|| decode_range_state(range, &state).map(|state| state.index)).transpose()
     }
 
-    /// Up to when the replica here has all of the range's past, if it is known.
-    pub fn complete(&self, range: RangeId) -> Option<Complete> {
-        self.inner.pasts.get(range)
+    /// Returns the local replica's closed timestamp, if known.
+    pub fn closed_timestamp(&self, range: RangeId) -> Option<ClosedTimestamp> {
+        self.inner.closed_timestamps.get(range)
     }
 
-    /// Whether what was read of the engine since `seen` was looked up is the past that it speaks of: a snapshot
-    /// may have been put in its place.
-    pub fn is_still(&self, range: RangeId, seen: Complete) -> bool {
-        self.inner.pasts.is_still(range, seen)
+    /// Returns whether `seen` is still valid. A reader must call this after reading from the
+    /// engine, because a snapshot may have replaced the replica's data in the meantime.
+    pub fn is_closed_ts_valid(&self, range: RangeId, seen: ClosedTimestamp) -> bool {
+        self.inner.closed_timestamps.is_still_valid(range, seen)
     }
 
-    /// Flushes the engine and truncates the log behind it.
+    /// Flushes the engine and truncates the log up to the flushed index.
     pub async fn flush(&self) -> Result<(), StoreError> {
         self.inner.flush_and_truncate().await
     }
 
-    /// Waits while memtables are several times as large as they are flushed at: whoever writes in bulk asks
-    /// before each command, so that memory is bounded whatever the disk can take.
-    pub async fn make_room(&self) -> Result<(), StoreError> {
-        self.inner.make_room().await
+    /// Waits while flushes or compactions are falling behind. Bulk writers call this before each
+    /// command, so that memory stays bounded on a slow disk.
+    pub async fn throttle_bulk_write(&self) -> Result<(), StoreError> {
+        self.inner.throttle_bulk_write().await
     }
 
-    /// Refuses further proposals, then flushes. For a clean shutdown: the next open replays nothing.
+    /// Shuts down cleanly: rejects further proposals and flushes, so that the next open has nothing
+    /// to replay.
     pub async fn close(&self) -> Result<(), StoreError> {
         self.inner.queue.lock().refusal.get_or_insert_with(|| "the store is closed".into());
         self.inner.withdraw_leases();
         self.inner.flush_and_truncate().await
     }
 
-    /// Whether the store takes no more commands: it was closed, or has stopped.
+    /// Returns whether the store rejects commands, because it was closed or has failed.
     pub fn is_closed(&self) -> bool {
         self.inner.is_closed()
     }
 
-    /// Why the store has stopped, if it has: a write or sync of the log or the engine failed.
+    /// Returns the reason if the store has failed, for example on a log or engine write.
     pub fn failure(&self) -> Option<String> {
         let queue = self.inner.queue.lock();
         if queue.failed { queue.refusal.clone() } else { None }
     }
 
-    /// Waits until the store has stopped because of a failure; the node must end then.
+    /// Waits until the store fails and returns the reason. The node must then exit.
     pub async fn failed(&self) -> String {
         loop {
             let notified = self.inner.failure.notified();
@@ -892,85 +965,86 @@ impl Store {
         }
     }
 
-    /// What is measured beside the counters.
     pub fn metrics(&self) -> &StoreMetrics {
         &self.inner.metrics
     }
 
-    /// Counters.
     pub fn stats(&self) -> StoreStats {
         self.inner.stats.get()
     }
 }
 
-/// The ranges of a store in the order of their keys.
+/// A set of range descriptors in key order.
 #[derive(Debug, Default)]
 pub struct Ranges {
     ranges: Vec<Arc<RangeDescriptor>>,
-    firsts: Vec<Bytes>,
-    captains: Vec<RangeId>,
-    regrouped: Timestamp,
-    /// The captains of crews that are not [even](Ranges::is_even), once that was asked.
-    uneven: OnceLock<BTreeSet<RangeId>>,
+    start_keys: Vec<Bytes>,
+    lease_ranges: Vec<RangeId>,
+    last_reassigned_at: Timestamp,
+    /// Lazily computed: the lease ranges of the shards that fail [`Ranges::has_uniform_replicas`].
+    non_uniform_shards: OnceLock<BTreeSet<RangeId>>,
 }
 
 impl Ranges {
     pub(crate) fn new<'a>(descriptors: impl Iterator<Item = &'a Arc<RangeDescriptor>>) -> Ranges {
         let mut ranges: Vec<_> = descriptors.cloned().collect();
         ranges.sort_by(|a, b| a.start.cmp(&b.start));
-        let mut firsts: Vec<Bytes> = ranges.iter().map(|range| range.start.clone()).collect();
-        if let Some(first) = firsts.first_mut() {
+        let mut start_keys: Vec<Bytes> = ranges.iter().map(|range| range.start.clone()).collect();
+        if let Some(first) = start_keys.first_mut() {
             *first = Bytes::new();
         }
-        let mut captains: Vec<RangeId> = ranges.iter().map(|range| range.captain()).collect();
-        captains.sort_unstable();
-        captains.dedup();
-        let regrouped = Timestamp(ranges.iter().map(|range| range.since).max().unwrap_or(0));
-        Ranges { ranges, firsts, captains, regrouped, uneven: OnceLock::new() }
+        let mut lease_ranges: Vec<RangeId> = ranges.iter().map(|range| range.lease_range()).collect();
+        lease_ranges.sort_unstable();
+        lease_ranges.dedup();
+        let last_reassigned_at = Timestamp(ranges.iter().map(|range| range.reassigned_at).max().unwrap_or(0));
+        Ranges { ranges, start_keys, lease_ranges, last_reassigned_at, non_uniform_shards: OnceLock::new() }
     }
 
-    /// The one that has `key`, if it is here.
+    /// Returns the range that contains `key`.
     pub fn find(&self, key: &[u8]) -> Option<&Arc<RangeDescriptor>> {
-        let behind = self.firsts.partition_point(|first| first <= key);
-        self.ranges.get(behind.checked_sub(1)?).filter(|range| in_span(key, &range.start, &range.end))
+        let end_index = self.start_keys.partition_point(|first| first <= key);
+        self.ranges.get(end_index.checked_sub(1)?).filter(|range| in_span(key, &range.start, &range.end))
     }
 
-    /// The one of this number, if it is here.
+    /// Returns the range with this id.
     pub fn get(&self, range: RangeId) -> Option<&Arc<RangeDescriptor>> {
         self.ranges.iter().find(|found| found.range == range)
     }
 
-    /// The one that ends before the key `at`, if it is here.
-    pub fn before(&self, at: &[u8]) -> Option<&Arc<RangeDescriptor>> {
-        let behind = self.firsts.partition_point(|first| first < at);
-        self.ranges.get(behind.checked_sub(1)?).filter(|range| range.end == at)
+    /// Returns the range whose end key is `at`.
+    pub fn ending_at(&self, at: &[u8]) -> Option<&Arc<RangeDescriptor>> {
+        let end_index = self.start_keys.partition_point(|first| first < at);
+        self.ranges.get(end_index.checked_sub(1)?).filter(|range| range.end == at)
     }
 
-    /// Those that have the keys in `[start, end)`, an empty `end` being no bound; `None`: some of the keys are not here.
-    pub fn over(&self, start: &[u8], end: &[u8]) -> Option<&[Arc<RangeDescriptor>]> {
-        let first = self.firsts.partition_point(|first| first <= start).checked_sub(1)?;
-        let behind = match end {
+    /// Returns the ranges that cover `[start, end)`, or `None` if they leave a gap. An empty `end`
+    /// means unbounded.
+    pub fn covering(&self, start: &[u8], end: &[u8]) -> Option<&[Arc<RangeDescriptor>]> {
+        let first = self.start_keys.partition_point(|first| first <= start).checked_sub(1)?;
+        let end_index = match end {
             [] => self.ranges.len(),
-            end => self.firsts.partition_point(|first| first < end).max(first + 1),
+            end => self.start_keys.partition_point(|first| first < end).max(first + 1),
         };
-        let over = &self.ranges[first..behind];
-        let last = &over.last()?.end;
+        let covering = &self.ranges[first..end_index];
+        let last = &covering.last()?.end;
         let reaches = last.is_empty() || !end.is_empty() && &last[..] >= end;
-        (reaches && in_span(start, &over[0].start, &over[0].end) && is_without_gap(over)).then_some(over)
+        (reaches && in_span(start, &covering[0].start, &covering[0].end) && is_contiguous(covering))
+            .then_some(covering)
     }
 
-    /// Whether they have all keys that there are.
-    pub fn are_whole(&self) -> bool {
-        self.over(&[], &[]).is_some()
+    /// Returns whether the ranges cover the whole key space.
+    pub fn cover_all_keys(&self) -> bool {
+        self.covering(&[], &[]).is_some()
     }
 
-    /// Whether all crews but the first say since when they have their keys. Where some were made before they did, only who has all keys
-    /// knows that it lacks none of a crew's.
-    pub fn have_rolls(&self) -> bool {
-        self.ranges.iter().all(|range| range.captain() == FIRST_RANGE || range.since != 0)
+    /// Returns whether all ranges outside the first shard record when they joined their shard. For
+    /// shards created by older binaries, only a store with all keys can be sure that it has the
+    /// whole shard.
+    pub fn have_lease_spans(&self) -> bool {
+        self.ranges.iter().all(|range| range.lease_range() == FIRST_RANGE || range.reassigned_at != 0)
     }
 
-    /// What lies between them, and before and behind them.
+    /// Returns the key spans that no range covers.
     pub(crate) fn gaps(&self) -> Vec<(Bytes, Bytes)> {
         let (mut gaps, mut next) = (Vec::new(), Some(Bytes::new()));
         for range in &self.ranges {
@@ -983,43 +1057,44 @@ impl Ranges {
         gaps
     }
 
-    /// Their first keys, but the empty one for the first of them: so each key has a place.
-    pub fn firsts(&self) -> &[Bytes] {
-        &self.firsts
+    /// Returns the start keys, with the first replaced by the empty key so that every key maps to
+    /// an index.
+    pub fn start_keys(&self) -> &[Bytes] {
+        &self.start_keys
     }
 
-    /// Those whose leases stand for all of them, ascending: the first range, and what was split apart.
-    pub fn captains(&self) -> &[RangeId] {
-        &self.captains
+    /// Returns the lease ranges of all shards that these ranges belong to, in ascending id order.
+    pub fn lease_ranges(&self) -> &[RangeId] {
+        &self.lease_ranges
     }
 
-    /// Whether those of a captain's crew all have their replicas on the same stores, in the same parts.
-    pub fn is_even(&self, captain: RangeId) -> bool {
-        let uneven = self.uneven.get_or_init(|| {
+    /// Returns whether all ranges of a shard have replicas on the same stores, with the same roles.
+    pub fn has_uniform_replicas(&self, lease_range: RangeId) -> bool {
+        let uneven = self.non_uniform_shards.get_or_init(|| {
             let mut first = BTreeMap::new();
             let differs = |range: &&Arc<RangeDescriptor>| {
-                *first.entry(range.captain()).or_insert_with(|| range.members()) != range.members()
+                *first.entry(range.lease_range()).or_insert_with(|| range.members()) != range.members()
             };
-            self.ranges.iter().filter(differs).map(|range| range.captain()).collect()
+            self.ranges.iter().filter(differs).map(|range| range.lease_range()).collect()
         });
-        !uneven.contains(&captain)
+        !uneven.contains(&lease_range)
     }
 
-    /// Whether it is known that a captain has no crew any more.
-    pub fn has_ended(&self, captain: RangeId) -> bool {
-        !self.captains.contains(&captain)
-            && (self.are_whole() || self.iter().any(|range| range.range == captain))
+    /// Returns whether the shard of this lease range is known to have been dissolved.
+    pub fn is_shard_dissolved(&self, lease_range: RangeId) -> bool {
+        !self.lease_ranges.contains(&lease_range)
+            && (self.cover_all_keys() || self.iter().any(|range| range.range == lease_range))
     }
 
-    /// When the last of them went to another crew; zero: none has.
-    pub fn regrouped(&self) -> Timestamp {
-        self.regrouped
+    /// Returns the latest time at which any of the ranges changed shards, or zero if none has.
+    pub fn last_reassigned_at(&self) -> Timestamp {
+        self.last_reassigned_at
     }
 
-    /// The keys of a captain's crew that are here, as few spans, ascending; an empty end is no bound.
-    pub fn of_crew(&self, captain: RangeId) -> Vec<(Bytes, Bytes)> {
+    /// Returns a shard's keys as sorted, coalesced spans. An empty end key means unbounded.
+    pub fn shard_spans(&self, lease_range: RangeId) -> Vec<(Bytes, Bytes)> {
         let mut spans: Vec<(Bytes, Bytes)> = Vec::new();
-        for range in self.ranges.iter().filter(|range| range.captain() == captain) {
+        for range in self.ranges.iter().filter(|range| range.lease_range() == lease_range) {
             match spans.last_mut() {
                 Some((_, end)) if *end == range.start => *end = range.end.clone(),
                 _ => spans.push((range.start.clone(), range.end.clone())),
@@ -1028,13 +1103,12 @@ impl Ranges {
         spans
     }
 
-    /// All of them.
     pub fn iter(&self) -> std::slice::Iter<'_, Arc<RangeDescriptor>> {
         self.ranges.iter()
     }
 }
 
-fn is_without_gap(ranges: &[Arc<RangeDescriptor>]) -> bool {
+fn is_contiguous(ranges: &[Arc<RangeDescriptor>]) -> bool {
     ranges.windows(2).all(|pair| pair[0].end == pair[1].start)
 }
 
@@ -1046,26 +1120,26 @@ impl std::ops::Index<usize> for Ranges {
     }
 }
 
-/// What a store's tasks share.
-pub(crate) struct Inner {
+/// The state shared by a store's tasks.
+pub(crate) struct StoreInner {
     /// For tasks that outlive the call that starts them.
-    this: Weak<Inner>,
+    this: Weak<StoreInner>,
     pub(crate) env: Env,
     pub(crate) engine: SharedEngine,
     pub(crate) config: StoreConfig,
     pub(crate) identity: Identity,
     pub(crate) hlc: Hlc,
-    pub(crate) queue: Mutex<Queue>,
+    pub(crate) queue: Mutex<WorkQueue>,
     pub(crate) leases: RwLock<BTreeMap<RangeId, (Lease, Arc<Fortification>)>>,
-    /// The stores that lead, as far as is known here.
+    /// The store that leads each range, as far as the local replica knows.
     leaders: RwLock<BTreeMap<RangeId, NodeId>>,
-    lease_notice: Notice,
+    lease_notifier: LeaseNotifier,
     pub(crate) cluster: Cluster,
-    pub(crate) desk: Arc<Desk>,
-    pub(crate) pasts: Pasts,
+    pub(crate) snapshot_queue: Arc<SnapshotQueue>,
+    pub(crate) closed_timestamps: ClosedTimestamps,
     descriptors: RwLock<BTreeMap<RangeId, Arc<RangeDescriptor>>>,
     ranges: RwLock<Arc<Ranges>>,
-    known: RwLock<Known>,
+    range_cache: RwLock<RangeCache>,
     is_split: AtomicBool,
     members_changed: tokio::sync::Notify,
     pub(crate) flush: FlushState,
@@ -1075,20 +1149,20 @@ pub(crate) struct Inner {
     raising_bound: AtomicBool,
 }
 
-impl Inner {
+impl StoreInner {
     pub(crate) fn new(
-        this: Weak<Inner>,
+        this: Weak<StoreInner>,
         env: Env,
         engine: SharedEngine,
         config: StoreConfig,
         identity: Identity,
         hlc: Hlc,
-        terms: Terms,
-    ) -> Inner {
-        // Half of the lead must be worth something, or the bound would never get ahead of use.
+        liveness: StoreLiveness,
+    ) -> StoreInner {
+        // Enforce a minimum lead, or the bound could never get ahead of the clock.
         let hlc_lead_micros = config.hlc_lead_micros.max(1_000);
         let config = StoreConfig { hlc_lead_micros, ..config };
-        Inner {
+        StoreInner {
             this,
             env,
             engine,
@@ -1098,13 +1172,13 @@ impl Inner {
             queue: Mutex::default(),
             leases: RwLock::default(),
             leaders: RwLock::default(),
-            lease_notice: Notice::default(),
-            cluster: Cluster::new(terms),
-            desk: Arc::default(),
-            pasts: Pasts::default(),
+            lease_notifier: LeaseNotifier::default(),
+            cluster: Cluster::new(liveness),
+            snapshot_queue: Arc::default(),
+            closed_timestamps: ClosedTimestamps::default(),
             descriptors: RwLock::default(),
             ranges: RwLock::default(),
-            known: RwLock::default(),
+            range_cache: RwLock::default(),
             is_split: AtomicBool::new(false),
             members_changed: tokio::sync::Notify::new(),
             flush: FlushState::default(),
@@ -1115,19 +1189,20 @@ impl Inner {
         }
     }
 
-    /// Shared ownership of this.
-    pub(crate) fn shared(&self) -> Arc<Inner> {
-        self.this.upgrade().expect("it is borrowed from a shared one")
+    /// Returns an `Arc` of `self`.
+    pub(crate) fn shared(&self) -> Arc<StoreInner> {
+        self.this.upgrade().expect("the store is owned by an Arc")
     }
 
-    /// Opens the store for work.
-    pub(crate) fn start(&self, core: Core) {
-        self.queue.lock().idle = Some(Box::new(core));
+    /// Starts accepting work.
+    pub(crate) fn start(&self, raft_loop: RaftLoop) {
+        self.queue.lock().idle = Some(Box::new(raft_loop));
     }
 
     pub(crate) fn publish_lease(&self, range: RangeId, lease: Option<(Lease, Arc<Fortification>)>) {
         let mut leases = self.leases.write();
-        // A driver that was under way must not bring back what a failure, or the end, has withdrawn.
+        // A batch that was already running must not restore a lease after the store has closed or
+        // failed.
         let lease = lease.filter(|_| self.queue.lock().refusal.is_none());
         let now = lease.as_ref().map(|(lease, _)| *lease);
         let before = match lease {
@@ -1136,11 +1211,12 @@ impl Inner {
         };
         drop(leases);
         if before.map(|(lease, _)| lease) != now {
-            self.lease_notice.give();
+            self.lease_notifier.notify();
         }
     }
 
-    /// Who leads a range as its replica here sees it, and the lease where that has it; none: there is none here.
+    /// Publishes a range's leader and lease according to its local replica. `None` means that there
+    /// is no local replica.
     pub(crate) fn publish_leadership(&self, range: RangeId, replica: Option<&Replica>) {
         self.publish_leader(range, replica.and_then(Replica::leader));
         self.publish_lease(range, replica.and_then(Replica::leadership));
@@ -1154,7 +1230,7 @@ impl Inner {
         };
         drop(leaders);
         if before != leader {
-            self.lease_notice.give();
+            self.lease_notifier.notify();
         }
     }
 
@@ -1163,14 +1239,14 @@ impl Inner {
         self.is_split.load(Ordering::SeqCst)
     }
 
-    /// The ranges that have a replica here, as applied.
+    /// Returns the applied descriptors of the local replicas.
     pub(crate) fn ranges(&self) -> Arc<Ranges> {
         Arc::clone(&self.ranges.read())
     }
 
-    /// The ranges of the whole cluster, as far as they are known here.
-    pub(crate) fn known(&self) -> Arc<Ranges> {
-        Arc::clone(&self.known.read().ranges)
+    /// Returns the range cache's view of all ranges in the cluster.
+    pub(crate) fn cached_ranges(&self) -> Arc<Ranges> {
+        Arc::clone(&self.range_cache.read().ranges)
     }
 
     fn fortification(&self, range: RangeId, lease: Lease) -> Option<Arc<Fortification>> {
@@ -1181,19 +1257,19 @@ impl Inner {
             .map(|(_, fortification)| Arc::clone(fortification))
     }
 
-    /// The range's replicas are others; none: there is none here any more.
+    /// Publishes a range's new descriptor. `None` means that the local replica is gone.
     pub(crate) fn publish_descriptor(&self, range: RangeId, descriptor: Option<Arc<RangeDescriptor>>) {
         self.publish_descriptors([(range, descriptor)]);
     }
 
-    /// The same of several ranges at once: nobody sees some of the changes without the others.
+    /// Publishes several descriptor changes atomically.
     pub(crate) fn publish_descriptors(
         &self,
         changes: impl IntoIterator<Item = (RangeId, Option<Arc<RangeDescriptor>>)>,
     ) {
         let changes: Vec<_> = changes.into_iter().collect();
         let applied = changes.iter().filter_map(|(_, descriptor)| descriptor.clone());
-        let has_other_captains = self.known.write().hear(applied);
+        let shards_changed = self.range_cache.write().update(applied);
         let mut descriptors = self.descriptors.write();
         for (range, descriptor) in changes {
             match descriptor {
@@ -1209,25 +1285,25 @@ impl Inner {
         *self.cluster.peers.write() = stores.filter(|store| *store != self.identity.store).collect();
         drop(descriptors);
         self.members_changed.notify_waiters();
-        if has_other_captains
-            || before.captains != ranges.captains
-            || before.are_whole() != ranges.are_whole()
+        if shards_changed
+            || before.lease_ranges != ranges.lease_ranges
+            || before.cover_all_keys() != ranges.cover_all_keys()
         {
-            self.lease_notice.give();
+            self.lease_notifier.notify();
         }
     }
 
-    /// Nothing is served any more.
+    /// Withdraws all leases, so that the store serves nothing.
     pub(crate) fn withdraw_leases(&self) {
         self.leases.write().clear();
-        self.lease_notice.give();
+        self.lease_notifier.notify();
     }
 
-    pub(crate) fn now_for_liveness(&self) -> Now {
-        Now::read(&self.hlc, &*self.env.clock)
+    pub(crate) fn read_clocks(&self) -> ClockReading {
+        ClockReading::read(&self.hlc, &*self.env.clock)
     }
 
-    /// Whether less than half of the HLC's lead is left, counted from the wall clock.
+    /// Returns whether less than half of the HLC bound's lead remains.
     pub(crate) fn bound_is_near(&self) -> bool {
         self.hlc.bound() < self.hlc.propose_bound(self.hlc_lead_micros() / 2)
     }
@@ -1236,16 +1312,16 @@ impl Inner {
         self.hlc.bound() < now.add_micros(self.hlc_lead_micros() / 2)
     }
 
-    /// Raises the bound before anyone has to wait for it. Only use of the clock brings this about:
-    /// an idle store syncs nothing.
+    /// Raises the HLC bound before a caller has to wait for it. Only use of the clock triggers
+    /// this, so an idle store never syncs.
     fn raise_bound_in_background(self: &Arc<Self>) {
         if self.raising_bound.swap(true, Ordering::AcqRel) {
             return;
         }
         let inner = Arc::clone(self);
         let raise = async move {
-            // A failure is met by the next caller who needs the bound.
-            let _ = inner.submit(|reply| Work::RaiseBound { reply }).await;
+            // The next caller that needs the bound will see any failure.
+            let _ = inner.submit(|reply| WorkItem::RaiseBound { reply }).await;
             inner.raising_bound.store(false, Ordering::Release);
         };
         self.env.runtime.spawn("hlc bound", Box::pin(raise));
@@ -1261,7 +1337,7 @@ pub(crate) struct StatCounters {
     pub(crate) log_end: AtomicU64,
     pub(crate) flushes: AtomicU64,
     pub(crate) visits: AtomicU64,
-    pub(crate) shipped_bytes: AtomicU64,
+    pub(crate) snapshot_bytes_sent: AtomicU64,
 }
 
 impl StatCounters {
@@ -1273,7 +1349,7 @@ impl StatCounters {
             log_end: self.log_end.load(Ordering::Relaxed),
             flushes: self.flushes.load(Ordering::Relaxed),
             visits: self.visits.load(Ordering::Relaxed),
-            shipped_bytes: self.shipped_bytes.load(Ordering::Relaxed),
+            snapshot_bytes_sent: self.snapshot_bytes_sent.load(Ordering::Relaxed),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Where a caller waits for its proposal, or is asked to drive the log itself.
+//! The channel on which a caller waits for its proposal's outcome, or is made group commit leader.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -7,58 +7,57 @@ use std::task::{Poll, Waker};
 
 use parking_lot::Mutex;
 
-use crate::driver::Seat;
+use crate::driver::GroupCommitLeader;
 use crate::store::{Applied, ProposeError};
 
-/// Tells a proposer that its command is certain to take effect, before it does. Only one that drives the log itself hears of
-/// it ([`Store::propose_telling`](crate::Store::propose_telling)).
+/// Tells a proposer that its command is committed and certain to apply, before it is applied. Only
+/// a proposer that is running the Raft loop itself observes this
+/// ([`Store::propose_with_notifier`](crate::Store::propose_with_notifier)).
 #[derive(Clone, Debug, Default)]
-pub struct Certainty(Arc<AtomicBool>);
+pub struct CommitNotifier(Arc<AtomicBool>);
 
-impl Certainty {
-    /// Whether that was told.
-    pub fn is_told(&self) -> bool {
+impl CommitNotifier {
+    pub fn is_committed(&self) -> bool {
         self.0.load(Ordering::Acquire)
     }
 
-    pub(crate) fn tell(&self) {
+    pub(crate) fn set_committed(&self) {
         self.0.store(true, Ordering::Release);
     }
 }
 
-/// What a waiter is told.
+/// A message to a waiting caller.
 pub(crate) enum Signal {
-    /// The outcome.
+    /// The outcome of the request.
     Done(Result<Applied, ProposeError>),
-    /// The log is idle and work is queued, this waiter's among it: drive.
-    Drive(Seat),
+    /// The caller must run the next batch. Its own work is among the queued items.
+    Drive(GroupCommitLeader),
 }
 
-/// A slot for signals. At most one is in it: a waiter that was handed the seat takes it before
-/// anything else can happen to its proposal.
+/// A slot for one signal. One is enough, because a waiter that is made group commit leader takes
+/// that signal before its proposal can complete.
 #[derive(Default)]
 pub(crate) struct Waiter {
     state: Mutex<State>,
-    /// Who waits wants to know.
-    certainty: Option<Certainty>,
+    /// Set if the caller wants early notification of the commit.
+    notifier: Option<CommitNotifier>,
 }
 
 #[derive(Default)]
 struct State {
     signal: Option<Signal>,
     waker: Option<Waker>,
-    /// The caller is gone.
+    /// True if the caller's future was dropped.
     abandoned: bool,
 }
 
 impl Waiter {
-    pub(crate) fn telling(certainty: Option<Certainty>) -> Waiter {
-        Waiter { certainty, ..Waiter::default() }
+    pub(crate) fn with_notifier(notifier: Option<CommitNotifier>) -> Waiter {
+        Waiter { notifier, ..Waiter::default() }
     }
 
-    /// Where to tell that the outcome is certain, if somebody wants to know.
-    pub(crate) fn certainty(&self) -> Option<&Certainty> {
-        self.certainty.as_ref()
+    pub(crate) fn notifier(&self) -> Option<&CommitNotifier> {
+        self.notifier.as_ref()
     }
 
     fn complete(&self, outcome: Result<Applied, ProposeError>) {
@@ -69,19 +68,20 @@ impl Waiter {
         if let Some(waker) = waker {
             waker.wake();
         }
-        // A seat on offer here is replaced only when the store has failed. Its destructor answers
-        // others: not under the lock.
+        // A pending leader role is replaced only if the store has failed. Its destructor replies to
+        // other waiters, so drop it outside the lock.
         drop(replaced);
     }
 
-    /// Asks the caller to drive; gives the seat back if nobody waits here.
-    pub(crate) fn offer(&self, seat: Seat) -> Result<(), Seat> {
+    /// Makes the caller the group commit leader. Returns the role if the caller is no longer
+    /// waiting.
+    pub(crate) fn offer(&self, leader: GroupCommitLeader) -> Result<(), GroupCommitLeader> {
         let waker = {
             let mut state = self.state.lock();
             if state.abandoned {
-                return Err(seat);
+                return Err(leader);
             }
-            state.signal = Some(Signal::Drive(seat));
+            state.signal = Some(Signal::Drive(leader));
             state.waker.take()
         };
         if let Some(waker) = waker {
@@ -113,7 +113,8 @@ impl Waiter {
     }
 }
 
-/// The duty to answer a waiter, exactly once. Dropped unanswered, it says that the outcome is unknown.
+/// The sending side of a waiter, which replies exactly once. If dropped without a reply, it reports
+/// an unknown outcome.
 pub(crate) struct Reply(Option<Arc<Waiter>>);
 
 impl Reply {
@@ -140,13 +141,14 @@ impl Drop for Reply {
     }
 }
 
-/// A caller's side of a waiter: gives a seat that it was offered and did not take to a task.
-pub(crate) struct Waiting(pub(crate) Arc<Waiter>);
+/// The caller's side of a waiter. If dropped with a pending leader role, it runs the batch on a new
+/// task.
+pub(crate) struct WaitGuard(pub(crate) Arc<Waiter>);
 
-impl Drop for Waiting {
+impl Drop for WaitGuard {
     fn drop(&mut self) {
-        if let Some(Signal::Drive(seat)) = self.0.abandon() {
-            seat.drive_as_task();
+        if let Some(Signal::Drive(leader)) = self.0.abandon() {
+            leader.drive_as_task();
         }
     }
 }

@@ -1,32 +1,37 @@
-//! Three stores in one simulated world: replication, elections, leases, under faults of every kind.
+//! Simulation tests of one range on three stores: replication, elections, leases, leadership
+//! transfer and closed timestamps, under network, disk and clock faults.
+//!
+//! The main safety properties are that no acknowledged write is lost and that two stores never
+//! serve at the same time. Several tests also enable an injected bug to show that they can detect a
+//! violation.
 
 mod support;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_kv::seam::Runtime;
+use cairn_kv::env::Runtime;
 use cairn_kv::sim::{Link, SimRng};
 use cairn_raft::store::FIRST_RANGE;
-use cairn_raft::{Faults, ProposeError};
+use cairn_raft::{ProposeError, StoreTestingKnobs};
 
-use support::misfortune::misfortune;
-use support::world::{MOST_OFF_MICROS, World};
+use support::nemesis::run_nemesis;
+use support::world::{MAX_CLOCK_SKEW_MICROS, World};
 use support::{content, put, read};
 
 #[test]
-fn three_stores_elect_a_leader_replicate_and_agree() {
+fn three_stores_elect_replicate_and_converge() {
     for seed in 0..20 {
-        let world = World::new(seed, Faults::default());
+        let world = World::new(seed, StoreTestingKnobs::default());
         world.run(async {
             for node in 0..3 {
                 world.start(node).await;
             }
-            let (leader, took) = world.leader(2_000).await;
-            assert!(took < 1_500, "seed {seed}: {took} ms until a leader");
+            let (leader, elapsed) = world.wait_for_leader(2_000).await;
+            assert!(elapsed < 1_500, "seed {seed}: {elapsed} ms until a leader");
             for i in 0..20 {
-                let done = world.put(leader, &format!("k{}", i % 5), &i.to_string(), 1_000).await;
-                assert!(matches!(done, Some(Ok(()))), "seed {seed}: {done:?}");
+                let result = world.put(leader, &format!("k{}", i % 5), &i.to_string(), 1_000).await;
+                assert!(matches!(result, Some(Ok(()))), "seed {seed}: {result:?}");
             }
             // An idle leader brings its followers up to date, and keeps its lease.
             world.sleep(1_000).await;
@@ -39,33 +44,45 @@ fn three_stores_elect_a_leader_replicate_and_agree() {
 }
 
 #[test]
-fn under_load_one_follower_syncs_seldom_and_takes_the_place_of_the_other_at_once() {
+fn batched_follower_syncs_rarely_and_joins_quorum_quickly() {
     for seed in 0..6 {
-        let world = World::new(seed, Faults::default());
+        let world = World::new(seed, StoreTestingKnobs::default());
         world.run(async {
-            let leader = world.up().await;
-            // How long writes take that follow one another, the slowest last.
+            let leader = world.start_all().await;
+            // Writes sequentially for `ms`. Returns the latencies in ascending order.
             let write_for = async |ms: u64| {
-                let (until, mut took) = (world.now_ms() + ms, Vec::new());
+                let (until, mut elapsed) = (world.now_ms() + ms, Vec::new());
                 while world.now_ms() < until {
-                    let begun = world.now_ms();
+                    let start_ms = world.now_ms();
                     world.write(leader, "1").await;
-                    took.push(world.now_ms() - begun);
+                    elapsed.push(world.now_ms() - start_ms);
                 }
-                took.sort_unstable();
-                took
+                elapsed.sort_unstable();
+                elapsed
             };
-            let syncs = || [0, 1, 2].map(|node| world.store(node).expect("it runs").stats().syncs);
+            let syncs = || [0, 1, 2].map(|node| world.store(node).expect("node is running").stats().syncs);
             let before = syncs();
-            let usual = write_for(300).await;
-            let [led, first, second] =
+            let baseline = write_for(300).await;
+            let [leader_syncs, first, second] =
                 [0, 1, 2].map(|next| (leader + next) % 3).map(|node| syncs()[node] - before[node]);
-            // Who was gathered for syncs once a tick, and twice more for each change of places.
-            assert!(first + second <= led + 3 * 300 / 25, "seed {seed}: {first} and {second} of {led}");
+            // The follower whose appends are batched syncs once per tick, plus twice each time the
+            // followers swap roles.
+            assert!(
+                first + second <= leader_syncs + 3 * 300 / 25,
+                "seed {seed}: {first} and {second} of {leader_syncs}"
+            );
             world.crash((leader + 1 + seed as usize % 2) % 3);
-            let then = write_for(300).await;
-            assert!(then[then.len() - 1] <= usual[usual.len() - 1] + 7, "seed {seed}: {then:?}");
-            assert!(then.len() > usual.len() * 3 / 4, "seed {seed}: {} of {}", then.len(), usual.len());
+            let after_crash = write_for(300).await;
+            assert!(
+                after_crash[after_crash.len() - 1] <= baseline[baseline.len() - 1] + 7,
+                "seed {seed}: {after_crash:?}"
+            );
+            assert!(
+                after_crash.len() > baseline.len() * 3 / 4,
+                "seed {seed}: {} of {}",
+                after_crash.len(),
+                baseline.len()
+            );
         });
     }
 }
@@ -74,21 +91,21 @@ fn under_load_one_follower_syncs_seldom_and_takes_the_place_of_the_other_at_once
 fn a_killed_leader_is_replaced_within_a_second() {
     let mut longest = 0;
     for seed in 0..60 {
-        let world = World::new(seed, Faults::default());
+        let world = World::new(seed, StoreTestingKnobs::default());
         world.run(async {
             for (node, machine) in world.machines.iter().enumerate() {
-                let off = SimRng::stream(seed, &format!("off {node}")).below(MOST_OFF_MICROS);
+                let off = SimRng::stream(seed, &format!("off {node}")).below(MAX_CLOCK_SKEW_MICROS);
                 machine.env.clock.jump(off as i64);
             }
-            let leader = world.up().await;
+            let leader = world.start_all().await;
             world.write(leader, "1").await;
-            // At any point of its heartbeats.
+            // Vary the crash time relative to the heartbeat interval.
             world.sleep(seed * 7 % 300).await;
             world.crash(leader);
-            let (next, took) = world.leader(2_000).await;
-            longest = longest.max(took);
+            let (next, elapsed) = world.wait_for_leader(2_000).await;
+            longest = longest.max(elapsed);
             world.write(next, "2").await;
-            // The killed one comes back and catches up.
+            // The killed node restarts and catches up.
             world.start(leader).await;
             world.sleep(1_500).await;
         });
@@ -99,115 +116,118 @@ fn a_killed_leader_is_replaced_within_a_second() {
     assert!(longest <= 900, "the longest outage was {longest} ms");
 }
 
-/// A leader closes timestamps over a network that loses and delays; whether a replica has said that it has all of the
-/// past when it had not, and how often one had not heard or not applied enough.
-fn closing(seed: u64, faults: Faults) -> (bool, u32) {
+/// Closes timestamps over a lossy, slow network. Returns whether any replica reported a closed
+/// timestamp without having the writes below it, and how often a replica had not reached the closed
+/// timestamp yet.
+fn run_closed_timestamps(seed: u64, faults: StoreTestingKnobs) -> (bool, u32) {
     let world = World::new(seed, faults);
-    let (mut wrong, mut waiting) = (false, 0);
+    let (mut violated, mut not_closed) = (false, 0);
     world.run(async {
-        let leader = world.up().await;
-        let store = world.store(leader).expect("it leads");
+        let leader = world.start_all().await;
+        let store = world.store(leader).expect("node is the leader");
         let link = Link { lost_per_mille: 300, delay_nanos: (30_000, 20_000_000), ..Link::default() };
         for other in (0..3).filter(|n| *n != leader) {
             world.network.set_link(world.ids[leader], world.ids[other], link);
         }
         for i in 0..60_u64 {
-            let done = world.put(leader, "k", &i.to_string(), 1_000).await;
-            if matches!(done, Some(Err(ProposeError::Unavailable(_)))) && world.serving() != [leader] {
-                // So many requests for support were lost in a row.
+            let result = world.put(leader, "k", &i.to_string(), 1_000).await;
+            if matches!(result, Some(Err(ProposeError::Unavailable(_)))) && world.serving() != [leader] {
+                // Enough consecutive support requests were lost that the leader lost its lease.
                 return;
             }
-            assert!(matches!(done, Some(Ok(()))), "seed {seed}: {done:?}");
-            let upto = store.hlc().reading();
-            store.close_past(FIRST_RANGE, upto).await.expect("it leads");
+            assert!(matches!(result, Some(Ok(()))), "seed {seed}: {result:?}");
+            let closed_ts = store.hlc().reading();
+            store.close_timestamp(FIRST_RANGE, closed_ts).await.expect("node is the leader");
             world.sleep(SimRng::stream(seed, &format!("pause {i}")).below(30)).await;
             for node in 0..3 {
-                let follower = world.store(node).expect("it runs");
-                if follower.complete(FIRST_RANGE).is_some_and(|complete| complete.upto >= upto) {
-                    wrong |= read(&*world.machines[node].engine, "k") != Some(i.to_string());
+                let follower = world.store(node).expect("node is running");
+                if follower.closed_timestamp(FIRST_RANGE).is_some_and(|closed| closed.ts >= closed_ts) {
+                    violated |= read(&*world.machines[node].engine, "k") != Some(i.to_string());
                 } else {
-                    waiting += 1;
+                    not_closed += 1;
                 }
             }
         }
-        world.calm();
+        world.clear_faults();
         world.sleep(1_000).await;
-        // What waits for its entry goes before what is said now.
+        // Close twice: an update that still waits for its log entry takes precedence over a newer
+        // one.
         for _ in 0..2 {
-            store.close_past(FIRST_RANGE, store.hlc().reading()).await.expect("it leads");
+            store.close_timestamp(FIRST_RANGE, store.hlc().reading()).await.expect("node is the leader");
             world.sleep(500).await;
         }
         for node in 0..3 {
-            let complete = world.store(node).expect("it runs").complete(FIRST_RANGE);
-            let since = complete.map_or(u64::MAX, |c| store.hlc().reading().micros() - c.upto.micros());
-            assert!(since < 1_200_000, "seed {seed}: node {node}: {complete:?}");
+            let closed = world.store(node).expect("node is running").closed_timestamp(FIRST_RANGE);
+            let since = closed.map_or(u64::MAX, |c| store.hlc().reading().micros() - c.ts.micros());
+            assert!(since < 1_200_000, "seed {seed}: node {node}: {closed:?}");
         }
     });
-    (wrong, waiting)
+    (violated, not_closed)
 }
 
 #[test]
-fn what_is_closed_is_in_every_replica_that_says_so() {
-    let runs: Vec<_> = (0..40).map(|seed| closing(seed, Faults::default())).collect();
-    assert!(runs.iter().all(|(wrong, _)| !wrong));
-    let waiting: u32 = runs.iter().map(|(_, waiting)| waiting).sum();
-    assert!(waiting > 100, "the word came before its entry, or was lost, {waiting} times only");
-    let early = Faults { close_early: true, ..Faults::default() };
-    assert!((0..40).any(|seed| closing(seed, early).0), "the planted bug is not found");
+fn replica_has_all_writes_below_its_closed_timestamp() {
+    let runs: Vec<_> =
+        (0..40).map(|seed| run_closed_timestamps(seed, StoreTestingKnobs::default())).collect();
+    assert!(runs.iter().all(|(violated, _)| !violated));
+    let not_closed: u32 = runs.iter().map(|(_, not_closed)| not_closed).sum();
+    assert!(not_closed > 100, "a closed timestamp update was early or lost only {not_closed} times");
+    let early = StoreTestingKnobs { close_early: true, ..StoreTestingKnobs::default() };
+    assert!((0..40).any(|seed| run_closed_timestamps(seed, early).0), "the injected bug was not detected");
 }
 
 #[test]
-fn leaders_that_gave_way_to_one_another_do_not_wait_for_one_another() {
-    let mut gave_way = 0;
+fn chained_leadership_transfers_do_not_block_elections() {
+    let mut transfers = 0;
     for seed in 0..20 {
-        let world = World::new(seed, Faults::default());
+        let world = World::new(seed, StoreTestingKnobs::default());
         world.run(async {
-            let first = world.up().await;
+            let first = world.start_all().await;
             let (second, third) = ((first + 1) % 3, (first + 2) % 3);
             world.write(first, "1").await;
-            // It follows the first, and votes for nobody for half a second.
+            // `second` follows `first`, and does not vote for 500 ms after a restart.
             world.crash(second);
-            // The support of its last life has to end before it gets any.
+            // Support from its previous incarnation must expire before it can get new support.
             world.sleep(600).await;
             world.start(second).await;
             world.sleep(250).await;
             world.write(first, "2").await;
-            let cede = |from: usize, to: usize| {
-                let (store, to) = (world.store(from).expect("it runs"), world.ids[to]);
-                world.spawn(from, async move { drop(store.cede(FIRST_RANGE, to).await) });
+            let transfer = |from: usize, to: usize| {
+                let (store, to) = (world.store(from).expect("node is running"), world.ids[to]);
+                world.spawn(from, async move { drop(store.transfer_leadership(FIRST_RANGE, to).await) });
             };
-            cede(first, second);
-            let asked = world.now_ms();
+            transfer(first, second);
+            let requested_ms = world.now_ms();
             while world.serving() != [second] {
                 world.sleep(1).await;
-                if world.now_ms() > asked + 200 {
-                    // It was behind still.
+                if world.now_ms() > requested_ms + 200 {
+                    // The transfer target had not caught up yet.
                     return;
                 }
             }
-            gave_way += 1;
+            transfers += 1;
             world.write(second, "3").await;
-            // Whom it gives way to then wins no vote.
+            // Make the next transfer target lose its election.
             world.cut(third, first);
-            cede(second, third);
+            transfer(second, third);
             world.sleep(100).await;
             world.crash(third);
             world.start(third).await;
-            world.calm();
-            let (leader, took) = world.leader(3_000).await;
-            assert!(took < 2_000, "seed {seed}: {took} ms");
+            world.clear_faults();
+            let (leader, elapsed) = world.wait_for_leader(3_000).await;
+            assert!(elapsed < 2_000, "seed {seed}: {elapsed} ms");
             world.write(leader, "4").await;
         });
     }
-    assert!(gave_way > 4, "{gave_way} of 20");
+    assert!(transfers > 4, "{transfers} of 20");
 }
 
 #[test]
-fn an_idle_cluster_with_its_leader_cut_off_moves_on_and_the_old_leader_stops_serving() {
+fn isolated_idle_leader_is_replaced_and_stops_serving() {
     for seed in 0..30 {
-        let world = World::new(seed, Faults::default());
+        let world = World::new(seed, StoreTestingKnobs::default());
         world.run(async {
-            let old = world.up().await;
+            let old = world.start_all().await;
             world.write(old, "1").await;
             world.sleep(3_000).await;
             for other in (0..3).filter(|n| *n != old) {
@@ -216,14 +236,14 @@ fn an_idle_cluster_with_its_leader_cut_off_moves_on_and_the_old_leader_stops_ser
                     world.cut(other, old);
                 }
             }
-            // Until the others serve, and on: never two.
-            let begun = world.now_ms();
+            // At most one store may serve, both before and after the failover.
+            let start_ms = world.now_ms();
             let mut moved = None;
-            while world.now_ms() - begun < 2_000 {
+            while world.now_ms() - start_ms < 2_000 {
                 let serving = world.serving();
                 assert!(serving.len() < 2, "seed {seed}: {serving:?} serve");
                 if moved.is_none() && serving.first().is_some_and(|node| *node != old) {
-                    moved = Some(world.now_ms() - begun);
+                    moved = Some(world.now_ms() - start_ms);
                 }
                 world.sleep(1).await;
             }
@@ -233,67 +253,72 @@ fn an_idle_cluster_with_its_leader_cut_off_moves_on_and_the_old_leader_stops_ser
 }
 
 #[test]
-fn no_misfortune_loses_a_write_or_has_two_serve() {
+fn random_faults_lose_no_write_and_keep_leases_exclusive() {
     let mut commits = 0;
     for seed in 0..60 {
-        match misfortune(&World::new(seed, Faults::default()), false) {
-            Ok(done) => commits += done.commits,
-            Err(what) => panic!("{what}"),
+        match run_nemesis(&World::new(seed, StoreTestingKnobs::default()), false) {
+            Ok(result) => commits += result.commits,
+            Err(message) => panic!("{message}"),
         }
     }
     assert!(commits > 60 * 25, "only {commits} writes were acknowledged");
 }
 
-/// A store restarts while a leader relies on its promise alone; says whether two then serve at once.
-fn two_serve_after_a_restart(seed: u64, faults: Faults) -> bool {
+/// Restarts a store while the leader's lease depends on that store's support alone. Returns true if
+/// two stores then serve at the same time.
+fn leases_overlap_after_restart(seed: u64, faults: StoreTestingKnobs) -> bool {
     let world = World::new(seed, faults);
     world.run(async {
-        let leader = world.up().await;
+        let leader = world.start_all().await;
         world.sleep(200 + seed * 13 % 100).await;
         let (supporter, other) = ((leader + 1) % 3, (leader + 2) % 3);
         for (from, to) in [(leader, other), (other, leader)] {
             world.cut(from, to);
         }
-        // The other one's promise ends; the supporter made its last one much later.
+        // Wait for the support from `other` to expire. `supporter` renewed its support much later.
         world.sleep(480).await;
         world.crash(supporter);
         for (from, to) in [(leader, supporter), (supporter, leader)] {
             world.cut(from, to);
         }
         world.start(supporter).await;
-        if world.two_serve(1_500).await {
+        if world.leases_overlap(1_500).await {
             return true;
         }
-        assert!(!world.serving().is_empty() && world.serving() != [leader], "seed {seed}: nobody took over");
+        assert!(
+            !world.serving().is_empty() && world.serving() != [leader],
+            "seed {seed}: no other store took over"
+        );
         false
     })
 }
 
 #[test]
-fn a_restarted_store_keeps_what_it_promised() {
-    assert_eq!((0..20).find(|seed| two_serve_after_a_restart(*seed, Faults::default())), None);
-    for forgetful in [
-        Faults { free_after_restart: true, ..Faults::default() },
-        Faults { skip_support_sync: true, ..Faults::default() },
+fn restarted_store_honors_its_earlier_support() {
+    assert_eq!((0..20).find(|seed| leases_overlap_after_restart(*seed, StoreTestingKnobs::default())), None);
+    for bug in [
+        StoreTestingKnobs { free_after_restart: true, ..StoreTestingKnobs::default() },
+        StoreTestingKnobs { skip_support_sync: true, ..StoreTestingKnobs::default() },
     ] {
-        let found = (0..40).find(|seed| two_serve_after_a_restart(*seed, forgetful));
-        assert!(found.is_some(), "{forgetful:?} cannot be told");
+        let found = (0..40).find(|seed| leases_overlap_after_restart(*seed, bug));
+        assert!(found.is_some(), "{bug:?} was not detected");
     }
 }
 
 #[test]
-fn a_leader_that_speaks_and_does_not_hear_is_replaced_within_two_seconds() {
+fn leader_that_cannot_receive_is_replaced_within_two_seconds() {
     for seed in 0..60 {
-        let world = World::new(seed, Faults::default());
+        let world = World::new(seed, StoreTestingKnobs::default());
         world.run(async {
-            let old = world.up().await;
-            // At any point of its heartbeats, and of its attempts to reach followers that say nothing.
+            let old = world.start_all().await;
+            // Vary the time relative to the leader's heartbeats and to its probes of unresponsive
+            // followers.
             world.sleep(1_000 + seed * 13 % 400).await;
             for other in (0..3).filter(|node| *node != old) {
                 world.cut(other, old);
             }
-            // It has something to say all the time.
-            let store = world.store(old).expect("it runs");
+            // Keep the leader sending appends.
+            let store = world.store(old).expect("node is running");
             let runtime = world.machines[old].env.executor.runtime();
             let busy = async move {
                 for i in 0..2_000 {
@@ -304,39 +329,39 @@ fn a_leader_that_speaks_and_does_not_hear_is_replaced_within_two_seconds() {
                 }
             };
             world.spawn(old, busy);
-            world.replaced(old, 2_000).await;
+            world.wait_for_new_leader(old, 2_000).await;
         });
     }
 }
 
-/// One follower withdraws its support, and the leader asks for the next epoch; the other follower's promise for
-/// the earlier one still counts.
+/// One follower withdraws its support, so the leader requests support for the next epoch. The other
+/// follower's support for the earlier epoch must remain in force.
 #[test]
-fn a_promise_outlasts_the_epoch_that_another_store_has_given_up() {
+fn support_outlives_epoch_withdrawn_by_another_store() {
     for seed in 0..100 {
-        let world = World::new(seed, Faults::default());
+        let world = World::new(seed, StoreTestingKnobs::default());
         world.run(async {
-            let old = world.up().await;
-            let (with, without) = ((old + 1) % 3, (old + 2) % 3);
-            world.cut(old, without);
-            world.cut(without, old);
+            let old = world.start_all().await;
+            let (supporter, non_supporter) = ((old + 1) % 3, (old + 2) % 3);
+            world.cut(old, non_supporter);
+            world.cut(non_supporter, old);
             world.sleep(1_500 + seed * 7 % 100).await;
             world.network.heal();
-            world.cut(with, old);
+            world.cut(supporter, old);
             world.sleep(60 + seed % 150).await;
-            world.cut(old, with);
-            world.cut(old, without);
-            world.cut(without, old);
-            assert!(!world.two_serve(600).await, "seed {seed}: {:?} serve", world.serving());
+            world.cut(old, supporter);
+            world.cut(old, non_supporter);
+            world.cut(non_supporter, old);
+            assert!(!world.leases_overlap(600).await, "seed {seed}: {:?} serve", world.serving());
         });
     }
 }
 
 #[test]
 fn slow_disks_do_not_starve_liveness() {
-    let world = World::new(1, Faults::default());
+    let world = World::new(1, StoreTestingKnobs::default());
     world.run(async {
-        world.up().await;
+        world.start_all().await;
         for machine in &world.machines {
             machine.env.disk.set_sync_nanos(60_000_000, 60_000_001);
         }
@@ -346,59 +371,66 @@ fn slow_disks_do_not_starve_liveness() {
             served += world.serving().len();
             world.sleep(5).await;
         }
-        // One sync in a hundred takes twenty times as long.
-        assert!(served > 750, "somebody served at {served} of 1000 looks");
+        // In the simulator, 1% of syncs take 20 times as long.
+        assert!(served > 750, "a store was serving in only {served} of 1000 samples");
     });
 }
 
 #[test]
-fn a_leader_gives_way_within_a_tenth_of_a_second() {
+fn leadership_transfer_takes_at_most_100_ms() {
     for seed in 0..30 {
-        let world = World::new(seed, Faults::default());
+        let world = World::new(seed, StoreTestingKnobs::default());
         world.run(async {
-            let old = world.up().await;
+            let old = world.start_all().await;
             world.write(old, "1").await;
             let to = (old + 1 + seed as usize % 2) % 3;
-            let store = world.store(old).expect("it runs");
-            // It has to have what is committed.
-            while store.progress(FIRST_RANGE).await.expect("it leads")[to].matched < 3 {
+            let store = world.store(old).expect("node is running");
+            // The target must have all committed entries.
+            while store.progress(FIRST_RANGE).await.expect("node is the leader")[to].matched < 3 {
                 world.sleep(1).await;
             }
-            let refused = store.cede(FIRST_RANGE, 9).await;
+            let refused = store.transfer_leadership(FIRST_RANGE, 9).await;
             assert!(matches!(refused, Err(ProposeError::Unavailable(_))), "{refused:?}");
             assert_eq!(world.serving(), [old]);
-            let begun = world.now_ms();
-            let under_way = world.put(old, "k", "2", 1_000);
-            let (ceded, under_way) = futures_util::join!(store.cede(FIRST_RANGE, world.ids[to]), under_way);
-            ceded.expect("it leads");
-            let (next, _) = world.leader(1_000).await;
-            let gap = world.now_ms() - begun;
+            let start_ms = world.now_ms();
+            let in_flight = world.put(old, "k", "2", 1_000);
+            let (transferred, in_flight) =
+                futures_util::join!(store.transfer_leadership(FIRST_RANGE, world.ids[to]), in_flight);
+            transferred.expect("node is the leader");
+            let (next, _) = world.wait_for_leader(1_000).await;
+            let gap = world.now_ms() - start_ms;
             assert!(next == to && gap <= 100, "seed {seed}: {next} serves after {gap} ms");
-            // What was under way is done or was refused, and it is known which.
-            let found = read(&**world.store(to).expect("it runs").engine(), "k");
-            let done = matches!(under_way, Some(Ok(())));
-            let refused = matches!(under_way, Some(Err(ProposeError::Unavailable(_))));
+            // The in-flight write was either applied or rejected. Its outcome is never ambiguous.
+            let found = read(&**world.store(to).expect("node is running").engine(), "k");
+            let result = matches!(in_flight, Some(Ok(())));
+            let refused = matches!(in_flight, Some(Err(ProposeError::Unavailable(_))));
             assert!(
-                done && found.as_deref() == Some("2") || refused && found.as_deref() == Some("1"),
-                "{under_way:?}"
+                result && found.as_deref() == Some("2") || refused && found.as_deref() == Some("1"),
+                "{in_flight:?}"
             );
         });
     }
 }
 
-/// A leader gives way and hears nothing any more; says whether two then serve at once.
-fn two_serve_after_ceding(seed: u64, faults: Faults) -> bool {
+/// Transfers leadership away from a leader that no longer receives messages. Returns true if two
+/// stores then serve at the same time.
+fn leases_overlap_after_transfer(seed: u64, faults: StoreTestingKnobs) -> bool {
     let world = World::new(seed, faults);
     world.run(async {
-        let old = world.up().await;
+        let old = world.start_all().await;
         world.write(old, "1").await;
         world.sleep(200).await;
         for other in (0..3).filter(|node| *node != old) {
             world.cut(other, old);
         }
         let to = (old + 1) % 3;
-        world.store(old).expect("it runs").cede(FIRST_RANGE, world.ids[to]).await.expect("it leads");
-        if world.two_serve(1_000).await {
+        world
+            .store(old)
+            .expect("node is running")
+            .transfer_leadership(FIRST_RANGE, world.ids[to])
+            .await
+            .expect("node is the leader");
+        if world.leases_overlap(1_000).await {
             return true;
         }
         assert_eq!(world.serving(), [to], "seed {seed}");
@@ -407,29 +439,32 @@ fn two_serve_after_ceding(seed: u64, faults: Faults) -> bool {
 }
 
 #[test]
-fn a_leader_that_gave_way_serves_no_more() {
-    assert_eq!((0..20).find(|seed| two_serve_after_ceding(*seed, Faults::default())), None);
-    let stubborn = Faults { serve_after_ceding: true, ..Faults::default() };
-    assert!((0..20).any(|seed| two_serve_after_ceding(seed, stubborn)), "it can be told");
+fn leader_stops_serving_after_transfer() {
+    assert_eq!((0..20).find(|seed| leases_overlap_after_transfer(*seed, StoreTestingKnobs::default())), None);
+    let bug = StoreTestingKnobs { serve_after_ceding: true, ..StoreTestingKnobs::default() };
+    assert!(
+        (0..20).any(|seed| leases_overlap_after_transfer(seed, bug)),
+        "the injected bug was not detected"
+    );
 }
 
 #[test]
-fn a_leader_that_gave_way_in_vain_leads_again() {
+fn leader_resumes_after_failed_transfer() {
     for seed in 0..10 {
-        let world = World::new(seed, Faults::default());
+        let world = World::new(seed, StoreTestingKnobs::default());
         world.run(async {
-            let old = world.up().await;
+            let old = world.start_all().await;
             world.write(old, "1").await;
             world.sleep(200).await;
             let to = (old + 1) % 3;
             world.crash(to);
             world
                 .store(old)
-                .expect("it runs")
-                .cede(FIRST_RANGE, world.ids[to])
+                .expect("node is running")
+                .transfer_leadership(FIRST_RANGE, world.ids[to])
                 .await
-                .expect("it is not known yet");
-            let (next, gap) = world.leader(1_500).await;
+                .expect("the crash is not detected yet");
+            let (next, gap) = world.wait_for_leader(1_500).await;
             assert!(next == old, "seed {seed}: {next} after {gap} ms");
         });
     }
@@ -438,13 +473,13 @@ fn a_leader_that_gave_way_in_vain_leads_again() {
 #[test]
 fn a_leader_whose_disk_hangs_is_replaced_within_two_seconds() {
     for seed in 0..20 {
-        let world = World::new(seed, Faults::default());
+        let world = World::new(seed, StoreTestingKnobs::default());
         world.run(async {
-            let old = world.up().await;
+            let old = world.start_all().await;
             world.write(old, "1").await;
             world.machines[old].env.disk.set_sync_nanos(60_000_000_000, 60_000_000_000);
             assert!(world.put(old, "k", "2", 100).await.is_none(), "seed {seed}: nothing is synced");
-            let next = world.replaced(old, 1_900).await;
+            let next = world.wait_for_new_leader(old, 1_900).await;
             world.write(next, "3").await;
             assert_eq!(world.serving(), [next], "seed {seed}");
         });
@@ -452,18 +487,18 @@ fn a_leader_whose_disk_hangs_is_replaced_within_two_seconds() {
 }
 
 #[test]
-fn a_node_whose_clock_is_off_stops_itself_and_the_others_go_on() {
+fn node_with_clock_offset_stops_and_others_continue() {
     for seed in 0..20 {
-        let world = World::new(seed, Faults::default());
+        let world = World::new(seed, StoreTestingKnobs::default());
         world.run(async {
-            let leader = world.up().await;
+            let leader = world.start_all().await;
             let off = if seed.is_multiple_of(2) { leader } else { (leader + 1) % 3 };
             let by = if seed % 4 < 2 { 1 } else { -1 };
             world.machines[off].env.clock.jump(by * 90_000);
             world.sleep(1_500).await;
             let failure = world.store(off).and_then(|store| store.failure()).unwrap_or_default();
             assert!(failure.contains("clock is off by at least"), "seed {seed}: {failure:?}");
-            let (next, _) = world.leader(1_000).await;
+            let (next, _) = world.wait_for_leader(1_000).await;
             assert_ne!(next, off);
             for node in (0..3).filter(|node| *node != off) {
                 assert_eq!(world.store(node).and_then(|store| store.failure()), None, "seed {seed}");
@@ -472,14 +507,14 @@ fn a_node_whose_clock_is_off_stops_itself_and_the_others_go_on() {
     }
 }
 
-/// What a leader that was cut off had proposed does not come behind what the next one has written.
-fn a_deposed_leader_is_back(faults: Faults) {
+/// Checks that a proposal of an isolated leader is not applied after the writes of its successor.
+fn check_deposed_leader_rejoins(faults: StoreTestingKnobs) {
     let world = World::new(1, faults);
     world.run(async {
-        let old = world.up().await;
+        let old = world.start_all().await;
         world.isolate(old);
         assert!(world.put(old, "k", "old", 50).await.is_none());
-        let next = world.replaced(old, 2_000).await;
+        let next = world.wait_for_new_leader(old, 2_000).await;
         world.write(next, "new").await;
         world.network.heal();
         world.sleep(2_000).await;
@@ -488,27 +523,27 @@ fn a_deposed_leader_is_back(faults: Faults) {
 }
 
 #[test]
-fn a_planted_forwarding_of_proposals_is_found() {
-    a_deposed_leader_is_back(Faults::default());
-    let faults = Faults { forward_proposals: true, ..Faults::default() };
-    assert!(std::panic::catch_unwind(|| a_deposed_leader_is_back(faults)).is_err());
+fn detects_injected_proposal_forwarding() {
+    check_deposed_leader_rejoins(StoreTestingKnobs::default());
+    let faults = StoreTestingKnobs { forward_proposals: true, ..StoreTestingKnobs::default() };
+    assert!(std::panic::catch_unwind(|| check_deposed_leader_rejoins(faults)).is_err());
 }
 
 #[test]
-fn planted_bugs_are_found() {
-    let none = Faults::default();
+fn detects_injected_bugs() {
+    let none = StoreTestingKnobs::default();
     for faults in [
-        Faults { skip_sync: true, ..none },
-        Faults { serve_beyond_support: true, ..none },
-        Faults { ignore_promises: true, ..none },
-        Faults { lease_of_older_term: true, ..none },
-        Faults { propose_twice: true, ..none },
+        StoreTestingKnobs { skip_sync: true, ..none },
+        StoreTestingKnobs { serve_beyond_support: true, ..none },
+        StoreTestingKnobs { ignore_promises: true, ..none },
+        StoreTestingKnobs { lease_of_older_term: true, ..none },
+        StoreTestingKnobs { propose_twice: true, ..none },
     ] {
         let found = (0..200).find(|seed| {
-            let run = std::panic::AssertUnwindSafe(|| misfortune(&World::new(*seed, faults), false));
+            let run = std::panic::AssertUnwindSafe(|| run_nemesis(&World::new(*seed, faults), false));
             !matches!(std::panic::catch_unwind(run), Ok(Ok(_)))
         });
         println!("{faults:?}: found in {found:?}");
-        assert!(found.is_some(), "{faults:?} was not noticed");
+        assert!(found.is_some(), "{faults:?} was not detected");
     }
 }

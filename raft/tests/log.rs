@@ -1,14 +1,18 @@
-//! The log against a model: appends of several ranges, conflicting suffixes, truncation, rolling and
-//! recycling, crashes in the middle of anything, flipped bits.
+//! Model-based tests of the on-disk Raft log.
+//!
+//! Random sequences of appends to several ranges, conflicting suffixes and truncations run against
+//! both the log and an in-memory model. Segments are small, so they roll and are recycled. After a
+//! crash at any operation, recovery must find everything that was synced. A flipped bit must be
+//! reported as corruption, be harmless, or lose only the last record.
 
 use std::collections::BTreeMap;
 
 use cairn_kv::sim::{self, Stopped};
 use cairn_kv::{Error, Timestamp};
-use cairn_raft::log::{Log, Recovered};
+use cairn_raft::log::{Log, RecoveredLog};
 use cairn_raft::record::RecordWriter;
 use cairn_raft::segment::Identity;
-use cairn_raft::{Faults, RangeId};
+use cairn_raft::{RangeId, StoreTestingKnobs};
 use proptest::prelude::*;
 use raft::eraftpb::{Entry, HardState};
 use raft::{GetEntriesContext, Storage, StorageError};
@@ -16,7 +20,7 @@ use raft::{GetEntriesContext, Storage, StorageError};
 const SEGMENT_BYTES: u64 = 48 << 10;
 const IDENTITY: Identity = Identity { cluster: [7; 16], store: 3 };
 
-/// What one range's log holds.
+/// The expected contents of one range's log.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct RangeModel {
     truncated: (u64, u64),
@@ -43,31 +47,31 @@ struct Model {
     hlc_bound: u64,
 }
 
-/// One record.
+/// A change that is written as one log record.
 #[derive(Clone, Debug)]
 enum Change {
-    /// Entries for a range, replacing `replaced` of its last ones under a higher term.
+    /// Appends entries to a range, first replacing its last `replaced` entries under a higher term.
     Append { range: RangeId, replaced: u64, sizes: Vec<usize> },
-    /// Entries for two ranges at once, with a hard state.
-    Both { size: usize },
-    /// Drops this share of a range's entries.
+    /// Appends entries and a hard state to two ranges.
+    AppendToBoth { size: usize },
+    /// Truncates `percent` percent of a range's entries.
     Truncate { range: RangeId, percent: u64 },
-    /// Only a higher bound.
-    Bound,
+    /// Only raises the HLC bound.
+    RaiseHlcBound,
 }
 
 #[derive(Clone, Debug)]
 enum Step {
     Change(Change),
-    /// Power fails, and the log is opened again.
+    /// Simulates a power failure and reopens the log.
     Crash,
-    /// Power fails at this operation of the change.
+    /// Simulates a power failure at the given disk operation of the change.
     CrashDuring {
         operation: u32,
         change: Change,
     },
-    /// A bit flips in the log's written part, at this share of it; always the last step.
-    Flip {
+    /// Flips a bit at `permille` thousandths of the log's files. Always the last step.
+    FlipBit {
         permille: u64,
         bit: u8,
     },
@@ -77,9 +81,9 @@ fn change() -> impl Strategy<Value = Change> {
     prop_oneof![
         4 => (1..3u64, 0..3u64, prop::collection::vec(0..9000usize, 1..4))
             .prop_map(|(range, replaced, sizes)| Change::Append { range, replaced, sizes }),
-        1 => (0..60_000usize).prop_map(|size| Change::Both { size }),
+        1 => (0..60_000usize).prop_map(|size| Change::AppendToBoth { size }),
         2 => (1..3u64, 0..=100u64).prop_map(|(range, percent)| Change::Truncate { range, percent }),
-        1 => Just(Change::Bound),
+        1 => Just(Change::RaiseHlcBound),
     ]
 }
 
@@ -89,13 +93,13 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         1 => Just(Step::Crash),
         2 => (0..8u32, change()).prop_map(|(operation, change)| Step::CrashDuring { operation, change }),
     ];
-    let flip = (0..1000u64, 0..8u8).prop_map(|(permille, bit)| Step::Flip { permille, bit });
+    let flip = (0..1000u64, 0..8u8).prop_map(|(permille, bit)| Step::FlipBit { permille, bit });
     (prop::collection::vec(step, 1..40), prop::option::of(flip))
         .prop_map(|(steps, flip)| steps.into_iter().chain(flip).collect())
 }
 
-/// The model after `change`, and the record that says so.
-fn record_of(model: &Model, change: &Change, fill: u8) -> (Model, RecordWriter) {
+/// Returns the model after `change`, and the log record that encodes the change.
+fn build_record(model: &Model, change: &Change, fill: u8) -> (Model, RecordWriter) {
     let mut after = model.clone();
     let mut record = RecordWriter::default();
     record.clear();
@@ -116,7 +120,7 @@ fn record_of(model: &Model, change: &Change, fill: u8) -> (Model, RecordWriter) 
     };
     match change {
         Change::Append { range, replaced, sizes } => append(&mut after, *range, *replaced, sizes),
-        Change::Both { size } => {
+        Change::AppendToBoth { size } => {
             append(&mut after, 1, 0, &[*size]);
             append(&mut after, 2, 0, &[100, 0]);
         }
@@ -130,12 +134,12 @@ fn record_of(model: &Model, change: &Change, fill: u8) -> (Model, RecordWriter) 
                 log.truncated = (index, term);
             }
         }
-        Change::Bound => {}
+        Change::RaiseHlcBound => {}
     }
     (after, record)
 }
 
-fn checkpoint_of(model: &Model) -> RecordWriter {
+fn build_checkpoint(model: &Model) -> RecordWriter {
     let mut record = RecordWriter::default();
     record.clear();
     for (range, log) in &model.ranges {
@@ -148,7 +152,7 @@ fn checkpoint_of(model: &Model) -> RecordWriter {
     record
 }
 
-/// The log with, beside it, where each live entry of each range stands.
+/// The log under test, and the segment of each live entry of each range.
 struct Driver {
     log: Log,
     segments: BTreeMap<RangeId, Vec<u64>>,
@@ -156,21 +160,35 @@ struct Driver {
 
 impl Driver {
     async fn create(env: &sim::Env) -> Driver {
-        let mut checkpoint = checkpoint_of(&Model::default());
-        let seams = env.seams();
-        let log =
-            Log::create(seams.disk, seams.rng, SEGMENT_BYTES, Faults::default(), IDENTITY, &mut checkpoint);
+        let mut checkpoint = build_checkpoint(&Model::default());
+        let store_env = env.env();
+        let log = Log::create(
+            store_env.disk,
+            store_env.rng,
+            SEGMENT_BYTES,
+            StoreTestingKnobs::default(),
+            IDENTITY,
+            &mut checkpoint,
+        );
         Driver { log: log.await.expect("created"), segments: BTreeMap::new() }
     }
 
-    /// Half of the seeds keep no payload in memory: entries are read back from their segments.
-    async fn recover(env: &sim::Env) -> Result<(Driver, Recovered), Error> {
-        let seams = env.seams();
+    /// Recovers the log. For odd seeds no payloads stay in memory, so entries are read back from
+    /// their segments.
+    async fn recover(env: &sim::Env) -> Result<(Driver, RecoveredLog), Error> {
+        let store_env = env.env();
         let applied = if env.seed.is_multiple_of(2) { 0 } else { u64::MAX };
-        let found =
-            Log::recover(seams.disk, seams.rng, SEGMENT_BYTES, Faults::default(), &move |_| applied).await?;
+        let found = Log::recover(
+            store_env.disk,
+            store_env.rng,
+            SEGMENT_BYTES,
+            StoreTestingKnobs::default(),
+            &move |_| applied,
+        )
+        .await?;
         let (log, recovered) = found.expect("a log was created");
-        // The ranges only tell their oldest segment: the least that must be kept.
+        // A recovered range reports only its oldest segment, which is the oldest one that must be
+        // kept.
         let segments = recovered
             .ranges
             .iter()
@@ -190,30 +208,30 @@ impl Driver {
     ) -> Result<(), Error> {
         let padded = record.padded_len();
         if !self.log.fits(padded) {
-            self.log.roll(&mut checkpoint_of(before), padded).await?;
+            self.log.roll(&mut build_checkpoint(before), padded).await?;
         }
         let segment = self.log.position().segment;
         self.log.append(record).await?;
         for (range, log) in &after.ranges {
-            let places = self.segments.entry(*range).or_default();
+            let entry_segments = self.segments.entry(*range).or_default();
             let old = before.ranges.get(range).cloned().unwrap_or_default();
             let dropped = (log.truncated.0 - old.truncated.0) as usize;
-            places.drain(..dropped.min(places.len()));
-            let kept = log
+            entry_segments.drain(..dropped.min(entry_segments.len()));
+            let unchanged = log
                 .entries
                 .iter()
                 .zip(old.entries.iter().skip(dropped))
                 .take_while(|(new, old)| new == old)
                 .count();
-            places.truncate(kept);
-            places.resize(log.entries.len(), segment);
+            entry_segments.truncate(unchanged);
+            entry_segments.resize(log.entries.len(), segment);
         }
-        let oldest = self.segments.values().filter_map(|places| places.iter().min()).min();
+        let oldest = self.segments.values().filter_map(|entry_segments| entry_segments.iter().min()).min();
         self.log.release(oldest.copied().unwrap_or(u64::MAX)).await
     }
 }
 
-fn as_model(recovered: &Recovered) -> Model {
+fn as_model(recovered: &RecoveredLog) -> Model {
     let ranges = recovered.ranges.iter().map(|(range, log)| {
         let (truncated, state) = (log.truncated(), log.hard_state());
         let (low, high) = (truncated.0 + 1, log.last() + 1);
@@ -228,7 +246,7 @@ fn as_model(recovered: &Recovered) -> Model {
     Model { ranges: ranges.collect(), hlc_bound: recovered.hlc_bound.0 }
 }
 
-/// Ranges that no record mentioned are not recovered.
+/// Removes empty ranges, because recovery returns only ranges that appear in some record.
 fn without_empty(mut model: Model) -> Model {
     model.ranges.retain(|_, log| *log != RangeModel::default());
     model
@@ -242,17 +260,18 @@ fn run(seed: u64, steps: &[Step]) -> Result<(), TestCaseError> {
     for (number, step) in steps.iter().enumerate() {
         match step {
             Step::Change(change) => {
-                let (after, mut record) = record_of(&model, change, number as u8);
+                let (after, mut record) = build_record(&model, change, number as u8);
                 env.block_on(driver.append(&model, &after, &mut record)).expect("appended");
                 before_last = std::mem::replace(&mut model, after);
             }
             Step::Crash | Step::CrashDuring { .. } => {
                 let mut possible = vec![model.clone()];
                 if let Step::CrashDuring { operation, change } = step {
-                    let (after, mut record) = record_of(&model, change, number as u8);
+                    let (after, mut record) = build_record(&model, change, number as u8);
                     env.crash_after_operations(*operation);
                     match env.run(driver.append(&model, &after, &mut record)) {
-                        // The power failed in its last poll: then its answer did not come out.
+                        // The power failed during the last poll, so the append was never
+                        // acknowledged.
                         Ok(_) if !env.executor.is_powered() => {
                             env.crash();
                             possible.push(after);
@@ -273,15 +292,16 @@ fn run(seed: u64, steps: &[Step]) -> Result<(), TestCaseError> {
                     env.block_on(Driver::recover(&env)).map_err(|e| TestCaseError::fail(e.to_string()))?;
                 driver = recovered_driver;
                 let found = as_model(&recovered);
-                let known =
+                let matching =
                     possible.iter().find(|p| without_empty((*p).clone()) == without_empty(found.clone()));
-                prop_assert!(known.is_some(), "recovered {found:?}\nof {possible:?}");
-                // A recovery that finds what is there puts no record behind the last one.
+                prop_assert!(matching.is_some(), "recovered {found:?}\nof {possible:?}");
+                // Recovery appends no record, so `before_last` changes only if the recovered state
+                // differs from the model.
                 if without_empty(found.clone()) != without_empty(model.clone()) {
                     before_last = std::mem::replace(&mut model, found);
                 }
             }
-            Step::Flip { permille, bit } => {
+            Step::FlipBit { permille, bit } => {
                 env.crash();
                 let files: Vec<_> =
                     env.disk.contents().into_iter().filter(|(name, _)| !name.contains("spare")).collect();
@@ -299,20 +319,21 @@ fn run(seed: u64, steps: &[Step]) -> Result<(), TestCaseError> {
                     .expect("within the files");
                 env.disk.flip_bit(name, at, *bit).expect("flipped");
                 match env.block_on(Driver::recover(&env)) {
-                    // In bytes that mean nothing, or in the last record, which then looks torn.
+                    // The flip hit unused bytes, or the last record, which then looks torn.
                     Ok((_, recovered)) => {
                         let found = without_empty(as_model(&recovered));
-                        let known =
+                        let matching =
                             [&model, &before_last].into_iter().any(|m| without_empty(m.clone()) == found);
-                        prop_assert!(known, "a flipped bit went unnoticed: {found:?}\nof {model:?}");
+                        prop_assert!(matching, "a flipped bit went unnoticed: {found:?}\nof {model:?}");
                     }
-                    Err(Error::Corruption(what)) => {
+                    Err(Error::Corruption(message)) => {
                         prop_assert!(
-                            what.contains("log file log-") || what.contains("are missing"),
-                            "{what}"
+                            message.contains("log file log-") || message.contains("are missing"),
+                            "{message}"
                         );
                     }
-                    // The format's own bytes have their own checksum; nothing else may come of it.
+                    // The format version has its own checksum, so a flip must not cause any other
+                    // error.
                     Err(other) => prop_assert!(false, "{other}"),
                 }
             }
@@ -330,28 +351,30 @@ proptest! {
     }
 }
 
-/// A range that was truncated and never had an entry is not recovered; the last record still is the last one.
+/// Regression test: a range that was truncated without ever having an entry is not recovered. That
+/// must not change which record counts as the last one.
 #[test]
-fn a_flipped_bit_behind_a_restart_costs_the_last_record_only() {
+fn bit_flip_after_restart_loses_only_the_last_record() {
     let steps = [
         Step::Change(Change::Truncate { range: 1, percent: 0 }),
         Step::Change(Change::Append { range: 2, replaced: 0, sizes: vec![4210, 3551] }),
         Step::Crash,
-        Step::Flip { permille: 250, bit: 0 },
+        Step::FlipBit { permille: 250, bit: 0 },
     ];
     run(0, &steps).unwrap();
 }
 
-/// raft-rs has each range read all that a follower lacks as soon as that answers.
+/// raft-rs makes each range read everything that a follower lacks as soon as the follower responds,
+/// so the limit must be shared by all ranges.
 #[test]
-fn what_is_read_back_at_once_is_bounded_for_all_ranges_together() {
+fn read_back_limit_is_shared_by_all_ranges() {
     // With an odd seed recovery keeps no payload in memory.
     let env = sim::Env::new(1);
     let mut driver = env.block_on(Driver::create(&env));
     let mut model = Model::default();
     for range in 1..=12 {
         let change = Change::Append { range, replaced: 0, sizes: vec![1 << 20] };
-        let (after, mut record) = record_of(&model, &change, 7);
+        let (after, mut record) = build_record(&model, &change, 7);
         env.block_on(driver.append(&model, &after, &mut record)).expect("appended");
         model = after;
     }
@@ -368,15 +391,16 @@ fn what_is_read_back_at_once_is_bounded_for_all_ranges_together() {
     assert_eq!(read, 8 << 20);
 }
 
-/// A record is read as a whole, with what other ranges have in it.
+/// A record is read whole, including the entries of other ranges, so its full size counts against
+/// the limit.
 #[test]
-fn small_entries_in_large_records_count_for_what_is_read() {
+fn read_back_limit_counts_whole_records() {
     // With an odd seed recovery keeps no payload in memory.
     let env = sim::Env::new(1);
     let mut driver = env.block_on(Driver::create(&env));
     let mut model = Model::default();
     for _ in 0..12 {
-        let (after, mut record) = record_of(&model, &Change::Both { size: 1 << 20 }, 7);
+        let (after, mut record) = build_record(&model, &Change::AppendToBoth { size: 1 << 20 }, 7);
         env.block_on(driver.append(&model, &after, &mut record)).expect("appended");
         model = after;
     }

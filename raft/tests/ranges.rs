@@ -1,4 +1,6 @@
-//! Several ranges on several stores: splits and merges, how their leases come together, and stores that have missed some of that.
+//! Simulation tests of several ranges on several stores: splits, merges, shard changes, leader
+//! colocation, replica removal and closed timestamps. Many of them make a store miss some of these
+//! events and check that it catches up.
 
 mod support;
 
@@ -9,34 +11,34 @@ use std::task::{Context, Wake, Waker};
 
 use cairn_kv::sim::{Link, SimRng};
 use cairn_raft::store::FIRST_RANGE;
-use cairn_raft::{Boundary, Faults, ProposeError, Ranges, Store};
+use cairn_raft::{ProposeError, Ranges, SplitReason, Store, StoreTestingKnobs};
 
-use support::misfortune::misfortune;
+use support::nemesis::run_nemesis;
 use support::world::World;
 use support::{content, lease_for, read, seeds, write};
 
-/// Keys that make six ranges.
+/// Split keys that produce six ranges.
 const SPLITS: [&str; 5] = ["b", "f", "k", "p", "t"];
 
-/// A key in each of them.
+/// One key in each of the six ranges.
 const KEYS: [&str; 6] = ["a", "c", "g", "l", "q", "z"];
 
-/// Writes to a key of each range through a node, which must take no longer than `limit_ms` each.
+/// Writes one key in each range through `node`. Each write must finish within `limit_ms`.
 async fn write_all(world: &World, node: usize, value: &str, limit_ms: u64) {
     for key in KEYS {
-        let done = world.put(node, key, value, limit_ms).await;
-        assert!(matches!(done, Some(Ok(()))), "seed {}: {key}: {done:?}", world.outside.seed);
+        let result = world.put(node, key, value, limit_ms).await;
+        assert!(matches!(result, Some(Ok(()))), "seed {}: {key}: {result:?}", world.outside.seed);
     }
 }
 
-/// The bounds of the ranges that a store has.
+/// Returns the ID and start key of each range on `node`.
 fn ranges(world: &World, node: usize) -> Vec<(u64, Vec<u8>)> {
-    let ranges = world.store(node).expect("it runs").ranges();
+    let ranges = world.store(node).expect("node is running").ranges();
     ranges.iter().map(|range| (range.range, range.start.to_vec())).collect()
 }
 
-/// All stores have the same ranges with the same content.
-async fn assert_equal(world: &World) {
+/// Asserts that all stores converge to the same ranges and contents.
+async fn assert_converged(world: &World) {
     world.sleep(2_000).await;
     let (expected, bounds) = (content(&world.machines[0].engine), ranges(world, 0));
     for node in 1..world.ids.len() {
@@ -46,21 +48,21 @@ async fn assert_equal(world: &World) {
 }
 
 #[test]
-fn nobody_notices_a_split() {
+fn split_does_not_interrupt_service() {
     for seed in 0..20 {
-        let world = World::new(seed, Faults::default());
+        let world = World::new(seed, StoreTestingKnobs::default());
         world.run(async {
-            let leader = world.up().await;
+            let leader = world.start_all().await;
             write_all(&world, leader, "1", 1_000).await;
-            let lease = world.store(leader).expect("it runs").lease(FIRST_RANGE);
+            let lease = world.store(leader).expect("node is running").lease(FIRST_RANGE);
             for at in SPLITS {
                 assert!(world.split(leader, &[at]).await, "seed {seed}: {at}");
                 assert_eq!(world.serving(), [leader], "seed {seed}: {at}");
-                // As fast as before: nobody is elected.
+                // Writes are as fast as before, because no election is needed.
                 write_all(&world, leader, at, 20).await;
             }
-            assert_eq!(world.store(leader).expect("it runs").lease(FIRST_RANGE), lease);
-            assert_equal(&world).await;
+            assert_eq!(world.store(leader).expect("node is running").lease(FIRST_RANGE), lease);
+            assert_converged(&world).await;
             assert_eq!(ranges(&world, leader).len(), SPLITS.len() + 1);
             assert_eq!(world.serving(), [leader], "seed {seed}: an idle leader keeps its leases");
         });
@@ -71,13 +73,14 @@ fn nobody_notices_a_split() {
 fn a_leader_of_many_ranges_is_replaced_in_all_of_them_within_a_second() {
     let mut longest = 0;
     for seed in 0..40 {
-        let world = World::new(seed, Faults::default());
+        let world = World::new(seed, StoreTestingKnobs::default());
         world.run(async {
-            let leader = world.up().await;
+            let leader = world.start_all().await;
             assert!(world.split(leader, &SPLITS).await);
-            // Under way in all ranges: the followers do not have the same.
+            // Start writes in all ranges, so that the followers' logs differ when the leader
+            // crashes.
             for (at, key) in KEYS.iter().enumerate() {
-                let store = world.store(leader).expect("it runs");
+                let store = world.store(leader).expect("node is running");
                 let put = async move { drop(support::put(&store, key, "1").await) };
                 world.spawn(leader, put);
                 if at % 2 == seed as usize % 2 {
@@ -85,364 +88,380 @@ fn a_leader_of_many_ranges_is_replaced_in_all_of_them_within_a_second() {
                 }
             }
             world.crash(leader);
-            let (next, took) = world.leader(3_000).await;
-            longest = longest.max(took);
+            let (next, elapsed) = world.wait_for_leader(3_000).await;
+            longest = longest.max(elapsed);
             write_all(&world, next, "2", 1_000).await;
             world.start(leader).await;
-            assert_equal(&world).await;
+            assert_converged(&world).await;
         });
     }
     assert!(longest <= 1_000, "the longest outage was {longest} ms");
 }
 
 #[test]
-fn all_leases_move_together_within_a_tenth_of_a_second() {
+fn all_leases_move_together_within_100_ms() {
     for seed in 0..30 {
-        let world = World::new(seed, Faults::default());
+        let world = World::new(seed, StoreTestingKnobs::default());
         world.run(async {
-            let old = world.up().await;
+            let old = world.start_all().await;
             assert!(world.split(old, &SPLITS).await);
             write_all(&world, old, "1", 1_000).await;
             world.sleep(300).await;
-            let (to, begun) = ((old + 1 + seed as usize % 2) % 3, world.now_ms());
-            world.store(old).expect("it runs").cede(FIRST_RANGE, world.ids[to]).await.expect("it leads");
-            let next = world.replaced(old, 1_000).await;
-            let gap = world.now_ms() - begun;
+            let (to, start_ms) = ((old + 1 + seed as usize % 2) % 3, world.now_ms());
+            world
+                .store(old)
+                .expect("node is running")
+                .transfer_leadership(FIRST_RANGE, world.ids[to])
+                .await
+                .expect("node is the leader");
+            let next = world.wait_for_new_leader(old, 1_000).await;
+            let gap = world.now_ms() - start_ms;
             assert!(next == to && gap <= 100, "seed {seed}: {next} serves after {gap} ms");
             write_all(&world, next, "2", 100).await;
         });
     }
 }
 
-/// Another range is given away alone: it comes back, and nobody notices but who writes there.
+/// Transfers the leadership of a single range other than the lease range. Leadership returns to the
+/// leaseholder, and only writes to that range are delayed.
 #[test]
-fn a_range_that_went_astray_comes_back() {
+fn range_leadership_returns_to_the_leaseholder() {
     for seed in 0..30 {
-        let world = World::new(seed, Faults::default());
+        let world = World::new(seed, StoreTestingKnobs::default());
         world.run(async {
-            let leader = world.up().await;
+            let leader = world.start_all().await;
             assert!(world.split(leader, &SPLITS).await);
             write_all(&world, leader, "1", 1_000).await;
             world.sleep(300).await;
-            let store = world.store(leader).expect("it runs");
-            let astray = store.ranges().find(b"g").expect("it is here").range;
+            let store = world.store(leader).expect("node is running");
+            let moved = store.ranges().find(b"g").expect("range exists").range;
             let to = (leader + 1 + seed as usize % 2) % 3;
-            store.cede(astray, world.ids[to]).await.expect("it leads");
+            store.transfer_leadership(moved, world.ids[to]).await.expect("node is the leader");
             for _ in 0..200 {
                 world.sleep(1).await;
                 assert_eq!(world.serving(), [leader], "seed {seed}");
             }
             write_all(&world, leader, "2", 1_000).await;
-            // Also where its leader does not reach the first one's: over the third.
-            store.cede(astray, world.ids[to]).await.expect("it leads");
+            // If the range's leader cannot reach the leaseholder, leadership is colocated by way of
+            // the third store.
+            store.transfer_leadership(moved, world.ids[to]).await.expect("node is the leader");
             world.cut(leader, to);
             world.cut(to, leader);
             world.sleep(1_500).await;
-            let (next, _) = world.leader(1_000).await;
+            let (next, _) = world.wait_for_leader(1_000).await;
             write_all(&world, next, "3", 2_000).await;
         });
     }
 }
 
-/// A store is cut off while ranges are split and written to, and has to get each of them.
-fn misses_splits(seed: u64, faults: Faults) {
+/// Isolates a store while ranges are split and written to, then checks that it receives every
+/// range.
+fn run_missed_splits(seed: u64, faults: StoreTestingKnobs) {
     let mut world = World::new(seed, faults);
     (world.config.flush_keys, world.config.log_bytes_for_followers) = (40, 2 << 10);
     world.run(async {
-        let leader = world.up().await;
+        let leader = world.start_all().await;
         write_all(&world, leader, "1", 1_000).await;
-        let off = (leader + 1) % 3;
+        let lagging = (leader + 1) % 3;
         assert!(world.split(leader, &SPLITS[..1]).await);
         world.sleep(200).await;
-        world.isolate(off);
-        // Some of the ranges are written to so much that their logs do not help any more.
+        world.isolate(lagging);
+        // Some ranges receive so many writes that their logs are truncated and the store needs
+        // snapshots.
         assert!(world.split(leader, &SPLITS[1..3]).await);
         if seed.is_multiple_of(2) {
             assert!(world.split(leader, &SPLITS[3..4]).await);
         } else {
-            assert!(world.split_apart(leader, &SPLITS[3..4]).await);
+            assert!(world.split_new_shard(leader, &SPLITS[3..4]).await);
         }
         for number in 0..200 {
             let key = KEYS[number * 7 % (2 + seed as usize % 4)];
-            world.server_of(key, 1_000).await;
-            let done = world.put(leader, key, &number.to_string(), 1_000).await;
-            assert!(matches!(done, Some(Ok(()))), "seed {seed}: {done:?}");
+            world.wait_for_leaseholder(key, 1_000).await;
+            let result = world.put(leader, key, &number.to_string(), 1_000).await;
+            assert!(matches!(result, Some(Ok(()))), "seed {seed}: {result:?}");
         }
-        world.store(leader).expect("it runs").flush().await.expect("flushes");
+        world.store(leader).expect("node is running").flush().await.expect("flushes");
         assert!(world.split(leader, &SPLITS[4..]).await);
         if seed.is_multiple_of(3) {
-            world.crash(off);
-            world.start(off).await;
+            world.crash(lagging);
+            world.start(lagging).await;
         }
         world.network.heal();
         if seed % 3 == 1 {
-            // In the midst of it.
-            world.machines[off].env.crash_after_operations(SimRng::stream(seed, "crash").below(60) as u32);
+            // Crash the store while it catches up.
+            world.machines[lagging]
+                .env
+                .crash_after_operations(SimRng::stream(seed, "crash").below(60) as u32);
         }
         for _ in 0..40 {
             world.sleep(100).await;
-            if world.store(off).is_none() {
-                world.machines[off].env.crash_after_operations(u32::MAX);
-                world.start(off).await;
+            if world.store(lagging).is_none() {
+                world.machines[lagging].env.crash_after_operations(u32::MAX);
+                world.start(lagging).await;
             }
         }
-        world.calm();
+        world.clear_faults();
         for key in KEYS {
-            let next = world.server_of(key, 3_000).await;
-            let done = world.put(next, key, "last", 1_000).await;
-            assert!(matches!(done, Some(Ok(()))), "seed {seed}: {key}: {done:?}");
+            let next = world.wait_for_leaseholder(key, 3_000).await;
+            let result = world.put(next, key, "last", 1_000).await;
+            assert!(matches!(result, Some(Ok(()))), "seed {seed}: {key}: {result:?}");
         }
-        assert_equal(&world).await;
+        assert_converged(&world).await;
         for key in KEYS {
-            assert_eq!(read(&*world.machines[off].engine, key).as_deref(), Some("last"), "seed {seed}");
+            assert_eq!(read(&*world.machines[lagging].engine, key).as_deref(), Some("last"), "seed {seed}");
         }
     });
 }
 
 #[test]
 fn a_store_that_missed_splits_gets_each_range() {
-    (0..30).for_each(|seed| misses_splits(seed, Faults::default()));
+    (0..30).for_each(|seed| run_missed_splits(seed, StoreTestingKnobs::default()));
 }
 
 #[test]
-fn a_planted_snapshot_over_the_keys_of_a_neighbour_is_found() {
-    let faults = Faults { overlapping_snapshots: true, ..Faults::default() };
-    assert!((0..120).any(|seed| std::panic::catch_unwind(|| misses_splits(seed, faults)).is_err()));
+fn detects_injected_overlapping_snapshot() {
+    let faults = StoreTestingKnobs { overlapping_snapshots: true, ..StoreTestingKnobs::default() };
+    assert!((0..120).any(|seed| std::panic::catch_unwind(|| run_missed_splits(seed, faults)).is_err()));
 }
 
-/// A store has missed a split, and the leader dies before it has both parts: it votes in the one that it lacks. In some runs it
-/// crashes about then, and finds its votes in the log.
+/// A store misses a split, and the leader dies before the store has both halves. The store must
+/// vote in the range that it lacks. For some seeds it also crashes around that time and must
+/// recover its votes from the log.
 #[test]
 fn a_store_votes_in_a_range_that_it_lacks() {
     for seed in 0..24 {
-        let mut world = World::new(seed, Faults::default());
+        let mut world = World::new(seed, StoreTestingKnobs::default());
         (world.config.flush_keys, world.config.log_bytes_for_followers) = (12, 128);
         world.run(async {
-            let leader = world.up().await;
-            let (off, third) = ((leader + 1) % 3, (leader + 2) % 3);
+            let leader = world.start_all().await;
+            let (lagging, third) = ((leader + 1) % 3, (leader + 2) % 3);
             world.sleep(200).await;
-            world.isolate(off);
+            world.isolate(lagging);
             assert!(world.split(leader, &["k", "t"]).await);
             for round in 0..8 {
                 write_all(&world, leader, &round.to_string(), 1_000).await;
             }
             for node in [leader, third] {
-                world.store(node).expect("it runs").flush().await.expect("flushes");
+                world.store(node).expect("node is running").flush().await.expect("flushes");
             }
             world.crash(leader);
             world.network.heal();
             if seed % 4 != 0 {
-                let store = world.store(off).expect("it runs");
+                let store = world.store(lagging).expect("node is running");
                 while store.ranges().find(b"k").is_some_and(|range| range.range == FIRST_RANGE) {
                     world.sleep(1).await;
                 }
                 drop(store);
                 world.sleep(seed).await;
-                world.crash(off);
-                world.start(off).await;
+                world.crash(lagging);
+                world.start(lagging).await;
             }
-            let (next, _) = world.leader(3_000).await;
+            let (next, _) = world.wait_for_leader(3_000).await;
             for key in KEYS {
                 assert_eq!(read(&*world.machines[next].engine, key).as_deref(), Some("7"), "seed {seed}");
             }
             write_all(&world, next, "last", 1_000).await;
             world.start(leader).await;
-            assert_equal(&world).await;
+            assert_converged(&world).await;
         });
     }
 }
 
-/// A store whose replica was removed has forgotten what it acknowledged: it does not elect one that has missed all that.
+/// A store whose replica was removed has forgotten the entries that it acknowledged. Its vote could
+/// elect a replica that lacks them.
 #[test]
-fn a_store_does_not_vote_in_a_range_that_it_had() {
+fn store_does_not_vote_in_a_range_it_was_removed_from() {
     for seed in 0..4 {
-        let mut world = World::new(seed, Faults::default());
+        let mut world = World::new(seed, StoreTestingKnobs::default());
         (world.config.flush_keys, world.config.log_bytes_for_followers) = (12, 128);
         world.run(async {
-            let leader = world.up().await;
-            let (off, stale) = ((leader + 1) % 3, (leader + 2) % 3);
+            let leader = world.start_all().await;
+            let (lagging, stale) = ((leader + 1) % 3, (leader + 2) % 3);
             world.sleep(200).await;
-            world.isolate(off);
+            world.isolate(lagging);
             assert!(world.split(leader, &["f"]).await);
             assert!(world.split(leader, &["k"]).await);
             for round in 0..8 {
                 write_all(&world, leader, &round.to_string(), 1_000).await;
             }
-            let store = world.store(leader).expect("it runs");
+            let store = world.store(leader).expect("node is running");
             store.flush().await.expect("flushes");
             world.network.heal();
-            while ranges(&world, off).len() < 3 {
+            while ranges(&world, lagging).len() < 3 {
                 world.sleep(1).await;
             }
             world.sleep(500).await;
             world.isolate(stale);
-            let right = store.ranges().find(b"l").expect("it is here").range;
-            store.change_voters(right, &[world.ids[leader]]).await.expect("it leads");
-            store.remove_replica(right, world.ids[off]).await.expect("it leads");
+            let right = store.ranges().find(b"l").expect("range exists").range;
+            store.change_voters(right, &[world.ids[leader]]).await.expect("node is the leader");
+            store.remove_replica(right, world.ids[lagging]).await.expect("node is the leader");
             world.sleep(500).await;
-            assert_eq!(ranges(&world, off).len(), 2, "seed {seed}");
+            assert_eq!(ranges(&world, lagging).len(), 2, "seed {seed}");
             world.crash(leader);
             world.network.heal();
             world.sleep(3_000).await;
-            let store = world.store(stale).expect("it runs");
-            assert!(store.progress(right).await.is_none(), "seed {seed}: it leads");
+            let store = world.store(stale).expect("node is running");
+            assert!(store.progress(right).await.is_none(), "seed {seed}: the stale replica was elected");
         });
     }
 }
 
-/// Nor does it get that replica back, empty of what it had acknowledged, from a leader that has heard of nothing since.
+/// A stale leader must not recreate a removed replica, which would lack the entries that it had
+/// acknowledged.
 #[test]
-fn a_replica_that_was_removed_does_not_come_back() {
+fn stale_leader_cannot_recreate_a_removed_replica() {
     for seed in 0..8 {
-        let mut world = World::new(seed, Faults::default());
+        let mut world = World::new(seed, StoreTestingKnobs::default());
         (world.config.flush_keys, world.config.log_bytes_for_followers) = (12, 128);
         world.run(async {
-            let stale = world.up().await;
-            let (off, next) = ((stale + 1) % 3, (stale + 2) % 3);
+            let stale = world.start_all().await;
+            let (lagging, next) = ((stale + 1) % 3, (stale + 2) % 3);
             world.sleep(200).await;
-            // From now on the first leader would send it a snapshot.
-            world.isolate(off);
+            // After this, the first leader can only catch this store up with a snapshot.
+            world.isolate(lagging);
             for round in 0..8 {
                 write_all(&world, stale, &round.to_string(), 1_000).await;
             }
-            world.store(stale).expect("it runs").flush().await.expect("flushes");
+            world.store(stale).expect("node is running").flush().await.expect("flushes");
             world.network.heal();
             world.isolate(stale);
-            assert_eq!(world.replaced(stale, 3_000).await, next, "seed {seed}");
+            assert_eq!(world.wait_for_new_leader(stale, 3_000).await, next, "seed {seed}");
             if seed % 2 == 0 {
                 assert!(world.split(next, &["k"]).await, "seed {seed}");
             }
-            let store = world.store(next).expect("it runs");
+            let store = world.store(next).expect("node is running");
             for range in store.ranges().iter().rev() {
-                store.change_voters(range.range, &[world.ids[next]]).await.expect("it leads");
-                store.remove_replica(range.range, world.ids[off]).await.expect("it leads");
+                store.change_voters(range.range, &[world.ids[next]]).await.expect("node is the leader");
+                store.remove_replica(range.range, world.ids[lagging]).await.expect("node is the leader");
             }
             write_all(&world, next, "new", 1_000).await;
             world.sleep(500).await;
-            assert_eq!(ranges(&world, off), [], "seed {seed}");
+            assert_eq!(ranges(&world, lagging), [], "seed {seed}");
             if seed % 4 < 2 {
-                world.crash(off);
-                world.start(off).await;
+                world.crash(lagging);
+                world.start(lagging).await;
             }
             world.network.heal();
             world.isolate(next);
-            assert!(!world.two_serve(3_000).await, "seed {seed}");
-            assert_eq!(ranges(&world, off), [], "seed {seed}");
-            // Another replica may come.
+            assert!(!world.leases_overlap(3_000).await, "seed {seed}");
+            assert_eq!(ranges(&world, lagging), [], "seed {seed}");
+            // Adding a new replica on that store still works.
             world.network.heal();
             for range in store.ranges().iter() {
-                store.add_learner(range.range, world.ids[off]).await.expect("it leads");
+                store.add_learner(range.range, world.ids[lagging]).await.expect("node is the leader");
             }
             world.sleep(2_000).await;
-            assert_eq!(read(&*world.machines[off].engine, "z").as_deref(), Some("new"), "seed {seed}");
+            assert_eq!(read(&*world.machines[lagging].engine, "z").as_deref(), Some("new"), "seed {seed}");
         });
     }
 }
 
 #[test]
-fn a_crash_at_each_step_of_a_removal_is_recovered_from() {
+fn replica_removal_recovers_from_a_crash_at_each_step() {
     for operation in 0..24 {
-        let world = World::new(operation, Faults::default());
+        let world = World::new(operation, StoreTestingKnobs::default());
         world.run(async {
-            let leader = world.up().await;
-            let (off, third) = ((leader + 1) % 3, (leader + 2) % 3);
+            let leader = world.start_all().await;
+            let (lagging, third) = ((leader + 1) % 3, (leader + 2) % 3);
             write_all(&world, leader, "1", 1_000).await;
-            let store = world.store(leader).expect("it runs");
+            let store = world.store(leader).expect("node is running");
             let voters = [world.ids[leader], world.ids[third]];
-            store.change_voters(FIRST_RANGE, &voters).await.expect("it leads");
+            store.change_voters(FIRST_RANGE, &voters).await.expect("node is the leader");
             world.sleep(100).await;
-            world.machines[off].env.crash_after_operations(operation as u32 / 2);
-            store.remove_replica(FIRST_RANGE, world.ids[off]).await.expect("it leads");
+            world.machines[lagging].env.crash_after_operations(operation as u32 / 2);
+            store.remove_replica(FIRST_RANGE, world.ids[lagging]).await.expect("node is the leader");
             world.sleep(100).await;
-            world.calm();
-            world.crash(off);
-            world.start(off).await;
+            world.clear_faults();
+            world.crash(lagging);
+            world.start(lagging).await;
             world.sleep(6_000).await;
-            assert_eq!(ranges(&world, off), [], "operation {operation}");
-            store.add_learner(FIRST_RANGE, world.ids[off]).await.expect("it leads");
-            assert_equal(&world).await;
+            assert_eq!(ranges(&world, lagging), [], "operation {operation}");
+            store.add_learner(FIRST_RANGE, world.ids[lagging]).await.expect("node is the leader");
+            assert_converged(&world).await;
         });
     }
 }
 
-/// Removes a range's replica from a node, which leaves its votes to the two others.
-async fn take_from(world: &World, leader: usize, key: &str, node: usize) {
-    let store = world.store(leader).expect("it runs");
-    let range = store.ranges().find(key.as_bytes()).expect("it is here").range;
+/// Makes the other nodes the voters of the range that contains `key`, then removes its replica from
+/// `node`.
+async fn remove_replica_from(world: &World, leader: usize, key: &str, node: usize) {
+    let store = world.store(leader).expect("node is running");
+    let range = store.ranges().find(key.as_bytes()).expect("range exists").range;
     let others: Vec<u64> = world.ids.iter().copied().filter(|id| *id != world.ids[node]).collect();
-    store.change_voters(range, &others).await.expect("it leads");
-    store.remove_replica(range, world.ids[node]).await.expect("it leads");
+    store.change_voters(range, &others).await.expect("node is the leader");
+    store.remove_replica(range, world.ids[node]).await.expect("node is the leader");
 }
 
 #[test]
-fn other_ranges_go_on_while_a_removal_waits_for_a_flush() {
-    let world = World::new(1, Faults::default());
+fn other_ranges_progress_while_a_removal_waits_for_a_flush() {
+    let world = World::new(1, StoreTestingKnobs::default());
     world.run(async {
-        let leader = world.up().await;
-        let (off, third) = ((leader + 1) % 3, (leader + 2) % 3);
-        assert!(world.split_apart(leader, &["p"]).await);
+        let leader = world.start_all().await;
+        let (lagging, third) = ((leader + 1) % 3, (leader + 2) % 3);
+        assert!(world.split_new_shard(leader, &["p"]).await);
         world.sleep(300).await;
-        world.stalls[off].flushes.shut();
-        take_from(&world, leader, "p", off).await;
+        world.stalls[lagging].flushes.close();
+        remove_replica_from(&world, leader, "p", lagging).await;
         world.sleep(100).await;
-        // Nothing is committed without that store now.
+        // From here on, every commit needs the store whose flush is stalled.
         world.isolate(third);
         world.write(leader, "1").await;
-        assert_eq!(ranges(&world, off).len(), 2, "it is not remembered for good yet");
-        world.stalls[off].flushes.open();
+        assert_eq!(ranges(&world, lagging).len(), 2, "the replica tombstone is not durable yet");
+        world.stalls[lagging].flushes.open();
         world.sleep(100).await;
-        assert_eq!(ranges(&world, off).len(), 1);
+        assert_eq!(ranges(&world, lagging).len(), 1);
     });
 }
 
-/// Fills forty segments by writes to the first range. The logs of the nodes that are there keep the sixteen that are for followers, and hardly more.
+/// Fills 40 log segments with writes to the first range. Asserts that the reachable nodes keep
+/// little more than the 16 segments retained for followers.
 async fn assert_log_is_bounded(world: &World, leader: usize, other: usize) {
     let (seed, value) = (world.outside.seed, "x".repeat(12_000));
     let live = |node: usize| {
-        let store = world.store(node).expect("it runs");
+        let store = world.store(node).expect("node is running");
         cairn_raft::segment::list(&*store.env().disk).expect("readable").live
     };
     for _ in 0..4 {
         for _ in 0..40 {
-            let done = world.put(leader, "a", &value, 1_000).await;
-            assert!(matches!(done, Some(Ok(()))), "seed {seed}: {done:?}");
+            let result = world.put(leader, "a", &value, 1_000).await;
+            assert!(matches!(result, Some(Ok(()))), "seed {seed}: {result:?}");
         }
         for node in [leader, other] {
-            world.store(node).expect("it runs").flush().await.expect("flushes");
+            world.store(node).expect("node is running").flush().await.expect("flushes");
             assert!(live(node).len() <= 20, "seed {seed}: {node} keeps {:?}", live(node));
         }
     }
     assert!(!live(leader).contains(&10), "seed {seed}: too little was written");
 }
 
-/// To most ranges nothing happens, and of one a follower lacks a single entry.
+/// Most ranges are idle, and in one range a follower lacks a single entry.
 #[test]
-fn neither_an_idle_range_nor_one_whose_follower_is_away_pins_the_log() {
+fn idle_range_or_unreachable_follower_does_not_pin_the_log() {
     for seed in 0..3 {
-        let world = World::new(seed, Faults::default());
+        let world = World::new(seed, StoreTestingKnobs::default());
         world.run(async {
-            let leader = world.up().await;
-            let (off, third) = ((leader + 1) % 3, (leader + 2) % 3);
+            let leader = world.start_all().await;
+            let (lagging, third) = ((leader + 1) % 3, (leader + 2) % 3);
             assert!(world.split(leader, &SPLITS).await);
             write_all(&world, leader, "1", 1_000).await;
             world.sleep(300).await;
-            world.isolate(off);
-            let done = world.put(leader, "g", "missed", 1_000).await;
-            assert!(matches!(done, Some(Ok(()))), "seed {seed}: {done:?}");
+            world.isolate(lagging);
+            let result = world.put(leader, "g", "missed", 1_000).await;
+            assert!(matches!(result, Some(Ok(()))), "seed {seed}: {result:?}");
             assert_log_is_bounded(&world, leader, third).await;
             world.network.heal();
             world.sleep(3_000).await;
-            assert_equal(&world).await;
-            assert_eq!(read(&*world.machines[off].engine, "g").as_deref(), Some("missed"), "seed {seed}");
+            assert_converged(&world).await;
+            assert_eq!(read(&*world.machines[lagging].engine, "g").as_deref(), Some("missed"), "seed {seed}");
         });
     }
 }
 
 #[test]
-fn a_follower_gets_more_of_the_log_than_is_read_back_at_once() {
-    let world = World::new(0, Faults::default());
+fn follower_catches_up_on_more_log_than_the_read_back_limit() {
+    let world = World::new(0, StoreTestingKnobs::default());
     world.run(async {
-        let leader = world.up().await;
+        let leader = world.start_all().await;
         assert!(world.split(leader, &SPLITS).await);
         write_all(&world, leader, "1", 1_000).await;
         world.sleep(300).await;
@@ -452,29 +471,33 @@ fn a_follower_gets_more_of_the_log_than_is_read_back_at_once() {
         }
         world.network.heal();
         world.sleep(3_000).await;
-        assert_equal(&world).await;
+        assert_converged(&world).await;
     });
 }
 
-/// Its last entry can be neither applied nor dropped, at its leader and at a learner: it outlives its segment, and a crash.
+/// The range's last entry can be neither applied nor dropped, on the leader or on a learner. It
+/// must survive both the release of its segment and a crash.
 #[test]
 fn a_range_without_a_quorum_does_not_pin_the_log() {
     for seed in 0..4 {
-        let world = World::new(seed, Faults::default());
+        let world = World::new(seed, StoreTestingKnobs::default());
         world.run(async {
-            let leader = world.up().await;
-            let (off, third) = ((leader + 1) % 3, (leader + 2) % 3);
-            assert!(world.split_apart(leader, &["t"]).await);
+            let leader = world.start_all().await;
+            let (lagging, third) = ((leader + 1) % 3, (leader + 2) % 3);
+            assert!(world.split_new_shard(leader, &["t"]).await);
             world.sleep(300).await;
-            let store = world.store(leader).expect("it runs");
-            let right = store.ranges().find(b"z").expect("it is here").range;
-            store.change_voters(right, &[world.ids[leader], world.ids[off]]).await.expect("it leads");
+            let store = world.store(leader).expect("node is running");
+            let right = store.ranges().find(b"z").expect("range exists").range;
+            store
+                .change_voters(right, &[world.ids[leader], world.ids[lagging]])
+                .await
+                .expect("node is the leader");
             drop(store);
             write_all(&world, leader, "1", 1_000).await;
             world.sleep(300).await;
-            world.isolate(off);
-            let done = world.put(leader, "z", "late", 50).await;
-            assert!(done.is_none(), "seed {seed}: {done:?}");
+            world.isolate(lagging);
+            let result = world.put(leader, "z", "late", 50).await;
+            assert!(result.is_none(), "seed {seed}: {result:?}");
             assert_log_is_bounded(&world, leader, third).await;
             if seed % 2 == 0 {
                 for node in [leader, third] {
@@ -484,233 +507,238 @@ fn a_range_without_a_quorum_does_not_pin_the_log() {
             }
             world.network.heal();
             world.sleep(3_000).await;
-            world.server_of("z", 3_000).await;
-            assert_equal(&world).await;
-            assert_eq!(read(&*world.machines[off].engine, "z").as_deref(), Some("late"), "seed {seed}");
+            world.wait_for_leaseholder("z", 3_000).await;
+            assert_converged(&world).await;
+            assert_eq!(read(&*world.machines[lagging].engine, "z").as_deref(), Some("late"), "seed {seed}");
         });
     }
 }
 
-/// A store has missed a split, and of the other two one dies before anything is committed in the new range.
+/// A store misses a split, and one of the other two dies before anything is committed in the new
+/// range.
 #[test]
-fn a_range_that_has_applied_nothing_is_sent_as_it_is() {
+fn snapshot_of_a_range_with_no_applied_entries() {
     let mut unapplied = 0;
     for seed in 0..16 {
-        let mut world = World::new(seed, Faults::default());
+        let mut world = World::new(seed, StoreTestingKnobs::default());
         (world.config.flush_keys, world.config.log_bytes_for_followers) = (12, 128);
         world.run(async {
-            let leader = world.up().await;
-            let (off, third) = ((leader + 1) % 3, (leader + 2) % 3);
+            let leader = world.start_all().await;
+            let (lagging, third) = ((leader + 1) % 3, (leader + 2) % 3);
             world.sleep(200).await;
-            world.isolate(off);
+            world.isolate(lagging);
             for round in 0..8 {
                 write_all(&world, leader, &round.to_string(), 1_000).await;
             }
-            let store = world.store(leader).expect("it runs");
+            let store = world.store(leader).expect("node is running");
             store.flush().await.expect("flushes");
-            store.split(&bytes::Bytes::from_static(b"k")).await.expect("it leads");
+            store.split(&bytes::Bytes::from_static(b"k")).await.expect("node is the leader");
             world.crash(third);
             world.sleep(100).await;
-            let right = store.ranges().find(b"l").expect("it is here").range;
+            let right = store.ranges().find(b"l").expect("range exists").range;
             unapplied += u32::from(store.applied(right).expect("readable") == Some(0));
             drop(store);
             if seed % 2 == 0 {
-                // Then it has to be elected there.
+                // After the restart, this store must win an election in the new range.
                 world.crash(leader);
                 world.start(leader).await;
             }
             world.network.heal();
             world.sleep(2_000).await;
-            let (next, _) = world.leader(1_000).await;
+            let (next, _) = world.wait_for_leader(1_000).await;
             write_all(&world, next, "last", 1_000).await;
-            world.crash(off);
-            world.start(off).await;
+            world.crash(lagging);
+            world.start(lagging).await;
             world.start(third).await;
-            assert_equal(&world).await;
+            assert_converged(&world).await;
         });
     }
     assert!(unapplied > 8, "only in {unapplied} runs was nothing applied");
 }
 
-/// A store that has applied a split and not flushed it gets one of the parts by a snapshot, and crashes meanwhile: the split must
-/// not be applied again behind that.
+/// A store has applied a split but not flushed it. It then receives a snapshot of one half and
+/// crashes. Recovery must not replay the split on top of the snapshot.
 #[test]
 fn a_split_is_flushed_before_a_snapshot_of_its_parts() {
     for seed in 0..120 {
-        let mut world = World::new(seed, Faults::default());
+        let mut world = World::new(seed, StoreTestingKnobs::default());
         world.config.log_bytes_for_followers = 2 << 10;
         world.run(async {
-            let leader = world.up().await;
+            let leader = world.start_all().await;
             assert!(world.split(leader, &["k"]).await);
             write_all(&world, leader, "1", 1_000).await;
             world.sleep(200).await;
-            let off = (leader + 1) % 3;
-            world.isolate(off);
+            let lagging = (leader + 1) % 3;
+            world.isolate(lagging);
             let part = if seed % 2 == 0 { "a" } else { "z" };
             for number in 0..100 {
-                let done = world.put(leader, part, &number.to_string(), 1_000).await;
-                assert!(matches!(done, Some(Ok(()))), "seed {seed}: {done:?}");
+                let result = world.put(leader, part, &number.to_string(), 1_000).await;
+                assert!(matches!(result, Some(Ok(()))), "seed {seed}: {result:?}");
             }
-            world.store(leader).expect("it runs").flush().await.expect("flushes");
+            world.store(leader).expect("node is running").flush().await.expect("flushes");
             world.network.heal();
-            world.machines[off].env.crash_after_operations(seed as u32 / 2);
+            world.machines[lagging].env.crash_after_operations(seed as u32 / 2);
             for _ in 0..30 {
                 world.sleep(100).await;
-                if world.store(off).is_none() {
-                    world.start(off).await;
+                if world.store(lagging).is_none() {
+                    world.start(lagging).await;
                 }
             }
-            world.calm();
-            let (next, _) = world.leader(3_000).await;
+            world.clear_faults();
+            let (next, _) = world.wait_for_leader(3_000).await;
             write_all(&world, next, "last", 1_000).await;
-            assert_equal(&world).await;
+            assert_converged(&world).await;
         });
     }
 }
 
-/// Recovery does a snapshot again whose marker has not ended, and so the splits behind it: the ranges that they made must not forget their logs.
+/// Recovery redoes a snapshot whose redo marker is still open, and therefore also the splits that
+/// followed it. The ranges created by those splits must keep their logs.
 #[test]
-fn a_split_right_behind_a_snapshot_outlives_a_crash() {
+fn split_right_after_a_snapshot_survives_a_crash() {
     for seed in 0..60 {
-        let mut world = World::new(seed, Faults::default());
+        let mut world = World::new(seed, StoreTestingKnobs::default());
         world.config.log_bytes_for_followers = 1 << 10;
         world.run(async {
-            let leader = world.up().await;
-            let off = (leader + 1) % 3;
-            world.isolate(off);
+            let leader = world.start_all().await;
+            let lagging = (leader + 1) % 3;
+            world.isolate(lagging);
             for number in 0..20 {
                 write_all(&world, leader, &number.to_string(), 1_000).await;
             }
-            world.store(leader).expect("it runs").flush().await.expect("flushes");
+            world.store(leader).expect("node is running").flush().await.expect("flushes");
             world.network.heal();
-            let begun = world.now_ms();
-            while read(&*world.machines[off].engine, "a").is_none() {
-                assert!(world.now_ms() < begun + 5_000, "seed {seed}: no snapshot comes");
+            let start_ms = world.now_ms();
+            while read(&*world.machines[lagging].engine, "a").is_none() {
+                assert!(world.now_ms() < start_ms + 5_000, "seed {seed}: no snapshot arrived");
                 world.sleep(1).await;
             }
-            // A marker that a crash has left stays until the next flush.
-            world.crash(off);
-            world.start(off).await;
+            // A redo marker left by a crash stays open until the next flush.
+            world.crash(lagging);
+            world.start(lagging).await;
             world.sleep(1_000).await;
             assert!(world.split(leader, &["k"]).await);
             world.sleep(200).await;
-            // Only the leader and this store have what is acknowledged now, and the leader dies.
+            // Only the leader and this store have the next acknowledged writes, and the leader then
+            // dies.
             world.isolate((leader + 2) % 3);
             write_all(&world, leader, "split", 1_000).await;
             world.crash(leader);
-            let store = world.store(off).expect("it runs");
-            world.machines[off].env.crash_after_polls(seed % 12);
-            world.spawn(off, async move { drop(store.flush().await) });
+            let store = world.store(lagging).expect("node is running");
+            world.machines[lagging].env.crash_after_polls(seed % 12);
+            world.spawn(lagging, async move { drop(store.flush().await) });
             world.sleep(50).await;
-            world.calm();
-            if world.store(off).is_none() {
-                world.start(off).await;
+            world.clear_faults();
+            if world.store(lagging).is_none() {
+                world.start(lagging).await;
             }
-            let next = world.server_of("z", 5_000).await;
+            let next = world.wait_for_leaseholder("z", 5_000).await;
             assert_eq!(read(&*world.machines[next].engine, "z").as_deref(), Some("split"), "seed {seed}");
         });
     }
 }
 
 #[test]
-fn no_misfortune_among_splits_loses_a_write_or_has_two_serve() {
+fn splits_under_faults_lose_no_write_and_keep_leases_exclusive() {
     let (mut commits, mut splits) = (0, 0);
     for seed in seeds(60) {
         let nodes = if seed % 4 == 3 { 5 } else { 3 };
-        let mut world = World::of(seed, Faults::default(), nodes);
+        let mut world = World::with_nodes(seed, StoreTestingKnobs::default(), nodes);
         world.splits = true;
-        match misfortune(&world, false) {
-            Ok(done) => (commits, splits) = (commits + done.commits, splits + done.splits),
-            Err(what) => panic!("{what}"),
+        match run_nemesis(&world, false) {
+            Ok(result) => (commits, splits) = (commits + result.commits, splits + result.splits),
+            Err(message) => panic!("{message}"),
         }
     }
     assert!(commits > 60 * 15 && splits > 60, "only {commits} writes and {splits} splits were acknowledged");
 }
 
 #[test]
-fn a_planted_leader_of_some_ranges_that_serves_all_is_found() {
-    let faults = Faults { lead_apart: true, ..Faults::default() };
+fn detects_injected_lease_without_colocated_leaders() {
+    let faults = StoreTestingKnobs { lead_apart: true, ..StoreTestingKnobs::default() };
     let found = (0..300).any(|seed| {
         let run = std::panic::AssertUnwindSafe(|| {
             let mut world = World::new(seed, faults);
             world.splits = true;
-            misfortune(&world, false)
+            run_nemesis(&world, false)
         });
         !matches!(std::panic::catch_unwind(run), Ok(Ok(_)))
     });
-    assert!(found, "{faults:?} was not noticed");
+    assert!(found, "{faults:?} was not detected");
 }
 
-/// What is split apart has a lease of its own, which another store can have, and what is split from that goes with it.
+/// A new shard has its own lease, which another store can hold. Ranges split from the shard stay
+/// under that lease.
 #[test]
-fn crews_are_led_by_different_stores() {
+fn shards_are_led_by_different_stores() {
     for seed in 0..12 {
-        let world = World::new(seed, Faults::default());
+        let world = World::new(seed, StoreTestingKnobs::default());
         world.run(async {
-            let leader = world.up().await;
+            let leader = world.start_all().await;
             assert!(world.split(leader, &SPLITS[..1]).await);
             write_all(&world, leader, "1", 1_000).await;
-            let store = world.store(leader).expect("it runs");
-            let before = store.lease(FIRST_RANGE).expect("it leads");
-            assert!(world.split_apart(leader, &["k"]).await, "seed {seed}");
-            let served = [world.server_of("a", 1_000).await, world.server_of("l", 1_000).await];
+            let store = world.store(leader).expect("node is running");
+            let before = store.lease(FIRST_RANGE).expect("node is the leader");
+            assert!(world.split_new_shard(leader, &["k"]).await, "seed {seed}");
+            let served =
+                [world.wait_for_leaseholder("a", 1_000).await, world.wait_for_leaseholder("l", 1_000).await];
             assert_eq!(served, [leader, leader], "seed {seed}");
-            let after = store.lease(FIRST_RANGE).expect("it leads");
+            let after = store.lease(FIRST_RANGE).expect("node is the leader");
             assert!(after.sequence > before.sequence && after.start > before.start, "seed {seed}");
             assert!(world.split(leader, &SPLITS[3..]).await, "seed {seed}");
             write_all(&world, leader, "2", 1_000).await;
-            let right = store.ranges().find(b"l").expect("it is here").range;
-            let command = write("l", store.now().await.expect("it runs"), "never");
+            let right = store.ranges().find(b"l").expect("range exists").range;
+            let command = write("l", store.now().await.expect("node is running"), "never");
             let refused = store.propose(right, after, command).await;
             assert!(matches!(refused, Err(ProposeError::Unavailable(_))), "seed {seed}: {refused:?}");
 
             world.sleep(300).await;
             let to = (leader + 1 + seed as usize % 2) % 3;
-            store.cede(right, world.ids[to]).await.expect("it leads");
+            store.transfer_leadership(right, world.ids[to]).await.expect("node is the leader");
             world.sleep(500).await;
             let (left, right) = (KEYS[..3].iter(), KEYS[3..].iter());
             for (key, node) in left.map(|key| (key, leader)).chain(right.map(|key| (key, to))) {
                 assert_eq!(world.serving_key(key), [node], "seed {seed}: {key}");
-                let done = world.put(node, key, "3", 100).await;
-                assert!(matches!(done, Some(Ok(()))), "seed {seed}: {key}: {done:?}");
+                let result = world.put(node, key, "3", 100).await;
+                assert!(matches!(result, Some(Ok(()))), "seed {seed}: {key}: {result:?}");
             }
-            assert_eq!(store.lease(FIRST_RANGE), Some(after), "seed {seed}: nobody has noticed there");
-            // Nor do they when that one dies.
+            assert_eq!(store.lease(FIRST_RANGE), Some(after), "seed {seed}: the first shard keeps its lease");
+            // The first shard is also unaffected when the other shard's leaseholder dies.
             world.crash(to);
             world.sleep(50).await;
-            let next = world.server_of("l", 3_000).await;
-            let done = world.put(next, "q", "4", 1_000).await;
-            assert!(matches!(done, Some(Ok(()))), "seed {seed}: {done:?}");
+            let next = world.wait_for_leaseholder("l", 3_000).await;
+            let result = world.put(next, "q", "4", 1_000).await;
+            assert!(matches!(result, Some(Ok(()))), "seed {seed}: {result:?}");
             assert_eq!(store.lease(FIRST_RANGE), Some(after), "seed {seed}");
             world.start(to).await;
-            assert_equal(&world).await;
+            assert_converged(&world).await;
         });
     }
 }
 
-/// Of several crews that one store leads another one gets one: in the others nobody notices.
+/// Transfers one of several shards that a store leads. The other shards must be unaffected.
 #[test]
-fn each_crew_moves_by_itself() {
+fn shards_are_transferred_independently() {
     for seed in 0..12 {
-        let world = World::new(seed, Faults::default());
+        let world = World::new(seed, StoreTestingKnobs::default());
         world.run(async {
-            let leader = world.up().await;
+            let leader = world.start_all().await;
             for at in ["f", "p"] {
-                world.server_of(at, 1_000).await;
-                assert!(world.split_apart(leader, &[at]).await, "seed {seed}: {at}");
+                world.wait_for_leaseholder(at, 1_000).await;
+                assert!(world.split_new_shard(leader, &[at]).await, "seed {seed}: {at}");
             }
-            // Two ranges in each.
+            // Give each shard two ranges.
             for at in ["b", "k", "t"] {
-                world.server_of(at, 1_000).await;
+                world.wait_for_leaseholder(at, 1_000).await;
                 assert!(world.split(leader, &[at]).await, "seed {seed}: {at}");
             }
             world.sleep(300).await;
-            let store = world.store(leader).expect("it runs");
+            let store = world.store(leader).expect("node is running");
             let before = KEYS.map(|key| lease_for(&store, key));
             assert!(before.iter().all(Option::is_some), "seed {seed}: {before:?}");
             let (moved, to) = (seed as usize % 3, (leader + 1 + seed as usize % 2) % 3);
-            let (captain, _) = before[2 * moved].expect("it leads");
-            store.cede(captain, world.ids[to]).await.expect("it leads");
+            let (shard_id, _) = before[2 * moved].expect("node is the leader");
+            store.transfer_leadership(shard_id, world.ids[to]).await.expect("node is the leader");
             for _ in 0..200 {
                 world.sleep(1).await;
                 for (at, key) in KEYS.iter().enumerate().filter(|(at, _)| at / 2 != moved) {
@@ -721,253 +749,271 @@ fn each_crew_moves_by_itself() {
             for (at, key) in KEYS.iter().enumerate() {
                 let node = if at / 2 == moved { to } else { leader };
                 assert_eq!(world.serving_key(key), [node], "seed {seed}: {key}");
-                let done = world.put(node, key, "1", 100).await;
-                assert!(matches!(done, Some(Ok(()))), "seed {seed}: {key}: {done:?}");
+                let result = world.put(node, key, "1", 100).await;
+                assert!(matches!(result, Some(Ok(()))), "seed {seed}: {key}: {result:?}");
             }
-            assert_equal(&world).await;
+            assert_converged(&world).await;
         });
     }
 }
 
-/// A lease needs the replicas of its own crew, and no others.
+/// A store can hold a shard's lease if it has replicas of that shard's ranges. It needs no others.
 #[test]
-fn a_store_that_lacks_a_crew_leads_another() {
+fn a_store_that_lacks_a_shard_leads_another() {
     for seed in 0..6 {
-        let world = World::new(seed, Faults::default());
+        let world = World::new(seed, StoreTestingKnobs::default());
         world.run(async {
-            let leader = world.up().await;
-            assert!(world.split_apart(leader, &["k"]).await, "seed {seed}");
+            let leader = world.start_all().await;
+            assert!(world.split_new_shard(leader, &["k"]).await, "seed {seed}");
             world.sleep(300).await;
-            let store = world.store(leader).expect("it runs");
-            let (right, lacks) = (store.ranges().find(b"l").expect("it is here").range, (leader + 1) % 3);
+            let store = world.store(leader).expect("node is running");
+            let (right, without_replica) =
+                (store.ranges().find(b"l").expect("range exists").range, (leader + 1) % 3);
             let voters = [world.ids[leader], world.ids[(leader + 2) % 3]];
-            store.change_voters(right, &voters).await.expect("it leads");
-            store.remove_replica(right, world.ids[lacks]).await.expect("it leads");
+            store.change_voters(right, &voters).await.expect("node is the leader");
+            store.remove_replica(right, world.ids[without_replica]).await.expect("node is the leader");
             world.sleep(500).await;
-            assert_eq!(ranges(&world, lacks).len(), 1, "seed {seed}");
-            store.cede(FIRST_RANGE, world.ids[lacks]).await.expect("it leads");
-            assert_eq!(world.server_of("a", 1_000).await, lacks, "seed {seed}");
+            assert_eq!(ranges(&world, without_replica).len(), 1, "seed {seed}");
+            store
+                .transfer_leadership(FIRST_RANGE, world.ids[without_replica])
+                .await
+                .expect("node is the leader");
+            assert_eq!(world.wait_for_leaseholder("a", 1_000).await, without_replica, "seed {seed}");
         });
     }
 }
 
-/// Whatever a crash leaves of a split apart: all is there, and each key is served by one store.
+/// After a crash at any step, all data is present and each key is served.
 #[test]
-fn a_crash_at_each_step_of_a_split_apart_loses_nothing() {
+fn shard_split_survives_a_crash_at_each_step() {
     let mut splits = 0;
     for operation in 0..40 {
-        let world = World::new(operation, Faults::default());
+        let world = World::new(operation, StoreTestingKnobs::default());
         world.run(async {
-            let leader = world.up().await;
+            let leader = world.start_all().await;
             assert!(world.split(leader, &["k"]).await);
             write_all(&world, leader, "1", 1_000).await;
             let at = if operation % 2 == 0 { "c" } else { "p" };
             if operation % 4 < 2 {
-                // Nobody else hears of it.
+                // Keep the other stores from learning about the split.
                 world.isolate(leader);
             }
             world.machines[leader].env.crash_after_operations(operation as u32 / 2);
-            world.split_apart(leader, &[at]).await;
+            world.split_new_shard(leader, &[at]).await;
             world.sleep(200).await;
-            world.calm();
+            world.clear_faults();
             if world.store(leader).is_none() {
                 world.start(leader).await;
             }
             for key in KEYS {
-                let node = world.server_of(key, 3_000).await;
+                let node = world.wait_for_leaseholder(key, 3_000).await;
                 let found = read(&*world.machines[node].engine, key);
                 assert_eq!(found.as_deref(), Some("1"), "operation {operation}: {key}");
-                let done = world.put(node, key, "2", 1_000).await;
-                assert!(matches!(done, Some(Ok(()))), "operation {operation}: {key}: {done:?}");
+                let result = world.put(node, key, "2", 1_000).await;
+                assert!(matches!(result, Some(Ok(()))), "operation {operation}: {key}: {result:?}");
             }
-            assert_equal(&world).await;
+            assert_converged(&world).await;
             splits += usize::from(ranges(&world, leader).len() == 3);
         });
     }
-    assert!((10..30).contains(&splits), "{splits} of 40 splits came about");
+    assert!((10..30).contains(&splits), "{splits} of 40 splits took effect");
 }
 
-/// A store that is back may not have heard yet of ranges that it has made before: it gives none of them another one's number.
+/// A restarted store may not know yet which ranges it created before the restart. It must not reuse
+/// their IDs.
 #[test]
-fn no_range_gets_the_number_of_another_life() {
-    let world = World::new(1, Faults::default());
+fn range_ids_are_not_reused_after_a_restart() {
+    let world = World::new(1, StoreTestingKnobs::default());
     world.run(async {
-        let leader = world.up().await;
+        let leader = world.start_all().await;
         assert!(world.split(leader, &["k"]).await);
         let number = |key: &str| {
-            let found = world.store(leader).expect("it runs").ranges().find(key.as_bytes()).cloned();
-            found.expect("all keys are here").range
+            let found = world.store(leader).expect("node is running").ranges().find(key.as_bytes()).cloned();
+            found.expect("range exists").range
         };
         let before = number("k");
         world.crash(leader);
         world.start(leader).await;
         world.sleep(1_000).await;
-        let now = world.leader(1_000).await.0;
+        let now = world.wait_for_leader(1_000).await.0;
         if now != leader {
-            let store = world.store(now).expect("it runs");
-            store.cede(FIRST_RANGE, world.ids[leader]).await.expect("it leads");
-            world.replaced(now, 1_000).await;
+            let store = world.store(now).expect("node is running");
+            store.transfer_leadership(FIRST_RANGE, world.ids[leader]).await.expect("node is the leader");
+            world.wait_for_new_leader(now, 1_000).await;
         }
         assert!(world.split(leader, &["p"]).await);
-        assert!(number("p") > before + 1, "{} follows on {before}", number("p"));
+        assert!(number("p") > before + 1, "{} was allocated after {before}", number("p"));
     });
 }
 
 #[test]
-fn no_misfortune_among_crews_loses_a_write_or_has_two_serve() {
+fn shard_splits_under_faults_lose_no_write_and_keep_leases_exclusive() {
     let (mut commits, mut splits) = (0, 0);
     for seed in seeds(40) {
-        let mut world = World::of(seed, Faults::default(), if seed % 4 == 3 { 5 } else { 3 });
-        (world.splits, world.apart) = (true, true);
-        match misfortune(&world, false) {
-            Ok(done) => (commits, splits) = (commits + done.commits, splits + done.splits),
-            Err(what) => panic!("{what}"),
+        let mut world =
+            World::with_nodes(seed, StoreTestingKnobs::default(), if seed % 4 == 3 { 5 } else { 3 });
+        (world.splits, world.shard_splits) = (true, true);
+        match run_nemesis(&world, false) {
+            Ok(result) => (commits, splits) = (commits + result.commits, splits + result.splits),
+            Err(message) => panic!("{message}"),
         }
     }
     assert!(commits > 40 * 15 && splits > 40, "only {commits} writes and {splits} splits were acknowledged");
 }
 
 #[test]
-fn a_planted_lease_that_outlives_a_split_apart_is_found() {
-    let faults = Faults { keep_lease_apart: true, ..Faults::default() };
+fn detects_injected_lease_surviving_a_shard_split() {
+    let faults = StoreTestingKnobs { keep_lease_apart: true, ..StoreTestingKnobs::default() };
     let found = (0..100).any(|seed| {
         let run = std::panic::AssertUnwindSafe(|| {
             let mut world = World::new(seed, faults);
-            (world.splits, world.apart) = (true, true);
-            misfortune(&world, false)
+            (world.splits, world.shard_splits) = (true, true);
+            run_nemesis(&world, false)
         });
         !matches!(std::panic::catch_unwind(run), Ok(Ok(_)))
     });
-    assert!(found, "{faults:?} was not noticed");
+    assert!(found, "{faults:?} was not detected");
 }
 
-/// The captains of the ranges that a store has.
-fn captains(world: &World, node: usize) -> Vec<u64> {
-    world.store(node).expect("it runs").ranges().iter().map(|range| range.captain()).collect()
+/// Returns the shard ID of each range on `node`.
+fn range_shards(world: &World, node: usize) -> Vec<u64> {
+    world.store(node).expect("node is running").ranges().iter().map(|range| range.lease_range()).collect()
 }
 
-/// Ranges that are there make a crew, which ends again, with a crash anywhere: all is there, and each key is served.
+/// Forms a new shard from existing ranges and dissolves it again, with a crash at any step. All
+/// data must be present and each key must be served.
 #[test]
-fn a_crash_at_each_step_of_a_change_of_crews_loses_nothing() {
+fn shard_reassignment_survives_a_crash_at_each_step() {
     let mut ended = 0;
     for operation in 0..40 {
-        let world = World::new(operation, Faults::default());
+        let world = World::new(operation, StoreTestingKnobs::default());
         world.run(async {
-            let leader = world.up().await;
+            let leader = world.start_all().await;
             assert!(world.split(leader, &["k", "p"]).await);
             write_all(&world, leader, "1", 1_000).await;
             world.machines[leader].env.crash_after_operations(operation as u32 * 3);
-            let mut is_done = world.split_apart(leader, &["k"]).await;
-            for (key, to, goes) in [("p", "k", true), ("k", "a", false), ("p", "a", true), ("k", "a", true)] {
+            let mut is_done = world.split_new_shard(leader, &["k"]).await;
+            for (key, to, should_move) in
+                [("p", "k", true), ("k", "a", false), ("p", "a", true), ("k", "a", true)]
+            {
                 world.sleep(50).await;
                 let before = world.store(leader).map(|store| KEYS.map(|key| lease_for(&store, key)));
-                let has_gone = world.regroup(leader, key, to).await;
-                assert!(goes || !has_gone || !is_done, "operation {operation}: a captain goes last");
-                is_done &= has_gone == goes;
-                if let (Some(before), Some(store)) = (before.filter(|_| has_gone), world.store(leader)) {
-                    let lasts =
+                let moved = world.reassign(leader, key, to).await;
+                assert!(
+                    should_move || !moved || !is_done,
+                    "operation {operation}: the lease range must move last"
+                );
+                is_done &= moved == should_move;
+                if let (Some(before), Some(store)) = (before.filter(|_| moved), world.store(leader)) {
+                    let lease_survives =
                         |key: &&str| lease_for(&store, key).is_some_and(|now| before.contains(&Some(now)));
-                    assert!(!KEYS.iter().any(lasts), "operation {operation}: both leases end");
+                    assert!(
+                        !KEYS.iter().any(lease_survives),
+                        "operation {operation}: the leases of both shards must end"
+                    );
                 }
             }
-            world.calm();
+            world.clear_faults();
             if world.store(leader).is_none() {
                 world.start(leader).await;
             }
             world.sleep(1_500).await;
             for key in KEYS {
-                let node = world.server_of(key, 3_000).await;
+                let node = world.wait_for_leaseholder(key, 3_000).await;
                 let found = read(&*world.machines[node].engine, key);
                 assert_eq!(found.as_deref(), Some("1"), "operation {operation}: {key}");
-                let done = world.put(node, key, "2", 1_000).await;
-                assert!(matches!(done, Some(Ok(()))), "operation {operation}: {key}: {done:?}");
+                let result = world.put(node, key, "2", 1_000).await;
+                assert!(matches!(result, Some(Ok(()))), "operation {operation}: {key}: {result:?}");
             }
-            assert_equal(&world).await;
-            assert!((1..3).all(|node| captains(&world, node) == captains(&world, 0)));
-            assert!(!is_done || captains(&world, 0) == [FIRST_RANGE; 3], "operation {operation}");
+            assert_converged(&world).await;
+            assert!((1..3).all(|node| range_shards(&world, node) == range_shards(&world, 0)));
+            assert!(!is_done || range_shards(&world, 0) == [FIRST_RANGE; 3], "operation {operation}");
             ended += u32::from(is_done);
         });
     }
-    assert!((2..38).contains(&ended), "{ended} of 40 crews came and went");
+    assert!((2..38).contains(&ended), "{ended} of 40 shards were created and dissolved");
 }
 
-/// Whether a store takes a lease for fewer keys than the one before had, as it lags in a range that has joined.
-fn forgets_who_has_joined(seed: u64, faults: Faults) -> bool {
+/// Returns true if a store acquires a lease that covers fewer keys than the previous lease, because
+/// it lags in a range that has joined the shard.
+fn lease_omits_joined_range(seed: u64, faults: StoreTestingKnobs) -> bool {
     let mut world = World::new(seed, faults);
     (world.config.flush_keys, world.config.log_bytes_for_followers) = (40, 2 << 10);
     world.run(async {
-        let leader = world.up().await;
-        assert!(world.split_apart(leader, &["k"]).await);
+        let leader = world.start_all().await;
+        assert!(world.split_new_shard(leader, &["k"]).await);
         world.sleep(300).await;
-        let (store, off) = (world.store(leader).expect("it runs"), (leader + 1) % 3);
-        world.isolate(off);
-        // There it will need a snapshot, which takes longer than the captain's few entries.
+        let (store, lagging) = (world.store(leader).expect("node is running"), (leader + 1) % 3);
+        world.isolate(lagging);
+        // The store will need a snapshot of this range, which takes longer than the few entries of
+        // the lease range.
         for number in 0..150 {
             assert!(matches!(world.put(leader, "l", &number.to_string(), 1_000).await, Some(Ok(()))));
         }
         store.flush().await.expect("flushes");
-        assert!(world.regroup(leader, "k", "a").await, "seed {seed}");
-        world.server_of("l", 1_000).await;
+        assert!(world.reassign(leader, "k", "a").await, "seed {seed}");
+        world.wait_for_leaseholder("l", 1_000).await;
         world.network.heal();
-        let (giver, to) = (store.clone(), world.ids[off]);
+        let (source, to) = (store.clone(), world.ids[lagging]);
         world.spawn(leader, async move {
-            while giver.cede(FIRST_RANGE, to).await.is_err() {
-                giver.env().runtime.sleep(std::time::Duration::from_micros(100)).await;
+            while source.transfer_leadership(FIRST_RANGE, to).await.is_err() {
+                source.env().runtime.sleep(std::time::Duration::from_micros(100)).await;
             }
         });
-        let lags = world.store(off).expect("it runs");
+        let lagging_store = world.store(lagging).expect("node is running");
         for _ in 0..3_000 {
             world.sleep(1).await;
-            if lags.lease(FIRST_RANGE).is_some() {
-                return lags.ranges().captains().len() > 1;
+            if lagging_store.lease(FIRST_RANGE).is_some() {
+                return lagging_store.ranges().lease_ranges().len() > 1;
             }
         }
-        world.server_of("l", 1_000).await;
+        world.wait_for_leaseholder("l", 1_000).await;
         false
     })
 }
 
 #[test]
-fn no_lease_lacks_a_range_that_has_joined() {
-    assert_eq!((0..30).find(|seed| forgets_who_has_joined(*seed, Faults::default())), None);
-    let faults = Faults { ignore_roll: true, ..Faults::default() };
-    assert!((0..60).any(|seed| forgets_who_has_joined(seed, faults)), "{faults:?} was not noticed");
+fn lease_covers_ranges_that_joined_the_shard() {
+    assert_eq!((0..30).find(|seed| lease_omits_joined_range(*seed, StoreTestingKnobs::default())), None);
+    let faults = StoreTestingKnobs { ignore_roll: true, ..StoreTestingKnobs::default() };
+    assert!((0..60).any(|seed| lease_omits_joined_range(seed, faults)), "{faults:?} was not detected");
 }
 
-/// `CAIRN_FIRST_SEED` and `CAIRN_SEEDS` look further.
+/// Set `CAIRN_FIRST_SEED` and `CAIRN_SEEDS` to search more seeds.
 #[test]
-fn no_misfortune_among_crews_that_come_and_go_loses_a_write_or_has_two_serve() {
+fn reassignments_under_faults_lose_no_write_and_keep_leases_exclusive() {
     let number = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().expect("a number"));
     let (first, seeds) = (number("CAIRN_FIRST_SEED").unwrap_or(0), number("CAIRN_SEEDS").unwrap_or(20));
     let (mut joins, mut failures) = (0, Vec::new());
     for seed in first..first + seeds {
-        let mut world = World::of(seed, Faults::default(), if seed % 5 == 4 { 5 } else { 3 });
-        (world.splits, world.regroups, world.merges) = (true, true, seed % 4 < 2);
+        let mut world =
+            World::with_nodes(seed, StoreTestingKnobs::default(), if seed % 5 == 4 { 5 } else { 3 });
+        (world.splits, world.reassigns, world.merges) = (true, true, seed % 4 < 2);
         if seed % 3 != 0 {
             (world.config.flush_keys, world.config.log_bytes_for_followers) = (12, 128);
         }
-        match misfortune(&world, false) {
-            Ok(done) => joins += u64::from(done.joins),
-            Err(what) => failures.push(what),
+        match run_nemesis(&world, false) {
+            Ok(result) => joins += u64::from(result.reassignments),
+            Err(message) => failures.push(message),
         }
     }
-    println!("{joins} ranges have joined another crew");
+    println!("{joins} ranges have joined another shard");
     assert!(failures.is_empty(), "{}", failures.join("\n"));
-    assert!(joins > seeds, "only {joins} ranges have joined another crew");
+    assert!(joins > seeds, "only {joins} ranges have joined another shard");
 }
 
 #[test]
-fn nobody_notices_a_merge() {
+fn merge_does_not_interrupt_service() {
     for seed in 0..20 {
-        let world = World::new(seed, Faults::default());
+        let world = World::new(seed, StoreTestingKnobs::default());
         world.run(async {
-            let leader = world.up().await;
+            let leader = world.start_all().await;
             assert!(world.split(leader, &SPLITS).await);
             write_all(&world, leader, "1", 1_000).await;
-            let store = world.store(leader).expect("it runs");
+            let store = world.store(leader).expect("node is running");
             let lease = store.lease(FIRST_RANGE);
             for at in ["k", "t", "b", "p", "f"] {
-                // All replicas have to have heard of what was written last.
+                // A merge requires all replicas to have caught up with the latest writes.
                 world.sleep(100).await;
                 assert!(world.merge(leader, at).await, "seed {seed}: {at}");
                 assert!(
@@ -976,37 +1022,38 @@ fn nobody_notices_a_merge() {
                 write_all(&world, leader, at, 20).await;
             }
             assert_eq!((store.lease(FIRST_RANGE), world.serving()), (lease, vec![leader]), "seed {seed}");
-            assert_equal(&world).await;
+            assert_converged(&world).await;
             assert!(!store.is_split());
-            // They are not led by one.
-            assert!(world.split_apart(leader, &["k"]).await);
-            world.server_of("k", 1_000).await;
+            // Ranges of different shards cannot be merged.
+            assert!(world.split_new_shard(leader, &["k"]).await);
+            world.wait_for_leaseholder("k", 1_000).await;
             world.sleep(100).await;
             assert!(!world.merge(leader, "k").await, "seed {seed}");
         });
     }
 }
 
-/// What is written while its range is taken in is there, once.
+/// Writes that run while their range is merged take effect exactly once.
 #[test]
 fn a_merge_under_load_loses_nothing() {
     for seed in 0..8 {
-        let world = World::new(seed, Faults::default());
+        let world = World::new(seed, StoreTestingKnobs::default());
         world.run(async {
-            let leader = world.up().await;
+            let leader = world.start_all().await;
             for round in 0..6 {
                 assert!(world.split(leader, &["k"]).await, "seed {seed}");
                 world.sleep(5).await;
-                let store = world.store(leader).expect("it runs");
+                let store = world.store(leader).expect("node is running");
                 for key in ["g", "l", "q"] {
                     let (store, value) = (store.clone(), round.to_string());
-                    let put =
-                        async move { support::put(&store, key, &value).await.map(|_| ()).expect("it leads") };
+                    let put = async move {
+                        support::put(&store, key, &value).await.map(|_| ()).expect("node is the leader")
+                    };
                     world.spawn(leader, put);
                 }
-                let begun = world.now_ms();
+                let start_ms = world.now_ms();
                 while !world.merge(leader, "k").await {
-                    assert!(world.now_ms() - begun < 1_000, "seed {seed}: it is refused for a second");
+                    assert!(world.now_ms() - start_ms < 1_000, "seed {seed}: the merge was rejected for 1 s");
                     world.sleep(1).await;
                 }
                 world.sleep(20).await;
@@ -1015,148 +1062,153 @@ fn a_merge_under_load_loses_nothing() {
                     assert_eq!(found, Some(round.to_string()), "seed {seed}: {key}");
                 }
             }
-            assert_equal(&world).await;
+            assert_converged(&world).await;
         });
     }
 }
 
-/// The second snapshot comes while the first one is flushed, and nothing is written afterwards that would make another flush due.
+/// The second snapshot arrives while the first is being flushed, and no later write triggers
+/// another flush.
 #[test]
-fn an_idle_store_merges_ranges_that_came_by_snapshots() {
-    let mut world = World::new(0, Faults::default());
+fn idle_store_merges_ranges_received_as_snapshots() {
+    let mut world = World::new(0, StoreTestingKnobs::default());
     world.config.log_bytes_for_followers = 2 << 10;
     world.run(async {
-        let leader = world.up().await;
+        let leader = world.start_all().await;
         assert!(world.split(leader, &["k"]).await);
         world.sleep(300).await;
-        let (store, off) = (world.store(leader).expect("it runs"), (leader + 1) % 3);
-        world.store(off).expect("it runs").flush().await.expect("flushes");
-        world.isolate(off);
+        let (store, lagging) = (world.store(leader).expect("node is running"), (leader + 1) % 3);
+        world.store(lagging).expect("node is running").flush().await.expect("flushes");
+        world.isolate(lagging);
         for number in 0..25 {
             write_all(&world, leader, &number.to_string(), 1_000).await;
         }
         store.flush().await.expect("flushes");
-        world.stalls[off].flushes.shut();
+        world.stalls[lagging].flushes.close();
         world.network.heal();
         world.sleep(3_000).await;
-        world.stalls[off].flushes.open();
+        world.stalls[lagging].flushes.open();
         world.sleep(500).await;
-        store.cede(FIRST_RANGE, world.ids[off]).await.expect("it has caught up");
-        assert_eq!(world.replaced(leader, 1_000).await, off);
-        let begun = world.now_ms();
-        while !world.merge(off, "k").await {
-            assert!(world.now_ms() - begun < 2_000, "the merge is refused for good");
+        store.transfer_leadership(FIRST_RANGE, world.ids[lagging]).await.expect("it has caught up");
+        assert_eq!(world.wait_for_new_leader(leader, 1_000).await, lagging);
+        let start_ms = world.now_ms();
+        while !world.merge(lagging, "k").await {
+            assert!(world.now_ms() - start_ms < 2_000, "the merge was rejected for 2 s");
             world.sleep(100).await;
         }
-        assert_equal(&world).await;
+        assert_converged(&world).await;
     });
 }
 
-/// A store that was away while ranges were merged gets a snapshot of the whole, and crashes meanwhile.
+/// A store that was isolated during merges receives a snapshot of the merged range, and crashes in
+/// the process.
 #[test]
-fn a_store_that_missed_merges_gets_the_whole() {
+fn store_that_missed_merges_gets_the_merged_range() {
     for seed in 0..30 {
-        let mut world = World::new(seed, Faults::default());
+        let mut world = World::new(seed, StoreTestingKnobs::default());
         (world.config.flush_keys, world.config.log_bytes_for_followers) = (40, 2 << 10);
         world.run(async {
-            let leader = world.up().await;
+            let leader = world.start_all().await;
             assert!(world.split(leader, &SPLITS[..3]).await);
             write_all(&world, leader, "1", 1_000).await;
             world.sleep(200).await;
-            let off = (leader + 1) % 3;
-            // It has what the merges name, and not the merges: these come while it hears nothing of the left ranges.
-            let (mut merged, begun) = (0, world.now_ms());
+            let lagging = (leader + 1) % 3;
+            // The store has the entries that the merges depend on, but not the merges: they commit
+            // while it is cut off from the left-hand ranges.
+            let (mut merged, start_ms) = (0, world.now_ms());
             for at in ["f", "k"] {
                 let (store, key) =
-                    (world.store(leader).expect("it runs"), bytes::Bytes::from_static(at.as_bytes()));
-                let done = std::sync::Arc::new(std::sync::atomic::AtomicBool::new(false));
-                let told = done.clone();
+                    (world.store(leader).expect("node is running"), bytes::Bytes::from_static(at.as_bytes()));
+                let result = std::sync::Arc::new(std::sync::atomic::AtomicBool::new(false));
+                let merged_flag = result.clone();
                 let merge = async move {
-                    told.store(
+                    merged_flag.store(
                         support::merge(&store, &key).await.is_ok(),
                         std::sync::atomic::Ordering::SeqCst,
                     );
                 };
                 world.spawn(leader, merge);
-                world.isolate(off);
+                world.isolate(lagging);
                 world.sleep(100).await;
-                merged += u32::from(done.load(std::sync::atomic::Ordering::SeqCst));
+                merged += u32::from(result.load(std::sync::atomic::Ordering::SeqCst));
             }
-            assert!(merged > 0, "seed {seed}: nothing was merged after {} ms", world.now_ms() - begun);
+            assert!(merged > 0, "seed {seed}: nothing was merged after {} ms", world.now_ms() - start_ms);
             for number in 0..150 {
-                let done = world.put(leader, KEYS[number % 4], &number.to_string(), 1_000).await;
-                assert!(matches!(done, Some(Ok(()))), "seed {seed}: {done:?}");
+                let result = world.put(leader, KEYS[number % 4], &number.to_string(), 1_000).await;
+                assert!(matches!(result, Some(Ok(()))), "seed {seed}: {result:?}");
             }
-            world.store(leader).expect("it runs").flush().await.expect("flushes");
+            world.store(leader).expect("node is running").flush().await.expect("flushes");
             if seed % 3 == 0 {
-                // The whole is two again, by another range.
+                // Split the merged range again, which creates a different right-hand range.
                 assert!(world.split(leader, &["g"]).await);
             }
             world.network.heal();
-            world.machines[off].env.crash_after_operations(seed as u32);
+            world.machines[lagging].env.crash_after_operations(seed as u32);
             for _ in 0..40 {
                 world.sleep(100).await;
-                if world.store(off).is_none() {
-                    world.start(off).await;
+                if world.store(lagging).is_none() {
+                    world.start(lagging).await;
                 }
             }
-            world.calm();
-            let (next, _) = world.leader(3_000).await;
+            world.clear_faults();
+            let (next, _) = world.wait_for_leader(3_000).await;
             write_all(&world, next, "last", 1_000).await;
-            assert_equal(&world).await;
+            assert_converged(&world).await;
         });
     }
 }
 
-/// A store hears that one of its ranges was taken in, and that the keys are elsewhere by now, before it has applied the split that makes the
-/// range which takes it in.
+/// A store learns that one of its ranges was merged away and that the keys have since moved to
+/// another range. It has not yet applied the split that creates the left-hand range of that merge.
 #[test]
-fn a_replica_that_was_taken_in_stays_while_its_neighbour_lags() {
-    let world = World::new(1, Faults::default());
+fn merged_replica_is_kept_while_its_neighbour_lags() {
+    let world = World::new(1, StoreTestingKnobs::default());
     world.run(async {
-        let leader = world.up().await;
-        let off = (leader + 1) % 3;
+        let leader = world.start_all().await;
+        let lagging = (leader + 1) % 3;
         assert!(world.split(leader, &["k"]).await);
         write_all(&world, leader, "1", 1_000).await;
         world.sleep(200).await;
-        let before = ranges(&world, off);
-        // It still reaches the third store, which tells it of the merge and sends no entries.
-        world.cut(leader, off);
-        world.cut(off, leader);
+        let before = ranges(&world, lagging);
+        // The store still reaches the third store, which reports the merge but sends no entries.
+        world.cut(leader, lagging);
+        world.cut(lagging, leader);
         assert!(world.split(leader, &["f"]).await);
         world.sleep(100).await;
         assert!(world.merge(leader, "k").await);
         assert!(world.split(leader, &["k"]).await);
         world.sleep(100).await;
-        take_from(&world, leader, "k", off).await;
-        let (store, lags) = (world.store(leader).expect("it runs"), world.store(off).expect("it runs"));
-        lags.hear_of_ranges(store.ranges().iter().map(|range| (**range).clone()).collect());
-        // It asks whether it is one after five seconds of silence.
+        remove_replica_from(&world, leader, "k", lagging).await;
+        let (store, lagging_store) =
+            (world.store(leader).expect("node is running"), world.store(lagging).expect("node is running"));
+        lagging_store.update_range_cache(store.ranges().iter().map(|range| (**range).clone()).collect());
+        // After 5 s without messages, the replica asks whether it is still a member.
         world.sleep(7_000).await;
-        assert_eq!(ranges(&world, off), before);
+        assert_eq!(ranges(&world, lagging), before);
         world.network.heal();
         world.sleep(7_000).await;
-        assert_eq!(lags.failure(), None);
-        assert_eq!(ranges(&world, off), ranges(&world, leader)[..2]);
-        assert_eq!(read(&*world.machines[off].engine, "g").as_deref(), Some("1"));
+        assert_eq!(lagging_store.failure(), None);
+        assert_eq!(ranges(&world, lagging), ranges(&world, leader)[..2]);
+        assert_eq!(read(&*world.machines[lagging].engine, "g").as_deref(), Some("1"));
     });
 }
 
-/// `CAIRN_FIRST_SEED` and `CAIRN_SEEDS` look further.
+/// Set `CAIRN_FIRST_SEED` and `CAIRN_SEEDS` to search more seeds.
 #[test]
-fn no_misfortune_among_merges_loses_a_write_or_has_two_serve() {
+fn merges_under_faults_lose_no_write_and_keep_leases_exclusive() {
     let (mut merges, mut failures) = (0, Vec::new());
     for seed in seeds(40) {
-        let mut world = World::of(seed, Faults::default(), if seed % 5 == 4 { 5 } else { 3 });
-        (world.splits, world.merges, world.apart) = (true, true, seed % 7 == 6);
+        let mut world =
+            World::with_nodes(seed, StoreTestingKnobs::default(), if seed % 5 == 4 { 5 } else { 3 });
+        (world.splits, world.merges, world.shard_splits) = (true, true, seed % 7 == 6);
         if seed % 3 != 0 {
-            // Who is away for a moment needs snapshots.
+            // Make even a briefly disconnected store need snapshots.
             (world.config.flush_keys, world.config.log_bytes_for_followers) = (12, 128);
         }
-        match misfortune(&world, false) {
-            Ok(done) => merges += u64::from(done.merges),
-            Err(what) => {
-                failures.push(what);
+        match run_nemesis(&world, false) {
+            Ok(result) => merges += u64::from(result.merges),
+            Err(message) => {
+                failures.push(message);
                 continue;
             }
         }
@@ -1170,155 +1222,163 @@ fn no_misfortune_among_merges_loses_a_write_or_has_two_serve() {
     assert!(merges > seeds(40).count() as u64, "only {merges} merges were acknowledged");
 }
 
-/// What somebody has asked for is not merged unless somebody asks for that, also where it was there before, and after a crash.
+/// An automatic merge never removes a manual split. This also holds if the boundary existed before
+/// the manual split, and after a crash.
 #[test]
-fn a_boundary_that_was_asked_for_stays() {
-    let world = World::new(1, Faults::default());
+fn manual_split_is_not_merged_automatically() {
+    let world = World::new(1, StoreTestingKnobs::default());
     world.run(async {
-        let leader = world.up().await;
-        let store = world.store(leader).expect("it runs");
+        let leader = world.start_all().await;
+        let store = world.store(leader).expect("node is running");
         let (f, p) = (bytes::Bytes::from_static(b"f"), bytes::Bytes::from_static(b"p"));
         for at in [&f, &p] {
-            store.split_for(at, Boundary::Size).await.expect("it leads");
+            store.split_with_reason(at, SplitReason::Size).await.expect("node is the leader");
         }
-        store.split(&f).await.expect("it leads");
+        store.split(&f).await.expect("node is the leader");
         world.sleep(100).await;
         for node in 0..3 {
             world.crash(node);
         }
-        let leader = world.up().await;
-        let store = world.store(leader).expect("it runs");
+        let leader = world.start_all().await;
+        let store = world.store(leader).expect("node is running");
         world.sleep(500).await;
-        let boundary = |key: &[u8]| store.ranges().find(key).expect("all keys are here").boundary();
-        assert_eq!((boundary(b"f"), boundary(b"p")), (Boundary::Asked, Boundary::Size));
-        let lease = store.lease(FIRST_RANGE).expect("it leads");
-        assert!(store.merge_unasked(&f, lease).await.is_err());
-        store.merge_unasked(&p, lease).await.expect("nobody has asked for it");
-        assert!(store.mark(&f, Boundary::Dropped).await.expect("it leads"));
-        assert!(!store.mark(&p, Boundary::Dropped).await.expect("it leads"));
+        let boundary = |key: &[u8]| store.ranges().find(key).expect("range exists").split_reason();
+        assert_eq!((boundary(b"f"), boundary(b"p")), (SplitReason::Manual, SplitReason::Size));
+        let lease = store.lease(FIRST_RANGE).expect("node is the leader");
+        assert!(store.auto_merge(&f, lease).await.is_err());
+        store.auto_merge(&p, lease).await.expect("the split is not manual");
+        assert!(store.set_split_reason(&f, SplitReason::Dropped).await.expect("node is the leader"));
+        assert!(!store.set_split_reason(&p, SplitReason::Dropped).await.expect("node is the leader"));
         world.sleep(100).await;
-        store.merge_unasked(&f, lease).await.expect("nobody wants it any more");
-        assert_equal(&world).await;
+        store.auto_merge(&f, lease).await.expect("the split is no longer manual");
+        assert_converged(&world).await;
         assert!(!store.is_split());
     });
 }
 
-/// Looks at a store's ranges in the very moment in which a task is woken.
-struct Looks {
+/// A waker that records a store's ranges at the instant a task is woken.
+struct RangeObserver {
     store: Arc<Store>,
     seen: Arc<OnceLock<Arc<Ranges>>>,
     task: Waker,
 }
 
-impl Wake for Looks {
+impl Wake for RangeObserver {
     fn wake(self: Arc<Self>) {
         self.seen.get_or_init(|| self.store.ranges());
         self.task.wake_by_ref();
     }
 }
 
-/// What a future gives, and the ranges as they were when it was first woken: on a thread of its own it could have seen them so.
-async fn when_woken<T>(store: &Arc<Store>, future: impl Future<Output = T>) -> (T, Arc<Ranges>) {
+/// Returns the output of `future` and the store's ranges at its first wakeup. A task on another
+/// thread could have observed that state.
+async fn observe_at_wakeup<T>(store: &Arc<Store>, future: impl Future<Output = T>) -> (T, Arc<Ranges>) {
     let seen: Arc<OnceLock<Arc<Ranges>>> = Arc::default();
     let mut future = pin!(future);
     let output = poll_fn(|context| {
-        let looks =
-            Looks { store: Arc::clone(store), seen: Arc::clone(&seen), task: context.waker().clone() };
-        let waker = Waker::from(Arc::new(looks));
+        let observer = RangeObserver {
+            store: Arc::clone(store),
+            seen: Arc::clone(&seen),
+            task: context.waker().clone(),
+        };
+        let waker = Waker::from(Arc::new(observer));
         future.as_mut().poll(&mut Context::from_waker(&waker))
     })
     .await;
-    let ranges = Arc::clone(seen.get().expect("it has waited"));
+    let ranges = Arc::clone(seen.get().expect("the future was woken"));
     (output, ranges)
 }
 
 #[test]
-fn who_changes_a_descriptor_is_answered_when_that_is_to_be_seen() {
-    let world = World::new(1, Faults::default());
+fn descriptor_change_is_visible_when_acknowledged() {
+    let world = World::new(1, StoreTestingKnobs::default());
     world.run(async {
-        let leader = world.up().await;
-        let (store, at) = (world.store(leader).expect("it runs"), bytes::Bytes::from_static(b"k"));
+        let leader = world.start_all().await;
+        let (store, at) = (world.store(leader).expect("node is running"), bytes::Bytes::from_static(b"k"));
         world.sleep(500).await;
-        let (done, seen) = when_woken(&store, store.split_for(&at, Boundary::Size)).await;
-        done.expect("it leads");
+        let (result, seen) = observe_at_wakeup(&store, store.split_with_reason(&at, SplitReason::Size)).await;
+        result.expect("node is the leader");
         assert_eq!(seen.iter().count(), 2, "split");
 
         world.sleep(500).await;
-        let (done, seen) = when_woken(&store, store.mark(&at, Boundary::Asked)).await;
-        assert!(done.expect("it leads"));
-        assert_eq!(seen.find(b"k").expect("it is here").boundary(), Boundary::Asked);
+        let (result, seen) =
+            observe_at_wakeup(&store, store.set_split_reason(&at, SplitReason::Manual)).await;
+        assert!(result.expect("node is the leader"));
+        assert_eq!(seen.find(b"k").expect("range exists").split_reason(), SplitReason::Manual);
 
         world.sleep(500).await;
-        let (done, seen) = when_woken(&store, support::merge(&store, &at)).await;
-        done.expect("it leads");
+        let (result, seen) = observe_at_wakeup(&store, support::merge(&store, &at)).await;
+        result.expect("node is the leader");
         assert_eq!(seen.iter().count(), 1, "merged");
 
         world.sleep(500).await;
-        let lease = store.lease(FIRST_RANGE).expect("it leads");
-        let (done, seen) = when_woken(&store, store.split_apart(&at, Boundary::Asked, lease)).await;
-        done.expect("it leads");
-        assert_eq!(seen.captains().len(), 2, "split apart");
+        let lease = store.lease(FIRST_RANGE).expect("node is the leader");
+        let (result, seen) =
+            observe_at_wakeup(&store, store.split_into_new_shard(&at, SplitReason::Manual, lease)).await;
+        result.expect("node is the leader");
+        assert_eq!(seen.lease_ranges().len(), 2, "shard split");
 
         world.sleep(500).await;
-        let (captain, lease) = lease_for(&store, "k").expect("it leads both");
-        let (done, seen) = when_woken(&store, store.regroup(vec![captain], lease, FIRST_RANGE)).await;
-        done.expect("it leads both");
-        assert_eq!(seen.captains().len(), 1, "joined");
+        let (shard_id, lease) = lease_for(&store, "k").expect("node leads both shards");
+        let (result, seen) =
+            observe_at_wakeup(&store, store.reassign_ranges(vec![shard_id], lease, FIRST_RANGE)).await;
+        result.expect("node leads both shards");
+        assert_eq!(seen.lease_ranges().len(), 1, "joined");
 
         world.sleep(500).await;
-        let before = store.descriptor(captain).expect("it is here").members();
+        let before = store.descriptor(shard_id).expect("range exists").members();
         let voters = [world.ids[leader], world.ids[(leader + 1) % 3]];
-        let (done, seen) = when_woken(&store, store.change_voters(captain, &voters)).await;
-        done.expect("it leads");
-        assert!(seen.get(captain).expect("it is here").members() != before, "other voters");
+        let (result, seen) = observe_at_wakeup(&store, store.change_voters(shard_id, &voters)).await;
+        result.expect("node is the leader");
+        assert!(seen.get(shard_id).expect("range exists").members() != before, "other voters");
     });
 }
 
 #[test]
-fn nobody_sees_one_half_of_a_split() {
-    let world = World::new(1, Faults::default());
+fn both_halves_of_a_split_appear_atomically() {
+    let world = World::new(1, StoreTestingKnobs::default());
     world.run(async {
-        let leader = world.up().await;
-        let store = world.store(leader).expect("it runs");
+        let leader = world.start_all().await;
+        let store = world.store(leader).expect("node is running");
         world.sleep(500).await;
         let mut changes = store.lease_changes();
         let ((_, seen), is_split) =
-            tokio::join!(when_woken(&store, changes.changed()), world.split(leader, &["k"]));
-        assert!(is_split && seen.are_whole(), "{seen:?}");
+            tokio::join!(observe_at_wakeup(&store, changes.changed()), world.split(leader, &["k"]));
+        assert!(is_split && seen.cover_all_keys(), "{seen:?}");
     });
 }
 
-/// Each of them is made by an entry of the one before.
+/// Each range is created by a log entry of the previous one.
 #[test]
-fn all_stores_keep_up_with_splits_that_follow_one_another() {
+fn all_stores_keep_up_with_consecutive_splits() {
     for seed in 0..3 {
-        let world = World::new(seed, Faults::default());
+        let world = World::new(seed, StoreTestingKnobs::default());
         world.run(async {
-            let store = world.store(world.up().await).expect("it runs");
-            let begun = world.now_ms();
+            let store = world.store(world.start_all().await).expect("node is running");
+            let start_ms = world.now_ms();
             for number in 0..100 {
-                store.split(&format!("r{number:04}").into()).await.expect("it leads");
+                store.split(&format!("r{number:04}").into()).await.expect("node is the leader");
             }
-            let done = world.now_ms();
+            let result = world.now_ms();
             while (0..3).any(|node| ranges(&world, node).len() <= 100) {
                 world.sleep(5).await;
             }
-            let (took, behind) = (done - begun, world.now_ms() - done);
-            assert!(behind <= took, "seed {seed}: {behind} ms behind splits that took {took}");
+            let (elapsed, lag) = (result - start_ms, world.now_ms() - result);
+            assert!(lag <= elapsed, "seed {seed}: {lag} ms behind splits that took {elapsed}");
         });
     }
 }
 
-/// What a thousand ranges at rest cost: hardly anything happens, and a commit beside them is as one alone.
+/// Hundreds of idle ranges cause almost no background work and do not add syncs to commits.
 #[test]
-fn ranges_at_rest_rest() {
-    let world = World::new(1, Faults::default());
+fn idle_ranges_cause_almost_no_work() {
+    let world = World::new(1, StoreTestingKnobs::default());
     world.run(async {
-        let leader = world.up().await;
-        let store = world.store(leader).expect("it runs");
+        let leader = world.start_all().await;
+        let store = world.store(leader).expect("node is running");
         for number in 0..300 {
             let at = bytes::Bytes::from(format!("r{number:04}"));
-            store.split(&at).await.expect("it leads");
+            store.split(&at).await.expect("node is the leader");
         }
         world.sleep(20_000).await;
         let polls = world.outside.executor.polls();
@@ -1335,58 +1395,61 @@ fn ranges_at_rest_rest() {
     });
 }
 
-/// Whether a node's replica with `key` says that it has all up to a timestamp.
-fn is_closed(world: &World, node: usize, key: &str, upto: cairn_kv::Timestamp) -> bool {
-    let store = world.store(node).expect("it runs");
-    let range = store.ranges().find(key.as_bytes()).expect("it is here").range;
-    store.complete(range).is_some_and(|complete| complete.upto >= upto)
+/// Returns true if the replica on `node` that contains `key` reports a closed timestamp of at least
+/// `closed_ts`.
+fn is_closed(world: &World, node: usize, key: &str, closed_ts: cairn_kv::Timestamp) -> bool {
+    let store = world.store(node).expect("node is running");
+    let range = store.ranges().find(key.as_bytes()).expect("range exists").range;
+    store.closed_timestamp(range).is_some_and(|complete| complete.ts >= closed_ts)
 }
 
 #[test]
-fn time_passes_without_a_look_at_ranges_to_which_nothing_happens() {
-    let world = World::new(1, Faults::default());
+fn closed_timestamp_advances_without_visiting_idle_ranges() {
+    let world = World::new(1, StoreTestingKnobs::default());
     world.run(async {
-        let leader = world.up().await;
-        let store = world.store(leader).expect("it runs");
+        let leader = world.start_all().await;
+        let store = world.store(leader).expect("node is running");
         let keys: Vec<String> = (0..100).map(|number| format!("r{number:04}")).collect();
         for key in &keys {
-            store.split(&key.clone().into()).await.expect("it leads");
+            store.split(&key.clone().into()).await.expect("node is the leader");
         }
-        // What a leaseholder does each second. Returns what is closed.
-        let pass = async |seconds: u64| {
-            let mut upto = cairn_kv::Timestamp::ZERO;
+        // Closes a timestamp once per second, as a leaseholder does. Returns the last closed
+        // timestamp.
+        let close_for = async |seconds: u64| {
+            let mut closed_ts = cairn_kv::Timestamp::ZERO;
             for _ in 0..seconds {
-                upto = store.hlc().reading();
-                store.close_past(FIRST_RANGE, upto).await.expect("it leads");
-                store.progress_of_crew(FIRST_RANGE).await.expect("it leads all");
+                closed_ts = store.hlc().reading();
+                store.close_timestamp(FIRST_RANGE, closed_ts).await.expect("node is the leader");
+                store.shard_progress(FIRST_RANGE).await.expect("node leads all ranges");
                 world.sleep(1_000).await;
             }
-            upto
+            closed_ts
         };
-        let are_closed = |upto| (0..3).all(|node| keys.iter().all(|key| is_closed(&world, node, key, upto)));
-        let visits = || [0, 1, 2].map(|node| world.store(node).expect("it runs").stats().visits);
-        // Followers ask whether they are replicas after 5, 10, 20 and 40 seconds.
-        pass(25).await;
+        let are_closed =
+            |closed_ts| (0..3).all(|node| keys.iter().all(|key| is_closed(&world, node, key, closed_ts)));
+        let visits = || [0, 1, 2].map(|node| world.store(node).expect("node is running").stats().visits);
+        // Wait out the membership queries, which followers send after 5, 10, 20 and 40 s.
+        close_for(25).await;
         let before = visits();
-        assert!(are_closed(pass(10).await));
-        assert_eq!(visits(), before.map(|visits| visits + 10), "the captain's word alone");
+        assert!(are_closed(close_for(10).await));
+        assert_eq!(visits(), before.map(|visits| visits + 10), "only the lease range is visited");
 
-        // Who has forgotten which ranges are told together is told again.
+        // A restarted follower has lost the idle range set, so the leader sends it again.
         world.crash((leader + 1) % 3);
         world.start((leader + 1) % 3).await;
-        assert!(are_closed(pass(3).await));
+        assert!(are_closed(close_for(3).await));
     });
 }
 
 #[test]
-fn what_is_closed_in_ranges_together_is_in_each_replica_that_says_so() {
+fn replicas_in_idle_set_have_all_writes_below_the_closed_timestamp() {
     for seed in seeds(6) {
-        let (world, rng) = (World::new(seed, Faults::default()), SimRng::stream(seed, "writes"));
+        let (world, rng) = (World::new(seed, StoreTestingKnobs::default()), SimRng::stream(seed, "writes"));
         world.run(async {
-            let leader = world.up().await;
+            let leader = world.start_all().await;
             assert!(world.split(leader, &SPLITS).await, "seed {seed}");
             world.sleep(500).await;
-            let (store, slow) = (world.store(leader).expect("it runs"), (leader + 1) % 3);
+            let (store, slow) = (world.store(leader).expect("node is running"), (leader + 1) % 3);
             let delay_nanos = (30_000, 40_000_000);
             let link = Link { lost_per_mille: 400, repeated_per_mille: 100, delay_nanos, ..Link::default() };
             world.network.set_link(world.ids[leader], world.ids[slow], link);
@@ -1394,26 +1457,26 @@ fn what_is_closed_in_ranges_together_is_in_each_replica_that_says_so() {
             for round in 0..300 {
                 if rng.below(6) == 0 {
                     let (key, value) = (KEYS[rng.below(6) as usize], round.to_string());
-                    let done = world.put(leader, key, &value, 1_000).await;
-                    assert!(matches!(done, Some(Ok(()))), "seed {seed}: {done:?}");
+                    let result = world.put(leader, key, &value, 1_000).await;
+                    assert!(matches!(result, Some(Ok(()))), "seed {seed}: {result:?}");
                     written.insert(key, (store.hlc().reading(), value));
                 }
-                store.close_past(FIRST_RANGE, store.hlc().reading()).await.expect("it leads");
+                store.close_timestamp(FIRST_RANGE, store.hlc().reading()).await.expect("node is the leader");
                 world.sleep(1 + rng.below(10)).await;
                 for (key, (at, value)) in &written {
                     let has = read(&*world.machines[slow].engine, key).as_ref() == Some(value);
                     assert!(has || !is_closed(&world, slow, key, *at), "seed {seed}: {key} in round {round}");
                 }
             }
-            world.calm();
+            world.clear_faults();
             world.sleep(1_000).await;
-            // What was missed is told again with the second.
-            let upto = store.hlc().reading();
+            // The second update resends whatever the follower missed.
+            let closed_ts = store.hlc().reading();
             for _ in 0..2 {
-                store.close_past(FIRST_RANGE, upto).await.expect("it leads");
+                store.close_timestamp(FIRST_RANGE, closed_ts).await.expect("node is the leader");
                 world.sleep(100).await;
             }
-            assert!(KEYS.iter().all(|key| is_closed(&world, slow, key, upto)), "seed {seed}");
+            assert!(KEYS.iter().all(|key| is_closed(&world, slow, key, closed_ts)), "seed {seed}");
         });
     }
 }

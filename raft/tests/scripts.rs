@@ -1,6 +1,7 @@
-//! Golden scripts: what recovery, flush and truncation do step by step, on a simulated machine.
+//! Runs the golden scripts in `tests/scripts`, which show recovery, flushes, truncation, splits and
+//! merges step by step on a simulated machine.
 //!
-//! Timestamps, salts and the cluster's id are masked.
+//! Timestamps, salts and the cluster ID are masked in the output.
 
 mod support;
 
@@ -15,7 +16,7 @@ use cairn_kv::thresholds;
 use cairn_raft::command::{decode_descriptor, decode_range_state};
 use cairn_raft::debug::{check_log, dump_log};
 use cairn_raft::store::FIRST_RANGE;
-use cairn_raft::{Faults, Store, StoreConfig};
+use cairn_raft::{Store, StoreConfig, StoreTestingKnobs};
 
 use support::{Machine, OpenStore, put, read};
 
@@ -27,7 +28,8 @@ struct Runner {
 type Output = Result<String, Box<dyn Error>>;
 
 impl Runner {
-    /// Runs `work`, or crashes at its `crash`th disk or engine operation.
+    /// Runs `work`. If `crash` is set, crashes the machine at that disk or engine operation.
+    /// Returns `None` if the machine crashed.
     fn run_or_crash<T>(
         machine: &Machine,
         crash: Option<u32>,
@@ -52,7 +54,7 @@ impl Runner {
         Ok(self.store.as_ref().ok_or("the store is not open")?)
     }
 
-    /// Applied index of the range in the engine, as it stands and as it is flushed.
+    /// Formats the first range's applied state in the engine, both current and flushed.
     fn engine_state(&self) -> Output {
         let key = local_keys::range_state(FIRST_RANGE);
         let mut value = Vec::new();
@@ -85,7 +87,7 @@ impl goldenscript::Runner for Runner {
             // open [segment=BYTES] [crash=N] [fault=NAME]: opens or recovers the store.
             "open" => {
                 let segment_bytes = args.take_key("segment").map_or(Ok(128 << 10), str::parse)?;
-                let mut faults = Faults::default();
+                let mut faults = StoreTestingKnobs::default();
                 match args.take_key("fault") {
                     Some("accept_torn_tail") => faults.accept_torn_tail = true,
                     Some(other) => return Err(format!("no fault {other}").into()),
@@ -102,7 +104,7 @@ impl goldenscript::Runner for Runner {
                     None => writeln!(out, "crashed")?,
                 }
             }
-            // put KEY=VALUE... [size=N] [crash=N]: a command each, one after the other.
+            // put KEY=VALUE... [size=N] [crash=N]: proposes one command per key, sequentially.
             "put" => {
                 let size: usize = args.take_key("size").map_or(Ok(0), str::parse)?;
                 while let Some((key, value)) = args.next_key() {
@@ -144,9 +146,9 @@ impl goldenscript::Runner for Runner {
                     }
                 }
             }
-            // merge KEY [crash=N]: the range that begins there with the one before.
+            // merge KEY [crash=N]: merges the range that starts at KEY into its left neighbour.
             "merge" => {
-                let key = args.next_pos().ok_or("where?")?;
+                let key = args.next_pos().ok_or("missing key")?;
                 let (store, at) = (self.store()?, bytes::Bytes::copy_from_slice(key.as_bytes()));
                 let merge = async { Ok(support::merge(store, &at).await) };
                 match Self::run_or_crash(&self.machine, crash, merge)? {
@@ -158,9 +160,10 @@ impl goldenscript::Runner for Runner {
                     }
                 }
             }
-            // across KEY: a command for the first range with a key that is another's.
+            // across KEY: proposes a command to the first range for a key that belongs to another
+            // range.
             "across" => {
-                let (store, key) = (self.store()?, args.next_pos().ok_or("which key?")?);
+                let (store, key) = (self.store()?, args.next_pos().ok_or("missing key")?);
                 let propose = async {
                     let lease = store.lease(FIRST_RANGE).ok_or("no lease")?;
                     let ts = store.now().await.map_err(|e| e.to_string())?;
@@ -172,8 +175,8 @@ impl goldenscript::Runner for Runner {
                     Err(error) => writeln!(out, "{error}")?,
                 }
             }
-            // ranges: as the engine has them, applied and flushed.
-            "ranges" => out = ranges(&*machine.engine)?,
+            // ranges: lists the ranges in the engine with their applied and flushed indexes.
+            "ranges" => out = format_ranges(&*machine.engine)?,
             "crash" => {
                 machine.env.crash();
                 self.store = None;
@@ -185,21 +188,21 @@ impl goldenscript::Runner for Runner {
                 }
             }
             "engine" => writeln!(out, "{}", self.engine_state()?)?,
-            "thresholds" => writeln!(out, "{:?}", thresholds::of_range(&*machine.engine, b"")?)?,
+            "thresholds" => writeln!(out, "{:?}", thresholds::read_for_range(&*machine.engine, b"")?)?,
             "files" => {
                 for (name, bytes) in machine.env.disk.contents() {
                     writeln!(out, "{name} {} bytes", bytes.len())?;
                 }
             }
-            // dump: the log as `cairn debug log` shows it.
+            // dump: prints the log like `cairn debug log`.
             "dump" => {
                 let mut dump = String::new();
-                let result = dump_log(&*machine.env.seams().disk, &mut dump);
+                let result = dump_log(&*machine.env.env().disk, &mut dump);
                 write!(out, "{}", mask(&dump))?;
                 result?;
             }
             "check" => {
-                let summary = check_log(&*machine.env.seams().disk)?;
+                let summary = check_log(&*machine.env.env().disk)?;
                 writeln!(out, "sound: {} records in {} segments", summary.records, summary.segments)?;
                 for (range, (first, last)) in summary.ranges {
                     writeln!(out, "range {range}: entries {first} to {last}")?;
@@ -208,30 +211,30 @@ impl goldenscript::Runner for Runner {
             // flip FILE OFFSET [bit=N]
             "flip" => {
                 let bit = args.take_key("bit").map_or(Ok(0), str::parse)?;
-                let name = args.next_pos().ok_or("which file?")?;
-                let offset = number(args.next_pos().ok_or("where?")?)?;
+                let name = args.next_pos().ok_or("missing file name")?;
+                let offset = parse_number(args.next_pos().ok_or("missing offset")?)?;
                 machine.env.disk.flip_bit(name, offset, bit)?;
             }
-            // zero FILE OFFSET LENGTH: as if a write had not reached the disk.
+            // zero FILE OFFSET LENGTH: simulates a write that did not reach the disk.
             "zero" => {
-                let name = args.next_pos().ok_or("which file?")?;
-                let offset = number(args.next_pos().ok_or("where?")?)? as usize;
-                let length = number(args.next_pos().ok_or("how much?")?)? as usize;
+                let name = args.next_pos().ok_or("missing file name")?;
+                let offset = parse_number(args.next_pos().ok_or("missing offset")?)? as usize;
+                let length = parse_number(args.next_pos().ok_or("missing length")?)? as usize;
                 let mut bytes = machine.env.disk.contents().remove(name).ok_or("no such file")?;
                 bytes[offset..offset + length].fill(0);
-                machine.env.disk.plant(name, &bytes);
+                machine.env.disk.overwrite_file(name, &bytes);
             }
-            // version FILE N: as a newer cairn would have written it.
+            // version FILE N: sets the file's format version, as if a newer release had written it.
             "version" => {
-                let name = args.next_pos().ok_or("which file?")?;
-                let format: u32 = args.next_pos().ok_or("which version?")?.parse()?;
+                let name = args.next_pos().ok_or("missing file name")?;
+                let format: u32 = args.next_pos().ok_or("missing version")?.parse()?;
                 let mut bytes = machine.env.disk.contents().remove(name).ok_or("no such file")?;
                 bytes[8..12].copy_from_slice(&format.to_le_bytes());
                 let crc = crc32c::crc32c(&bytes[..12]);
                 bytes[12..16].copy_from_slice(&crc.to_le_bytes());
-                machine.env.disk.plant(name, &bytes);
+                machine.env.disk.overwrite_file(name, &bytes);
             }
-            "remove" => machine.env.seams().disk.remove(args.next_pos().ok_or("which file?")?)?,
+            "remove" => machine.env.env().disk.remove(args.next_pos().ok_or("missing file name")?)?,
             other => return Err(format!("no command {other}").into()),
         }
         args.reject_next()?;
@@ -239,9 +242,9 @@ impl goldenscript::Runner for Runner {
     }
 }
 
-/// The ranges that an engine knows, with what it has applied and flushed of each.
-fn ranges(engine: &dyn Engine) -> Output {
-    let (mut out, prefix) = (String::new(), local_keys::range_descriptors());
+/// Formats the ranges in the engine, with the applied and flushed index of each.
+fn format_ranges(engine: &dyn Engine) -> Output {
+    let (mut out, prefix) = (String::new(), local_keys::range_descriptor_prefix());
     let mut iter = engine.iter(Cf::Local, &prefix, &cairn_kv::encoding::prefix_end(&prefix))?;
     iter.seek_to_first();
     while iter.valid() {
@@ -263,14 +266,14 @@ fn ranges(engine: &dyn Engine) -> Output {
     Ok(out)
 }
 
-fn number(text: &str) -> Result<u64, Box<dyn Error>> {
+fn parse_number(text: &str) -> Result<u64, Box<dyn Error>> {
     Ok(match text.strip_prefix("0x") {
         Some(hex) => u64::from_str_radix(hex, 16)?,
         None => text.parse()?,
     })
 }
 
-/// Hides what differs from run to run of a changed program: timestamps, salts, the cluster's id.
+/// Masks values that vary with unrelated code changes: timestamps, salts and the cluster ID.
 fn mask(text: &str) -> String {
     let mut masked = String::new();
     for token in text.split_inclusive(|c: char| !(c.is_ascii_alphanumeric() || c == '.' || c == '-')) {
@@ -293,7 +296,7 @@ fn mask(text: &str) -> String {
         });
         masked.push_str(end);
     }
-    // The logical part of a timestamp follows its comma.
+    // Also mask the logical part of each timestamp, which follows the comma.
     let mut parts = masked.split("TIME,");
     let mut out = parts.next().unwrap_or_default().to_string();
     for part in parts {

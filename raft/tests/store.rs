@@ -1,4 +1,5 @@
-//! The store on simulated disk, time and tasks: propose, crash, recover.
+//! Tests of a single store on a simulated disk, clock and executor: durability across crashes,
+//! group commit, flushes, log truncation and the checks at startup.
 
 mod support;
 
@@ -12,15 +13,15 @@ use cairn_kv::engine::{Cf, Engine};
 use cairn_kv::mvcc::{self, LOCK_FORMAT, LockValue, ProvisionalValue, Strength};
 use cairn_kv::sim::{self, Stopped};
 use cairn_raft::store::FIRST_RANGE;
-use cairn_raft::{Faults, ProposeError, Store, StoreConfig, StoreError};
+use cairn_raft::{ProposeError, Store, StoreConfig, StoreError, StoreTestingKnobs};
 use futures_util::future::{join_all, join4};
 use prost::Message as _;
 
 use support::stall::Stalls;
-use support::{Machine, OpenStore, content, get, put, small, write};
+use support::{Machine, OpenStore, content, get, put, small_config, write};
 
 #[test]
-fn what_was_acknowledged_survives_a_crash() {
+fn acknowledged_writes_survive_a_crash() {
     let machine = Machine::new(1);
     machine.env.block_on(async {
         let store = machine.open().await;
@@ -38,43 +39,52 @@ fn what_was_acknowledged_survives_a_crash() {
     });
 }
 
-/// When the power fails.
+/// The point at which the power fails.
 #[derive(Clone, Copy, Debug)]
-enum Crash {
+enum CrashPoint {
     /// At a disk or engine operation.
     Operation(u32),
-    /// At an await.
+    /// After this many task polls, that is, at an await point.
     Poll(u64),
 }
 
 #[test]
 fn a_crash_at_any_operation_loses_nothing_acknowledged() {
-    let lost = |faults: Faults| {
-        (0..90).filter(|n| history_is_lost((*n).into(), 1, Crash::Operation(*n), faults).is_some()).count()
+    let lost = |faults: StoreTestingKnobs| {
+        (0..90)
+            .filter(|n| find_lost_write((*n).into(), 1, CrashPoint::Operation(*n), faults).is_some())
+            .count()
     };
-    assert_eq!(lost(Faults::default()), 0);
-    assert!(lost(Faults { skip_sync: true, ..Faults::default() }) > 0, "a missing sync must be noticed");
+    assert_eq!(lost(StoreTestingKnobs::default()), 0);
+    assert!(
+        lost(StoreTestingKnobs { skip_sync: true, ..StoreTestingKnobs::default() }) > 0,
+        "a missing sync must be noticed"
+    );
 }
 
 #[test]
 fn a_crash_at_any_await_loses_nothing_acknowledged() {
-    let lost = |faults: Faults| {
-        let mut lost = (0..250).map(|n| history_is_lost(n, 5, Crash::Poll(7 + n * 3), faults));
-        lost.find_map(|what| what)
+    let lost = |faults: StoreTestingKnobs| {
+        let mut lost = (0..250).map(|n| find_lost_write(n, 5, CrashPoint::Poll(7 + n * 3), faults));
+        lost.find_map(|loss| loss)
     };
-    assert_eq!(lost(Faults::default()), None);
-    assert!(lost(Faults { skip_sync: true, ..Faults::default() }).is_some(), "no sync");
-    assert!(lost(Faults { accept_torn_tail: true, ..Faults::default() }).is_some(), "a torn tail accepted");
+    assert_eq!(lost(StoreTestingKnobs::default()), None);
+    assert!(lost(StoreTestingKnobs { skip_sync: true, ..StoreTestingKnobs::default() }).is_some(), "no sync");
+    assert!(
+        lost(StoreTestingKnobs { accept_torn_tail: true, ..StoreTestingKnobs::default() }).is_some(),
+        "a torn tail accepted"
+    );
 }
 
-/// The number, and a tail whose length makes records of one to two blocks.
+/// Returns `number` followed by padding that makes log records one to two blocks long.
 fn value_of(number: u32) -> String {
     format!("{number} {}", "x".repeat(number as usize % 1000 * 20))
 }
 
-/// Runs clients on a store that crashes three times; says what a later open misses of what was
-/// acknowledged, or why it refuses.
-fn history_is_lost(seed: u64, clients: u32, crash: Crash, faults: Faults) -> Option<String> {
+/// Runs clients against a store that crashes three times. Returns a description of an acknowledged
+/// write that is missing after recovery, or the error if the store fails to open. Returns `None` if
+/// nothing was lost.
+fn find_lost_write(seed: u64, clients: u32, crash: CrashPoint, faults: StoreTestingKnobs) -> Option<String> {
     let machine = Machine::new(seed);
     let config = StoreConfig {
         faults,
@@ -86,8 +96,10 @@ fn history_is_lost(seed: u64, clients: u32, crash: Crash, faults: Faults) -> Opt
     let attempted = parking_lot::Mutex::new(BTreeMap::<String, u32>::new());
     for round in 0..3 {
         match crash {
-            Crash::Operation(n) => machine.env.crash_after_operations([n, n / 2 + 3, 40][round as usize]),
-            Crash::Poll(n) => machine.env.crash_after_polls([n, n / 2 + 11, 200][round as usize]),
+            CrashPoint::Operation(n) => {
+                machine.env.crash_after_operations([n, n / 2 + 3, 40][round as usize])
+            }
+            CrashPoint::Poll(n) => machine.env.crash_after_polls([n, n / 2 + 11, 200][round as usize]),
         }
         let result = machine.env.run(async {
             let store = machine.open_with(config.clone()).await?;
@@ -98,7 +110,8 @@ fn history_is_lost(seed: u64, clients: u32, crash: Crash, faults: Faults) -> Opt
                         let (key, value) = (format!("{client}.{}", i % 7), round * 1000 + i);
                         attempted.lock().insert(key.clone(), value);
                         let done = put(store, &key, &value_of(value)).await;
-                        // What is answered after the power failed was not answered.
+                        // A response produced after the power failure does not count as
+                        // acknowledged.
                         if done.is_ok() && machine.env.executor.is_powered() {
                             acknowledged.lock().insert(key, value);
                         }
@@ -111,13 +124,13 @@ fn history_is_lost(seed: u64, clients: u32, crash: Crash, faults: Faults) -> Opt
         match result {
             Err(Stopped::Crashed) => {}
             Ok(Ok(())) => machine.env.crash(),
-            Ok(Err(refused)) => return Some(refused.to_string()),
+            Ok(Err(rejected)) => return Some(rejected.to_string()),
             Err(stopped) => panic!("seed {seed}: {stopped:?}"),
         }
         let missing = machine.env.block_on(async {
             let store = match machine.open_with(config.clone()).await {
                 Ok(store) => store,
-                Err(refused) => return Some(refused.to_string()),
+                Err(rejected) => return Some(rejected.to_string()),
             };
             acknowledged.lock().iter().find_map(|(key, value)| {
                 let found = get(&store, key);
@@ -126,11 +139,11 @@ fn history_is_lost(seed: u64, clients: u32, crash: Crash, faults: Faults) -> Opt
                     .and_then(|v| v.split(' ').next())
                     .and_then(|v| v.parse().ok())
                     .unwrap_or(0);
-                // A later attempt without an answer may have taken effect.
-                let fine = number >= *value
+                // A later, unacknowledged write may have taken effect.
+                let is_valid = number >= *value
                     && number <= attempted.lock()[key]
                     && found.as_ref().is_some_and(|found| *found == value_of(number));
-                (!fine).then(|| format!("{key}: {value} was acknowledged, {number} is there"))
+                (!is_valid).then(|| format!("{key}: {value} was acknowledged, {number} is there"))
             })
         });
         if missing.is_some() {
@@ -141,20 +154,21 @@ fn history_is_lost(seed: u64, clients: u32, crash: Crash, faults: Faults) -> Opt
     None
 }
 
-/// Writers, splits before random keys, merges while something is written, flushes, crashes at any operation: what was acknowledged is there, and
-/// the newest. Returns what is not.
-fn lost_over_splits(seed: u64, faults: Faults) -> Option<String> {
+/// Runs writes, splits at random keys, concurrent merges and flushes, with crashes at random
+/// operations. Returns a description of the failure if a key ends up older than its last
+/// acknowledged write.
+fn find_lost_write_with_splits(seed: u64, faults: StoreTestingKnobs) -> Option<String> {
     const KEYS: u32 = 40;
     let machine = Machine::new(seed);
     let rng = cairn_kv::sim::SimRng::stream(seed, "splits");
     let key = |number: u32| format!("k{number:02}");
     let (mut acknowledged, mut number) = (BTreeMap::<String, u32>::new(), 0_u32);
-    for life in 0..4 {
-        if life < 3 {
+    for incarnation in 0..4 {
+        if incarnation < 3 {
             machine.env.crash_after_operations(20 + rng.below(150) as u32);
         }
-        let config = StoreConfig { flush_keys: 60, faults, ..small() };
-        let (written, told) = (std::cell::RefCell::new(&mut acknowledged), std::cell::Cell::new(number));
+        let config = StoreConfig { flush_keys: 60, faults, ..small_config() };
+        let (written, counter) = (std::cell::RefCell::new(&mut acknowledged), std::cell::Cell::new(number));
         let outcome = machine.env.run(async {
             let store = machine.open_with(config).await.map_err(|error| error.to_string())?;
             for (key, value) in &**written.borrow() {
@@ -172,15 +186,15 @@ fn lost_over_splits(seed: u64, faults: Faults) -> Option<String> {
                     store.flush().await.map_err(|error| error.to_string())?;
                 }
                 let puts = (0..3).map(|_| {
-                    told.set(told.get() + 1);
-                    (key(rng.below(KEYS.into()) as u32), told.get())
+                    counter.set(counter.get() + 1);
+                    (key(rng.below(KEYS.into()) as u32), counter.get())
                 });
                 let puts: BTreeMap<String, u32> = puts.collect();
-                let firsts = store.ranges().firsts().to_vec();
-                let merged = rng.one_in(10).then(|| rng.choose(&firsts));
+                let start_keys = store.ranges().start_keys().to_vec();
+                let merged = rng.one_in(10).then(|| rng.choose(&start_keys));
                 let merge = async {
                     if let Some(at) = merged {
-                        // It may be busy.
+                        // The merge may be rejected because the range is busy.
                         let _ = support::merge(&store, at).await;
                     }
                 };
@@ -190,7 +204,7 @@ fn lost_over_splits(seed: u64, faults: Faults) -> Option<String> {
                 let (outcomes, ()) = futures_util::join!(outcomes, merge);
                 for outcome in outcomes {
                     let (key, value) = outcome.map_err(|error| error.to_string())?;
-                    // Whoever was answered after the power had failed was not.
+                    // A response produced after the power failure does not count as acknowledged.
                     if machine.env.executor.is_powered() {
                         written.borrow_mut().insert(key, value);
                     }
@@ -198,10 +212,10 @@ fn lost_over_splits(seed: u64, faults: Faults) -> Option<String> {
             }
             Ok(())
         });
-        number = told.get();
+        number = counter.get();
         match outcome {
             Ok(Err(lost)) if machine.env.executor.is_powered() => return Some(lost),
-            Ok(Ok(())) if life == 3 => return None,
+            Ok(Ok(())) if incarnation == 3 => return None,
             _ => machine.env.crash(),
         }
     }
@@ -211,18 +225,20 @@ fn lost_over_splits(seed: u64, faults: Faults) -> Option<String> {
 #[test]
 fn a_crash_among_splits_and_merges_loses_nothing_acknowledged() {
     for seed in 0..60 {
-        assert_eq!(lost_over_splits(seed, Faults::default()), None, "seed {seed}");
+        assert_eq!(find_lost_write_with_splits(seed, StoreTestingKnobs::default()), None, "seed {seed}");
     }
 }
 
-/// A batch with a truncation and a split writes two records. Behind some number of others the second one begins a segment.
+/// A batch with a truncation and a split writes two records. For some number of preceding records,
+/// the second of the two starts a new segment.
 #[test]
-fn a_segment_that_begins_right_behind_a_truncation_does_not_take_it_back() {
+fn segment_roll_right_after_a_truncation_does_not_undo_it() {
     for records in 0..32 {
         let (machine, stalls) = (Machine::new(14), Stalls::default());
         machine.env.block_on(async {
-            let env = stalls.around(machine.env.seams());
-            let store = Store::open(env, machine.traced_engine(), small()).await.expect("the store opens");
+            let env = stalls.wrap(machine.env.env());
+            let store =
+                Store::open(env, machine.traced_engine(), small_config()).await.expect("the store opens");
             let (m, t) = (Bytes::from_static(b"m"), Bytes::from_static(b"t"));
             store.split(&m).await.expect("split");
             put(&store, "m", "1").await.expect("applied");
@@ -230,22 +246,22 @@ fn a_segment_that_begins_right_behind_a_truncation_does_not_take_it_back() {
             for _ in 0..records {
                 put(&store, "a", "1").await.expect("applied");
             }
-            // The other two wait for the write's sync.
-            stalls.disk.shut();
-            let goes_on = async {
+            // Stall the write's sync, so that the flush and the split queue up behind it.
+            stalls.disk.close();
+            let resume_disk = async {
                 store.env().runtime.sleep(Duration::from_millis(200)).await;
                 stalls.disk.open();
             };
             let (written, flushed, split, ()) =
-                join4(put(&store, "a", "2"), store.flush(), store.split(&t), goes_on).await;
+                join4(put(&store, "a", "2"), store.flush(), store.split(&t), resume_disk).await;
             written.expect("applied");
             flushed.expect("flushed");
             split.expect("split");
         });
         machine.env.crash();
         machine.env.block_on(async {
-            let opened = machine.open_with(small()).await;
-            let store = opened.unwrap_or_else(|error| panic!("behind {records} records: {error}"));
+            let opened = machine.open_with(small_config()).await;
+            let store = opened.unwrap_or_else(|error| panic!("after {records} records: {error}"));
             assert_eq!(get(&store, "a").as_deref(), Some("2"));
             assert_eq!(get(&store, "m").as_deref(), Some("1"));
         });
@@ -253,17 +269,17 @@ fn a_segment_that_begins_right_behind_a_truncation_does_not_take_it_back() {
 }
 
 #[test]
-fn a_store_that_stops_while_it_gets_company_finds_its_ranges() {
+fn crash_while_adding_the_first_peer_keeps_all_ranges() {
     for operation in 0..60 {
         let machine = Machine::new(u64::from(operation) + 1);
         let is_acknowledged = std::cell::Cell::new(false);
         machine.env.crash_after_operations(operation);
         let _ = machine.env.run(async {
-            let store = machine.open_with(small()).await.ok()?;
+            let store = machine.open_with(small_config()).await.ok()?;
             store.split(&Bytes::from_static(b"m")).await.ok()?;
             put(&store, "z", "1").await.ok()?;
             is_acknowledged.set(machine.env.executor.is_powered());
-            // There is no such store: only that this one counts on it matters.
+            // Store 2 does not exist. All that matters is that this store expects a peer.
             store.add_learner(FIRST_RANGE, 2).await.ok()
         });
         machine.env.crash();
@@ -271,7 +287,7 @@ fn a_store_that_stops_while_it_gets_company_finds_its_ranges() {
             let store = machine.open().await;
             let mut changes = store.lease_changes();
             while store.lease(FIRST_RANGE).is_none() {
-                assert!(changes.changed().await, "it is elected in all ranges");
+                assert!(changes.changed().await, "the store must be elected in all ranges");
             }
             if is_acknowledged.get() {
                 assert_eq!(get(&store, "z").as_deref(), Some("1"), "operation {operation}");
@@ -318,12 +334,12 @@ fn an_idle_store_commits_with_one_write_and_one_sync() {
 }
 
 #[test]
-fn a_dropped_proposer_leaves_nobody_hanging() {
+fn dropped_proposer_does_not_block_others() {
     for seed in 0..40 {
         let machine = Machine::new(seed);
         machine.env.block_on(async {
             let store = machine.open().await;
-            // Each future is polled a few times and dropped at the await where it then stands.
+            // Poll each future a few times, then drop it at whichever await point it has reached.
             let mut others = Vec::new();
             for i in 0..12 {
                 let mut dropped = Box::pin(put(&store, "dropped", "x"));
@@ -332,32 +348,35 @@ fn a_dropped_proposer_leaves_nobody_hanging() {
                 let mut other = Box::pin(put(&store, &key, "y"));
                 let _ = futures_util::poll!(other.as_mut());
                 for _ in 0..i % 3 {
-                    machine.env.seams().runtime.yield_now().await;
+                    machine.env.env().runtime.yield_now().await;
                     let _ = futures_util::poll!(dropped.as_mut());
                 }
                 drop(dropped);
                 others.push(other.await);
             }
             assert!(others.iter().all(Result::is_ok), "seed {seed}: {others:?}");
-            // What was dropped was not taken back.
+            // Dropping the future does not cancel the proposal.
             assert_eq!(get(&store, "dropped").as_deref(), Some("x"));
         });
     }
 }
 
 #[test]
-fn a_failed_sync_stops_the_store_for_good() {
+fn failed_sync_stops_the_store_permanently() {
     let machine = Machine::new(4);
     machine.env.block_on(async {
         let store = machine.open().await;
         put(&store, "k", "1").await.expect("applied");
-        machine.env.disk.set_faults(sim::Faults { sync_error_after: Some(0), ..sim::Faults::default() });
+        machine
+            .env
+            .disk
+            .set_faults(sim::DiskFaults { sync_error_after: Some(0), ..sim::DiskFaults::default() });
         let lease = store.lease(FIRST_RANGE).expect("leads");
         let ts = store.now().await.expect("a timestamp");
         let (first, second) = futures_util::join!(put(&store, "k", "2"), put(&store, "k", "3"));
         assert!(matches!(first, Err(ProposeError::Ambiguous(_))), "{first:?}");
         assert!(second.is_err());
-        // The disk works again; the store does not.
+        // The disk works again, but the store stays failed.
         let later = store.propose(FIRST_RANGE, lease, write("k", ts, "4")).await;
         assert!(matches!(later, Err(ProposeError::Unavailable(_))), "{later:?}");
         assert_eq!(store.lease(FIRST_RANGE), None);
@@ -368,15 +387,15 @@ fn a_failed_sync_stops_the_store_for_good() {
     machine.env.block_on(async {
         let store = machine.open().await;
         assert!(get(&store, "k").is_some_and(|v| v == "1" || v == "2" || v == "3"));
-        put(&store, "k", "5").await.expect("a new life");
+        put(&store, "k", "5").await.expect("the restarted store accepts writes");
     });
 }
 
 #[test]
 fn timestamps_never_go_back_over_restarts() {
-    let goes_back = |faults: Faults| {
+    let goes_back = |faults: StoreTestingKnobs| {
         let machine = Machine::new(5);
-        let config = StoreConfig { faults, ..small() };
+        let config = StoreConfig { faults, ..small_config() };
         let mut last = Timestamp::ZERO;
         for _ in 0..5 {
             let now = machine.env.block_on(async {
@@ -384,7 +403,7 @@ fn timestamps_never_go_back_over_restarts() {
                 let first = store.now().await.expect("a timestamp");
                 for _ in 0..50 {
                     store.now().await.expect("a timestamp");
-                    machine.env.seams().runtime.sleep(Duration::from_millis(100)).await;
+                    machine.env.env().runtime.sleep(Duration::from_millis(100)).await;
                 }
                 (first, store.now().await.expect("a timestamp"))
             });
@@ -397,31 +416,32 @@ fn timestamps_never_go_back_over_restarts() {
         }
         false
     };
-    assert!(!goes_back(Faults::default()));
-    assert!(goes_back(Faults { hlc_back_after_restart: true, ..Faults::default() }));
+    assert!(!goes_back(StoreTestingKnobs::default()));
+    assert!(goes_back(StoreTestingKnobs { hlc_back_after_restart: true, ..StoreTestingKnobs::default() }));
 }
 
-/// A disk may be slow just when a node starts: that is no reason not to.
+/// A slow disk at startup must not prevent the store from opening.
 #[test]
-fn a_first_sync_that_outlasts_the_clocks_bound_is_repeated() {
+fn first_sync_slower_than_the_hlc_lead_is_retried() {
     for seed in 0..20 {
         let machine = Machine::new(seed);
         machine.env.disk.set_sync_nanos(1_000_000, 7_000_000);
-        let config = StoreConfig { hlc_lead_micros: 5_000, ..small() };
+        let config = StoreConfig { hlc_lead_micros: 5_000, ..small_config() };
         machine.env.block_on(async {
             machine.open_with(config).await.expect("opens");
         });
     }
 }
 
-/// So may replay: the ranges beside the first one get their leases afterwards.
+/// Log replay can also outlast the HLC bound, and the ranges other than the first acquire their
+/// leases after it.
 #[test]
-fn a_store_that_is_split_opens_though_that_outlasts_the_clocks_bound() {
+fn split_store_opens_when_startup_outlasts_the_hlc_bound() {
     let machine = Machine::new(1);
-    let config = StoreConfig { hlc_lead_micros: 5_000, ..small() };
+    let config = StoreConfig { hlc_lead_micros: 5_000, ..small_config() };
     machine.env.block_on(async {
         let store = machine.open_with(config.clone()).await.expect("opens");
-        store.split(&Bytes::from_static(b"m")).await.expect("it leads");
+        store.split(&Bytes::from_static(b"m")).await.expect("node is the leader");
         put(&store, "x", "1").await.expect("applied");
     });
     machine.env.crash();
@@ -437,7 +457,7 @@ fn reading_the_clock_costs_few_syncs_and_an_idle_store_none() {
     let machine = Machine::new(6);
     machine.env.block_on(async {
         let store = machine.open().await;
-        let runtime = machine.env.seams().runtime;
+        let runtime = machine.env.env().runtime;
         let before = store.stats().syncs;
         for _ in 0..1000 {
             store.now().await.expect("a timestamp");
@@ -454,7 +474,7 @@ fn reading_the_clock_costs_few_syncs_and_an_idle_store_none() {
 #[test]
 fn flushes_bound_what_is_replayed_and_segments_are_recycled() {
     let machine = Machine::new(7);
-    let config = StoreConfig { flush_keys: 50, ..small() };
+    let config = StoreConfig { flush_keys: 50, ..small_config() };
     let digest = machine.env.block_on(async {
         let store = machine.open_with(config.clone()).await.expect("opens");
         for i in 0..1000 {
@@ -467,7 +487,7 @@ fn flushes_bound_what_is_replayed_and_segments_are_recycled() {
         assert!(files.values().all(|f| f.len() <= 64 << 10));
         content(&machine.engine)
     });
-    // Everything is flushed: the engine alone has it, whatever the log replays.
+    // Everything was flushed, so the engine has all data even before log replay.
     machine.env.crash();
     machine.env.block_on(async {
         assert_eq!(content(&machine.engine), digest);
@@ -477,7 +497,7 @@ fn flushes_bound_what_is_replayed_and_segments_are_recycled() {
 }
 
 #[test]
-fn zeroes_for_the_next_segment_are_written_as_the_log_grows() {
+fn next_segment_is_preallocated_incrementally() {
     const MIB: u64 = 1 << 20;
     let machine = Machine::new(14);
     machine.env.block_on(async {
@@ -487,7 +507,7 @@ fn zeroes_for_the_next_segment_are_written_as_the_log_grows() {
             let files = files.iter().filter(|(name, _)| name.starts_with("log-"));
             files.map(|(_, content)| content.len() as u64).sum::<u64>()
         };
-        let (runtime, mut before) = (machine.env.seams().runtime, used());
+        let (runtime, mut before) = (machine.env.env().runtime, used());
         while store.stats().log_bytes < 6 * MIB {
             put(&store, "k", &"x".repeat(45_000)).await.expect("applied");
             runtime.sleep(Duration::from_secs(1)).await;
@@ -511,17 +531,17 @@ fn a_spare_segment_that_does_not_fit_the_disk_leaves_nothing_behind() {
             files.map(|(_, content)| content.len() as u64).sum::<u64>()
         };
         let free = 100 << 10;
-        let faults = sim::Faults { capacity_bytes: Some(used("log-") + free), ..Default::default() };
+        let faults = sim::DiskFaults { capacity_bytes: Some(used("log-") + free), ..Default::default() };
         machine.env.disk.set_faults(faults);
-        let runtime = machine.env.seams().runtime;
+        let runtime = machine.env.env().runtime;
         for i in 0..40 {
             put(&store, &format!("k{i}"), &"x".repeat(3000)).await.expect("there is room in the segment");
             runtime.sleep(Duration::from_millis(100)).await;
         }
         assert!(store.stats().log_bytes > 128 << 10, "half of the segment is written");
         assert_eq!(used("log-spare-"), 0);
-        // With space again it goes on.
-        machine.env.disk.set_faults(sim::Faults::default());
+        // Writes continue once there is space again.
+        machine.env.disk.set_faults(sim::DiskFaults::default());
         for i in 0..200 {
             put(&store, &format!("k{i}"), &"x".repeat(3000)).await.expect("applied");
             runtime.sleep(Duration::from_millis(100)).await;
@@ -531,7 +551,7 @@ fn a_spare_segment_that_does_not_fit_the_disk_leaves_nothing_behind() {
 }
 
 #[test]
-fn what_small_commands_write_to_the_engine_is_flushed_in_time() {
+fn small_commands_with_large_effects_trigger_a_flush() {
     let machine = Machine::new(12);
     let config = StoreConfig { flush_memtable_bytes: 4 << 20, ..StoreConfig::default() };
     machine.env.block_on(async {
@@ -549,7 +569,7 @@ fn what_small_commands_write_to_the_engine_is_flushed_in_time() {
         }
         store.flush().await.expect("flushed");
         let before = store.stats();
-        // A few bytes of log that move six MiB.
+        // These commands take a few bytes of log but rewrite 6 MiB in the engine.
         let span = |range: std::ops::Range<u32>| ResolveSpan {
             start: format!("k{}", range.start).into(),
             end: format!("k{}", range.end).into(),
@@ -561,7 +581,7 @@ fn what_small_commands_write_to_the_engine_is_flushed_in_time() {
             let effects = Effects { format: EFFECTS_FORMAT, resolves, ..Effects::default() };
             store.propose(FIRST_RANGE, lease, effects).await.expect("applied");
         }
-        machine.env.seams().runtime.sleep(Duration::from_secs(1)).await;
+        machine.env.env().runtime.sleep(Duration::from_secs(1)).await;
         let after = store.stats();
         assert!(after.log_bytes - before.log_bytes < 64 << 10, "{before:?} {after:?}");
         assert!(after.flushes > before.flushes, "{before:?} {after:?}");
@@ -570,18 +590,18 @@ fn what_small_commands_write_to_the_engine_is_flushed_in_time() {
 }
 
 #[test]
-fn who_writes_in_bulk_waits_for_memory() {
+fn bulk_writer_waits_for_memtable_space() {
     let machine = Machine::new(14);
     let config = StoreConfig { flush_memtable_bytes: 100 << 10, ..StoreConfig::default() };
     machine.env.block_on(async {
         let store = machine.open_with(config).await.expect("opens");
         let memtables = || store.engine().stats().memtable_bytes;
         for i in 0..9 {
-            store.make_room().await.expect("flushed");
+            store.throttle_bulk_write().await.expect("flushed");
             assert!(memtables() < 300 << 10);
             put(&store, &format!("k{i}"), &"x".repeat(90 << 10)).await.expect("applied");
         }
-        // It was not asked for by what had been written, which is looked at for each MiB.
+        // The throttle requested these flushes. The regular check runs only once per MiB written.
         assert!((1..=4).contains(&store.stats().flushes), "{:?}", store.stats());
     });
 }
@@ -604,8 +624,8 @@ fn replay_leads_to_the_same_state() {
                 }
                 if !crashes {
                     store.close().await.expect("closed");
-                    let refused = store.propose(FIRST_RANGE, lease, write("k", Timestamp(1), "x")).await;
-                    assert!(matches!(refused, Err(ProposeError::Unavailable(_))));
+                    let rejected = store.propose(FIRST_RANGE, lease, write("k", Timestamp(1), "x")).await;
+                    assert!(matches!(rejected, Err(ProposeError::Unavailable(_))));
                 }
             });
             machine.env.crash();
@@ -619,35 +639,37 @@ fn replay_leads_to_the_same_state() {
 }
 
 #[test]
-fn truncation_before_the_flush_is_noticed() {
+fn detects_injected_truncation_before_flush() {
     let machine = Machine::new(9);
-    let faults = Faults { truncate_before_flush: true, ..Faults::default() };
+    let faults = StoreTestingKnobs { truncate_before_flush: true, ..StoreTestingKnobs::default() };
     machine.env.block_on(async {
-        let store = machine.open_with(StoreConfig { faults, ..small() }).await.expect("opens");
+        let store = machine.open_with(StoreConfig { faults, ..small_config() }).await.expect("opens");
         for i in 0..40 {
             put(&store, "k", &i.to_string()).await.expect("applied");
         }
-        // The flush itself waits: the crash comes after the truncation and before its end.
+        // Stop polling the flush, so that the crash comes after the truncation but before the flush
+        // completes.
         let flush = store.flush();
         futures_util::pin_mut!(flush);
         let syncs = store.stats().syncs;
         while store.stats().syncs == syncs {
             let _ = futures_util::poll!(flush.as_mut());
-            machine.env.seams().runtime.yield_now().await;
+            machine.env.env().runtime.yield_now().await;
         }
     });
     machine.env.crash();
-    let refusal = machine.env.block_on(machine.open_with(small())).err().expect("must not open");
-    assert!(refusal.to_string().contains("older than the log"), "{refusal}");
+    let rejection = machine.env.block_on(machine.open_with(small_config())).err().expect("must not open");
+    assert!(rejection.to_string().contains("older than the log"), "{rejection}");
 }
 
 #[test]
-fn a_filter_that_runs_ahead_of_the_threshold_is_noticed() {
-    /// What a read in the past finds after a compaction, a crash and a restart.
-    fn past(faults: Faults) -> Option<String> {
+fn detects_injected_compaction_ahead_of_the_gc_threshold() {
+    /// Returns the result of a historical read after a compaction, a crash and a restart.
+    fn historical_read(faults: StoreTestingKnobs) -> Option<String> {
         let machine = Machine::new(7);
         let before = machine.env.block_on(async {
-            let store = machine.open_with(StoreConfig { faults, ..small() }).await.expect("the store opens");
+            let store =
+                machine.open_with(StoreConfig { faults, ..small_config() }).await.expect("the store opens");
             put(&store, "k", "old").await.expect("applied");
             let before = store.now().await.expect("a timestamp");
             put(&store, "k", "new").await.expect("applied");
@@ -661,19 +683,26 @@ fn a_filter_that_runs_ahead_of_the_threshold_is_noticed() {
         machine.env.block_on(async {
             let store = machine.open().await;
             assert_eq!(get(&store, "k").as_deref(), Some("new"));
-            // No threshold was ever raised: all of the past can be read.
+            // The GC threshold was never raised, so all old versions must be readable.
             assert_eq!(store.thresholds().gc, Timestamp::ZERO);
             let mut out = Vec::new();
             let found = mvcc::get(&**store.engine(), b"k", before, &mut out).expect("reads");
             found.exists.then(|| String::from_utf8(out).expect("text"))
         })
     }
-    assert_eq!(past(Faults::default()).as_deref(), Some("old"));
-    assert_eq!(past(Faults { filter_ahead_of_threshold: true, ..Faults::default() }), None, "it is lost");
+    assert_eq!(historical_read(StoreTestingKnobs::default()).as_deref(), Some("old"));
+    assert_eq!(
+        historical_read(StoreTestingKnobs {
+            filter_ahead_of_threshold: true,
+            ..StoreTestingKnobs::default()
+        }),
+        None,
+        "the injected bug loses the old version"
+    );
 }
 
 #[test]
-fn parts_of_different_stores_are_refused() {
+fn mismatched_log_and_engine_are_rejected() {
     let machine = Machine::new(10);
     machine.env.block_on(async {
         let store = machine.open().await;
@@ -681,25 +710,25 @@ fn parts_of_different_stores_are_refused() {
         store.close().await.expect("closed");
     });
     let files = machine.env.disk.contents();
-    let refusal = |machine: &Machine| match machine.env.block_on(machine.open_with(small())) {
+    let rejection = |machine: &Machine| match machine.env.block_on(machine.open_with(small_config())) {
         Ok(_) => panic!("must not open"),
-        Err(refusal) => refusal.to_string(),
+        Err(rejection) => rejection.to_string(),
     };
 
-    // An engine that was emptied under a log.
+    // A log with an empty engine.
     let emptied = Machine::new(11);
-    files.iter().for_each(|(name, bytes)| emptied.env.disk.plant(name, bytes));
-    assert!(refusal(&emptied).contains("the engine is empty"));
+    files.iter().for_each(|(name, bytes)| emptied.env.disk.overwrite_file(name, bytes));
+    assert!(rejection(&emptied).contains("the engine is empty"));
 
-    // The log of another cluster.
+    // An engine without its log, then with the log of another cluster.
     let other = Machine::new(12);
     other.env.block_on(async { other.open().await.close().await.expect("closed") });
     for (name, _) in other.env.disk.contents() {
-        other.env.seams().disk.remove(&name).expect("removed");
+        other.env.env().disk.remove(&name).expect("removed");
     }
-    assert!(refusal(&other).contains("its log is missing"));
-    files.iter().for_each(|(name, bytes)| other.env.disk.plant(name, bytes));
-    assert!(refusal(&other).contains("the log is that of store 1 of cluster"));
+    assert!(rejection(&other).contains("its log is missing"));
+    files.iter().for_each(|(name, bytes)| other.env.disk.overwrite_file(name, bytes));
+    assert!(rejection(&other).contains("the log is that of store 1 of cluster"));
 }
 
 #[test]
@@ -709,14 +738,14 @@ fn a_command_above_the_limit_is_refused() {
         let store = machine.open().await;
         let lease = store.lease(FIRST_RANGE).expect("leads");
         let huge = write("k", store.now().await.expect("now"), &"x".repeat(5 << 20));
-        let refused = store.propose(FIRST_RANGE, lease, huge).await;
-        assert!(matches!(refused, Err(ProposeError::TooLarge { .. })), "{refused:?}");
-        // Just below it is fine, in segments that are far smaller.
+        let rejected = store.propose(FIRST_RANGE, lease, huge).await;
+        assert!(matches!(rejected, Err(ProposeError::TooLarge { .. })), "{rejected:?}");
+        // A command just below the limit succeeds, even though segments are far smaller.
         let large = write("k", store.now().await.expect("now"), &"x".repeat(4_000_000));
         store.propose(FIRST_RANGE, lease, large).await.expect("applied");
         let stale = cairn_raft::Lease { sequence: lease.sequence + 1, ..lease };
-        let refused = store.propose(FIRST_RANGE, stale, write("k", Timestamp(1), "x")).await;
-        assert!(matches!(refused, Err(ProposeError::Unavailable(_))), "{refused:?}");
+        let rejected = store.propose(FIRST_RANGE, stale, write("k", Timestamp(1), "x")).await;
+        assert!(matches!(rejected, Err(ProposeError::Unavailable(_))), "{rejected:?}");
     });
     machine.env.crash();
     machine.env.block_on(async {

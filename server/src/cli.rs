@@ -1,4 +1,6 @@
-//! The command line.
+//! The `cairn` command line: argument definitions and the implementation of each subcommand.
+//!
+//! Doc comments on the clap types in this file are the `--help` text.
 
 mod node;
 
@@ -14,33 +16,32 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use self::node::NodeCommand;
 use crate::cluster::admin::{self, DRAIN_TIMEOUT};
-use crate::cluster::cluster_name;
+use crate::cluster::format_cluster_id;
 use crate::config::{ConfigFile, Locality, parse_bytes, parse_duration, parse_locality, parse_setting};
 use crate::debug;
 use crate::demo::Demo;
-use crate::error::{Error, Result, reason};
+use crate::error::{Error, Result, describe_io_error};
 use crate::memory::{MIN_BUDGET, default_budget};
-use crate::node::{Hooks, Node, NodeConfig};
+use crate::node::{Node, NodeConfig, TestHooks};
 use crate::stopped::StoppedNode;
 use crate::tls::{Keyring, create};
-use crate::transport::{Links, Me};
+use crate::transport::{NodeConnector, NodeIdentity};
 
-/// Where a node listens for others unless told otherwise.
+/// Default RPC address of a node.
 const DEFAULT_HOST: &str = "127.0.0.1:26433";
 
-/// Where the store of a stopped node is served unless told otherwise: not where a node is.
-const DEFAULT_STOPPED: &str = "127.0.0.1:26435";
+/// Default SQL address of `cairn debug open`. It differs from the addresses of a running node.
+const DEFAULT_DEBUG_SQL_ADDR: &str = "127.0.0.1:26435";
 
-/// `cairn init` waits this long for nodes that are about to start.
-const INIT_PATIENCE: Duration = Duration::from_secs(30);
+/// How long `cairn init` retries while nodes are still starting.
+const INIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Upper bound of `--history-retention`; keeps timestamp arithmetic far from overflow.
 const MAX_HISTORY_RETENTION: Duration = Duration::from_secs(365 * 86_400);
 
-/// How long after an attempt the next one follows.
-const INIT_PAUSE: Duration = Duration::from_millis(100);
+const INIT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A distributed SQL database that speaks PostgreSQL's protocol.
+/// A distributed, PostgreSQL-compatible SQL database.
 #[derive(Parser)]
 #[command(name = "cairn", version, max_term_width = 100)]
 struct Cli {
@@ -51,31 +52,31 @@ struct Cli {
 #[derive(Subcommand)]
 enum Command {
     Start(Box<StartArgs>),
-    /// Bootstrap the cluster of nodes that were started with --join: once, on one of them.
+    /// Bootstrap a cluster of nodes that were started with --join. Run once, against one of them.
     Init {
-        /// Where the node listens for other nodes.
+        /// RPC address of the node.
         #[arg(long, value_name = "HOST:PORT", default_value = DEFAULT_HOST)]
         host: String,
-        /// Directory with a node's certificate, if the cluster has certificates.
+        /// Directory with a node certificate, if the cluster uses TLS.
         #[arg(long, value_name = "DIR", env = "CAIRN_CERTS_DIR", hide_env_values = true)]
         certs_dir: Option<PathBuf>,
     },
-    /// Look at the nodes of a running cluster, drain them, take them out.
+    /// Inspect, drain and decommission the nodes of a running cluster.
     #[command(subcommand)]
     Node(NodeCommand),
-    /// Make certificates, for --certs-dir.
+    /// Create certificates for --certs-dir.
     #[command(subcommand)]
     Cert(CertCommand),
     /// Run a whole cluster in this process, on temporary stores, until Ctrl-C.
     Demo {
-        /// How many nodes.
+        /// Number of nodes.
         #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=9))]
         nodes: u8,
-        /// How much is logged, on standard error
+        /// Verbosity of the log on standard error
         #[arg(long, value_name = "LEVEL", default_value = "error")]
         log_level: LogLevel,
     },
-    /// Look into the store of a stopped node; changes nothing.
+    /// Inspect the store of a stopped node without modifying it.
     #[command(subcommand)]
     Debug(DebugCommand),
     /// Print the version.
@@ -84,37 +85,39 @@ enum Command {
 
 #[derive(Subcommand)]
 enum CertCommand {
-    /// Make the cluster's authority: ca.crt, which everybody may have, and ca.key, which stays with you.
+    /// Create the cluster's certificate authority: ca.crt (public) and ca.key (keep it secret).
     #[command(name = "create-ca")]
     Authority {
         #[command(flatten)]
-        folder: CertFolder,
+        folder: CertsDirArgs,
     },
-    /// Make the certificate of a node: node.crt and node.key.
+    /// Create a node certificate: node.crt and node.key.
     ///
-    /// They go to the node's machine with ca.crt, and without ca.key.
+    /// Copy both to the node's machine together with ca.crt. Do not copy ca.key.
     #[command(name = "create-node")]
     Node {
-        /// Names and addresses by which clients and other nodes reach it; localhost is one in any case.
+        /// Host names and IP addresses that clients and other nodes use to reach the node;
+        /// localhost is always included.
         #[arg(value_name = "HOST", required = true)]
         hosts: Vec<String>,
         #[command(flatten)]
-        folder: CertFolder,
+        folder: CertsDirArgs,
     },
-    /// Make a certificate by which a client logs in as a role without a password: client.ROLE.crt and client.ROLE.key.
+    /// Create a client certificate for logging in as a role without a password: client.ROLE.crt and
+    /// client.ROLE.key.
     #[command(name = "create-client")]
     Client {
-        /// The role.
+        /// Name of the role.
         #[arg(value_name = "ROLE")]
         role: String,
         #[command(flatten)]
-        folder: CertFolder,
+        folder: CertsDirArgs,
     },
 }
 
 #[derive(Args)]
-struct CertFolder {
-    /// Directory of the certificates.
+struct CertsDirArgs {
+    /// Certificate directory.
     #[arg(
         long = "certs-dir",
         value_name = "DIR",
@@ -125,40 +128,42 @@ struct CertFolder {
     path: PathBuf,
 }
 
-/// Start a node: a durable database in one directory.
+/// Start a node that stores its data in one directory.
 ///
-/// Without --join a new node is a cluster of its own, which others can join later. With --join a new node asks the
-/// nodes that are named, of which it may be one itself, for a place in their cluster; where there is none yet, it
-/// waits until `cairn init` has made one of them begin. A node that has a store knows the others already.
+/// Without --join, a new node bootstraps a single-node cluster that other nodes can join later.
+/// With --join, a new node joins the cluster of the listed nodes; the list may include the node
+/// itself. If that cluster does not exist yet, the node waits until `cairn init` bootstraps it. A
+/// node with an existing store already knows its peers.
 ///
-/// Each option is looked for on the command line, then in the environment, then in the file named
-/// by --config (its keys are the options' names, such as `sql-addr = "127.0.0.1:26432"`), and then
-/// has its default.
+/// Options are taken from the command line, then the environment, then the file named by --config,
+/// then the defaults. The keys in that file are the option names, such as
+/// `sql-addr = "127.0.0.1:26432"`.
 ///
-/// SIGHUP has the node read its certificates again, which it also does by itself within a minute of their change.
+/// SIGHUP reloads the certificates. The node also reloads them automatically within a minute of a
+/// change.
 ///
-/// SIGTERM and SIGINT end the node in good order: idle sessions are closed, open transactions get
-/// ten seconds to finish, everything is flushed, and the exit code is 0. A second signal ends it at
-/// once, which loses nothing that was acknowledged.
+/// SIGTERM and SIGINT shut the node down gracefully: idle sessions are closed, open transactions
+/// get 10 seconds to finish, all data is flushed, and the exit code is 0. A second signal stops the
+/// node immediately; no acknowledged commit is lost.
 #[derive(Args)]
 struct StartArgs {
     /// Directory of the store, created if missing [default: ./cairn-data]
     #[arg(long, value_name = "DIR", env = "CAIRN_STORE", hide_env_values = true)]
     store: Option<PathBuf>,
 
-    /// Where SQL clients connect [default: 127.0.0.1:26432]
+    /// Listen address for SQL clients [default: 127.0.0.1:26432]
     #[arg(long, value_name = "HOST:PORT", env = "CAIRN_SQL_ADDR", hide_env_values = true)]
     sql_addr: Option<String>,
 
-    /// Where other nodes connect [default: 127.0.0.1:26433]
+    /// Listen address for other nodes [default: 127.0.0.1:26433]
     #[arg(long, value_name = "HOST:PORT", env = "CAIRN_RPC_ADDR", hide_env_values = true)]
     rpc_addr: Option<String>,
 
-    /// Where other nodes are told that they reach this one [default: the address of --rpc-addr]
+    /// Address that other nodes use to reach this node [default: the address of --rpc-addr]
     #[arg(long, value_name = "HOST:PORT", env = "CAIRN_ADVERTISE_ADDR", hide_env_values = true)]
     advertise_addr: Option<String>,
 
-    /// Nodes whose cluster a new node joins, by where they listen for other nodes
+    /// RPC addresses of nodes in the cluster to join
     #[arg(
         long,
         value_name = "HOST:PORT,…",
@@ -170,19 +175,22 @@ struct StartArgs {
 
     /// Initial cluster setting, such as default_transaction_isolation=serializable; repeatable
     ///
-    /// Applies only when the cluster is created: give the same on all of its first nodes. Use ALTER SYSTEM afterwards.
+    /// Applies only when the cluster is created: give the same on all of its first nodes. Use ALTER
+    /// SYSTEM afterwards.
     #[arg(long, value_name = "NAME=VALUE", env = "CAIRN_BOOTSTRAP_SETTING", hide_env_values = true)]
     bootstrap_setting: Option<Vec<String>>,
 
-    /// Where /health and /metrics are served; "none": nowhere [default: 127.0.0.1:26434]
+    /// Listen address for /health and /metrics, or "none" to disable them [default:
+    /// 127.0.0.1:26434]
     #[arg(long, value_name = "HOST:PORT", env = "CAIRN_HTTP_ADDR", hide_env_values = true)]
     http_addr: Option<String>,
 
-    /// Directory with the node's certificate, as `cairn cert` makes it. Enables TLS and makes every client authenticate
+    /// Directory with the node certificate created by `cairn cert`. Enables TLS and requires every
+    /// client to authenticate
     #[arg(long, value_name = "DIR", env = "CAIRN_CERTS_DIR", hide_env_values = true)]
     certs_dir: Option<PathBuf>,
 
-    /// Trust whoever reaches the node: encryption is not required, nor a password of roles that have none
+    /// Trust every client: do not require encryption, and let roles without a password log in
     #[arg(
         long,
         env = "CAIRN_INSECURE",
@@ -193,7 +201,7 @@ struct StartArgs {
     )]
     insecure: Option<bool>,
 
-    /// Memory for cached data, such as 512MiB or 4GiB [default: 256MiB]
+    /// Size of the block cache, such as 512MiB or 4GiB [default: 256MiB]
     #[arg(long, value_name = "SIZE", env = "CAIRN_CACHE_SIZE", hide_env_values = true, value_parser = parse_bytes)]
     cache_size: Option<usize>,
 
@@ -201,7 +209,7 @@ struct StartArgs {
     #[arg(long, value_name = "SIZE", env = "CAIRN_MAX_SQL_MEMORY", hide_env_values = true, value_parser = parse_bytes)]
     max_sql_memory: Option<usize>,
 
-    /// Sessions at a time [default: 1000]
+    /// Maximum number of concurrent sessions [default: 1000]
     #[arg(long, value_name = "N", env = "CAIRN_MAX_CONNECTIONS", hide_env_values = true)]
     max_connections: Option<usize>,
 
@@ -209,23 +217,25 @@ struct StartArgs {
     #[arg(long, value_name = "N", env = "CAIRN_SUPERUSER_RESERVED_CONNECTIONS", hide_env_values = true)]
     superuser_reserved_connections: Option<usize>,
 
-    /// Where the node is, the widest first, such as region=eu,zone=a: votes go to nodes that are far apart
+    /// Location of the node, broadest tier first, such as region=eu,zone=a. Voting replicas are
+    /// spread across localities
     #[arg(long, value_name = "KEY=VALUE,…", env = "CAIRN_LOCALITY", hide_env_values = true, value_parser = parse_locality)]
     locality: Option<Locality>,
 
-    /// Have another node take the place of one that is away for so long [default: 5min]
+    /// Replace the replicas of a node that has been down for this long [default: 5min]
     ///
-    /// What counts is what the node with the lease was started with: say the same on all.
+    /// The leaseholder's value applies, so use the same value on all nodes.
     #[arg(long, value_name = "TIME", env = "CAIRN_REPLACE_AFTER", hide_env_values = true, value_parser = parse_duration)]
     replace_after: Option<Duration>,
 
-    /// How long old row versions stay readable with AS OF SYSTEM TIME, at most 365d [default: 10min]
+    /// How long old row versions stay readable with AS OF SYSTEM TIME, at most 365d [default:
+    /// 10min]
     ///
     /// Use the same value on all nodes: history may be removed after the shortest one.
     #[arg(long, value_name = "TIME", env = "CAIRN_HISTORY_RETENTION", hide_env_values = true, value_parser = parse_duration)]
     history_retention: Option<Duration>,
 
-    /// Give no lease away to nodes that have less to do
+    /// Disable load-based lease transfers from this node
     #[arg(
         long,
         env = "CAIRN_KEEP_LEASES",
@@ -236,36 +246,37 @@ struct StartArgs {
     )]
     keep_leases: Option<bool>,
 
-    /// Split ranges whose rows take more, at least 64KiB [default: 128MiB, and none on a node that is alone]
+    /// Split ranges larger than this, at least 64KiB [default: 128MiB; no splits in a single-node
+    /// cluster]
     ///
-    /// What counts is what the node with the lease was started with: say the same on all.
+    /// The leaseholder's value applies, so use the same value on all nodes.
     #[arg(long, value_name = "SIZE", env = "CAIRN_RANGE_MAX_SIZE", hide_env_values = true, value_parser = parse_bytes)]
     range_max_size: Option<usize>,
 
-    /// On more than three nodes, give half of the ranges under one lease another one above this [default: 8GiB]
-    #[arg(long, value_name = "SIZE", env = "CAIRN_CREW_MAX_SIZE", hide_env_values = true, value_parser = parse_bytes)]
-    crew_max_size: Option<usize>,
+    /// Split shards larger than this in two, in clusters of more than three nodes [default: 8GiB]
+    #[arg(long, value_name = "SIZE", env = "CAIRN_SHARD_MAX_SIZE", hide_env_values = true, value_parser = parse_bytes)]
+    shard_max_size: Option<usize>,
 
-    /// How much is logged, on standard error [default: info]
+    /// Verbosity of the log on standard error [default: info]
     #[arg(long, value_name = "LEVEL", env = "CAIRN_LOG_LEVEL", hide_env_values = true)]
     log_level: Option<LogLevel>,
 
-    /// File with options, in TOML
+    /// Configuration file in TOML format
     #[arg(long, value_name = "FILE", env = "CAIRN_CONFIG", hide_env_values = true)]
     config: Option<PathBuf>,
 }
 
-/// How much is logged.
+/// Log verbosity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LogLevel {
-    /// Only what ends the node or a session.
+    /// Errors that stop the node or end a session.
     Error,
-    /// And what somebody should look at.
+    /// Also conditions that need an operator's attention.
     Warn,
-    /// And what the node does as a whole.
+    /// Also node-level events.
     Info,
-    /// And what connections do.
+    /// Also per-connection events.
     Debug,
     /// Everything.
     Trace,
@@ -278,59 +289,62 @@ enum DebugCommand {
         /// Directory of the store.
         store: PathBuf,
     },
-    /// Let psql and other clients read the store as if its node were running.
+    /// Serve the store read-only to psql and other SQL clients.
     ///
-    /// Nothing in the directory changes, and it need not be writable. What the log has is applied in memory. Tables are
-    /// there as of now and, by AS OF SYSTEM TIME, as of any time for which the node has kept them; the schema
-    /// cairn_internal shows versions, locks, the log and more.
+    /// The directory is not modified and need not be writable: the Raft log is replayed in memory.
+    /// Tables can be read in their latest state, or with AS OF SYSTEM TIME at any time within the
+    /// retained history. The schema cairn_internal shows row versions, locks, the log and more.
     Open {
         /// Directory of the store.
         store: PathBuf,
-        /// Where SQL clients connect.
-        #[arg(long, value_name = "HOST:PORT", default_value = DEFAULT_STOPPED)]
+        /// Listen address for SQL clients.
+        #[arg(long, value_name = "HOST:PORT", default_value = DEFAULT_DEBUG_SQL_ADDR)]
         sql_addr: String,
-        /// Allow an address that other machines reach, without encryption and passwords.
+        /// Allow listening on a non-loopback address, without encryption or passwords.
         #[arg(long)]
         insecure: bool,
     },
-    /// Print rows, index entries and what else the store holds, family by family, with the log applied.
+    /// Print rows, index entries and all other keys by column family, after replaying the log in
+    /// memory.
     Keys {
         /// Directory of the store.
         store: PathBuf,
-        /// Only this family: data, history, lock or local.
+        /// Print only this column family: data, history, lock or local.
         #[arg(long, value_name = "FAMILY")]
         family: Option<String>,
-        /// At most this many of each family.
+        /// Maximum number of entries per column family.
         #[arg(long, value_name = "N")]
         limit: Option<usize>,
-        /// Print keys and values as bytes, and only those that are in the engine's files.
+        /// Print keys and values as bytes, from the engine's files only (without replaying the
+        /// log).
         #[arg(long)]
         raw: bool,
     },
-    /// Verify all checksums of log and tables, every entry's form, and that rows and index entries
-    /// match. Exits with 1 and names file, family and key when something is wrong.
+    /// Verify the checksums of the log and the SST files, the encoding of every entry, and that
+    /// rows match their index entries. On a problem, prints the file, column family and key, and
+    /// exits with 1.
     Check {
         /// Directory of the store.
         store: PathBuf,
     },
 }
 
-/// Runs the program.
+/// Parses the command line and runs the subcommand.
 pub fn main() -> ExitCode {
     cairn_sql::system::install();
     let result = match Cli::parse().command {
         Command::Start(args) => start(*args),
         Command::Init { host, certs_dir } => {
-            ask(certs_dir.as_deref(), |links| async move { init(&links, &host).await })
+            run_admin_command(certs_dir.as_deref(), |links| async move { init(&links, &host).await })
         }
         Command::Node(command) => {
             let certs_dir = command.certs_dir().map(Path::to_owned);
-            ask(certs_dir.as_deref(), |links| async move { node::run(command, &links).await })
+            run_admin_command(certs_dir.as_deref(), |links| async move { node::run(command, &links).await })
         }
-        Command::Cert(command) => make_certificate(command),
+        Command::Cert(command) => create_certificate(command),
         Command::Demo { nodes, log_level } => {
             log_to_stderr(log_level);
-            runtime().and_then(|runtime| runtime.block_on(demo(nodes.into())))
+            build_runtime().and_then(|runtime| runtime.block_on(demo(nodes.into())))
         }
         Command::Debug(command) => run_debug(command),
         Command::Version => {
@@ -341,19 +355,19 @@ pub fn main() -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            complain(&error);
+            print_error(&error);
             ExitCode::FAILURE
         }
     }
 }
 
-fn make_certificate(command: CertCommand) -> Result<()> {
+fn create_certificate(command: CertCommand) -> Result<()> {
     let files = match command {
         CertCommand::Authority { folder } => create::authority(&folder.path),
         CertCommand::Node { hosts, folder } => create::node(&folder.path, &hosts),
         CertCommand::Client { role, folder } => create::client(&folder.path, &role),
     };
-    files?.iter().for_each(|file| say(&format!("{}\n", file.display())));
+    files?.iter().for_each(|file| print_stdout(&format!("{}\n", file.display())));
     Ok(())
 }
 
@@ -387,13 +401,13 @@ fn start(args: StartArgs) -> Result<()> {
         history_retention: (args.history_retention.or(file.history_retention.map(|time| time.0)))
             .unwrap_or(defaults.history_retention),
         range_max_bytes: args.range_max_size.or(file.range_max_size.map(|size| size.0)),
-        crew_max_bytes: args.crew_max_size.or(file.crew_max_size.map(|size| size.0)),
+        shard_max_bytes: args.shard_max_size.or(file.shard_max_size.map(|size| size.0)),
     };
     if config.history_retention > MAX_HISTORY_RETENTION {
         let seconds = config.history_retention.as_secs();
         return Err(Error::new(format!("--history-retention is {seconds}s, but the maximum is 365d")));
     }
-    // A number without its unit would make a range of each row.
+    // Catches a value given without its unit, which would put every row in its own range.
     if config.range_max_bytes.is_some_and(|bytes| bytes < 64 << 10) {
         return Err(Error::new("--range-max-size must be at least 64KiB"));
     }
@@ -408,70 +422,71 @@ fn start(args: StartArgs) -> Result<()> {
 }
 
 async fn serve(config: &NodeConfig) -> Result<()> {
-    let mut signals = Signals::new()?;
-    let node = Node::launch(config, Hooks::default()).await?;
-    let (mut hangup, keyring) = (signal_of(SignalKind::hangup())?, node.keyring());
+    let mut signals = ShutdownSignals::new()?;
+    let node = Node::launch(config, TestHooks::default()).await?;
+    let (mut hangup, keyring) = (install_signal_handler(SignalKind::hangup())?, node.keyring());
     tokio::spawn(async move {
         while hangup.recv().await.is_some() {
             keyring.iter().for_each(|keyring| keyring.reload());
         }
     });
-    if node.waits_for_cluster()
+    if node.is_waiting_for_cluster()
         && let Some(first) = config.join.first()
     {
-        // Not this node, which the others may not know: they would never hear that there is a cluster.
+        // Suggest a node from `--join` rather than this one. The other nodes may not have this node
+        // in their join lists, and would then never learn that the cluster exists.
         let mut text = format!(
-            "Cairn {} waits for its cluster. If there is none yet, begin it, once:\n  cairn init --host {first}",
+            "Cairn {} waits for its cluster. To bootstrap a new cluster, run once:\n  cairn init --host {first}",
             crate::VERSION
         );
         if let Some(certs_dir) = &config.certs_dir {
             text += &format!(" --certs-dir {}", certs_dir.display());
         }
-        say(&(text + "\n"));
+        print_stdout(&(text + "\n"));
     }
-    let stops = tokio::select! {
+    let interrupted = tokio::select! {
         biased;
         () = signals.next() => true,
-        serving = node.serving() => {
+        serving = node.wait_until_serving() => {
             serving?;
-            announce(&node, config);
+            print_banner(&node, config);
             false
         }
-        error = node.failed() => return Err(error),
+        error = node.wait_for_failure() => return Err(error),
     };
-    if !stops {
+    if !interrupted {
         tokio::select! {
             biased;
-            error = node.failed() => return Err(error),
+            error = node.wait_for_failure() => return Err(error),
             () = signals.next() => {}
-            () = node.left() => say("This node has been decommissioned.\n"),
+            () = node.wait_until_decommissioned() => print_stdout("This node has been decommissioned.\n"),
         }
     }
     tracing::info!("stopping");
     tokio::select! {
         biased;
         stopped = node.stop(DRAIN_TIMEOUT) => stopped?,
-        () = signals.next() => return Err(Error::new("stopped at once by a second signal")),
+        () = signals.next() => return Err(Error::new("stopped immediately by a second signal")),
     }
     tracing::info!("stopped");
     Ok(())
 }
 
-fn signal_of(kind: SignalKind) -> Result<Signal> {
-    signal(kind).map_err(|error| Error::new(format!("cannot wait for signals: {}", reason(&error))))
+fn install_signal_handler(kind: SignalKind) -> Result<Signal> {
+    signal(kind)
+        .map_err(|error| Error::new(format!("cannot wait for signals: {}", describe_io_error(&error))))
 }
 
-/// What tells the program to end.
-struct Signals {
+struct ShutdownSignals {
     terminate: Signal,
     interrupt: Signal,
 }
 
-impl Signals {
-    fn new() -> Result<Signals> {
-        let terminate = signal_of(SignalKind::terminate())?;
-        let interrupt = signal_of(SignalKind::interrupt())?;
-        Ok(Signals { terminate, interrupt })
+impl ShutdownSignals {
+    fn new() -> Result<ShutdownSignals> {
+        let terminate = install_signal_handler(SignalKind::terminate())?;
+        let interrupt = install_signal_handler(SignalKind::interrupt())?;
+        Ok(ShutdownSignals { terminate, interrupt })
     }
 
     async fn next(&mut self) {
@@ -483,18 +498,18 @@ impl Signals {
     }
 }
 
-/// Tells a person at a terminal what runs and how to reach it.
-fn announce(node: &Node, config: &NodeConfig) {
+/// Prints the node's identity, its addresses and a `psql_command` command that connects to it.
+fn print_banner(node: &Node, config: &NodeConfig) {
     let store = std::path::absolute(node.directory()).unwrap_or_else(|_| node.directory().to_owned());
     let mut text = format!("Cairn {}\n  store    {}\n", crate::VERSION, store.display());
-    if let Some(Me { cluster, node }) = node.me() {
-        text += &format!("  node     {node} of cluster {}\n", cluster_name(cluster));
+    if let Some(NodeIdentity { cluster, node }) = node.identity() {
+        text += &format!("  node     {node} of cluster {}\n", format_cluster_id(cluster));
     }
     text += &format!("  SQL      {}\n  RPC      {}\n", node.sql_addr(), node.rpc_address());
     if let Some(http) = node.http_addr() {
         text += &format!("  HTTP     http://{http}/metrics\n");
     }
-    let mut connect = psql(node.sql_addr());
+    let mut connect = psql_command(node.sql_addr());
     if let Some(certs) = config.certs_dir.as_ref().filter(|_| !config.insecure) {
         let has_certificate = certs.join("client.postgres.crt").exists();
         let certs = certs.display();
@@ -506,11 +521,11 @@ fn announce(node: &Node, config: &NodeConfig) {
              sslcert='{certs}/client.postgres.crt' sslkey='{certs}/client.postgres.key'\""
         );
     }
-    say(&(text + &format!("  connect  {connect}\n")));
+    print_stdout(&(text + &format!("  connect  {connect}\n")));
 }
 
-/// How a person at this machine connects.
-fn psql(sql: SocketAddr) -> String {
+/// Returns a `psql_command` command line that connects to `sql` from this machine.
+fn psql_command(sql: SocketAddr) -> String {
     let host = match sql.ip() {
         ip if ip.is_unspecified() => "127.0.0.1".to_owned(),
         ip => ip.to_string(),
@@ -518,38 +533,38 @@ fn psql(sql: SocketAddr) -> String {
     format!("psql -h {host} -p {} -U postgres", sql.port())
 }
 
-/// Writes to standard output. Nobody may be listening; that is no reason not to serve.
-fn say(text: &str) {
+/// Writes to standard output. Errors are ignored: a closed stdout must not stop the node.
+fn print_stdout(text: &str) {
     let mut out = io::stdout();
     let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
 }
 
-async fn init(links: &Links, host: &str) -> Result<()> {
+async fn init(links: &NodeConnector, host: &str) -> Result<()> {
     let start = tokio::time::Instant::now();
     let mut last = String::new();
     loop {
         let status = match admin::init(links, host).await {
             Ok(cluster) => {
-                say(&format!("cluster {} is initialized\n", cluster_name(cluster)));
+                print_stdout(&format!("cluster {} is initialized\n", format_cluster_id(cluster)));
                 return Ok(());
             }
             Err(status) => status,
         };
-        if !admin::is_temporary(&status) || start.elapsed() > INIT_PATIENCE {
+        if !admin::is_retryable(&status) || start.elapsed() > INIT_TIMEOUT {
             return Err(Error::new(format!("{host}: {}", status.message())));
         }
         if status.message() != last {
             status.message().clone_into(&mut last);
             let _ = writeln!(io::stderr(), "cairn: {host}: {last}; trying again");
         }
-        tokio::time::sleep(INIT_PAUSE).await;
+        tokio::time::sleep(INIT_RETRY_INTERVAL).await;
     }
 }
 
 async fn demo(count: usize) -> Result<()> {
-    // The nodes share this process, and so one budget.
+    // The nodes share this process, and therefore one memory budget.
     cairn_sql::memory::set_budget(default_budget(count.saturating_mul(NodeConfig::default().cache_bytes)));
-    let mut signals = Signals::new()?;
+    let mut signals = ShutdownSignals::new()?;
     let demo = tokio::select! {
         biased;
         () = signals.next() => return Ok(()),
@@ -557,13 +572,14 @@ async fn demo(count: usize) -> Result<()> {
     };
     let mut text = format!("Cairn {}: a cluster of {count}, until Ctrl-C\n", crate::VERSION);
     for (node, number) in demo.nodes().iter().zip(1..) {
-        text += &format!("  node {number}  {}\n", psql(node.sql_addr()));
+        text += &format!("  node {number}  {}\n", psql_command(node.sql_addr()));
     }
     if let Some(node) = demo.nodes().first() {
         text += &format!("  status  cairn node status --host {}\n", node.rpc_address());
     }
-    say(&text);
-    let failed = futures_util::future::select_all(demo.nodes().iter().map(|node| Box::pin(node.failed())));
+    print_stdout(&text);
+    let failed =
+        futures_util::future::select_all(demo.nodes().iter().map(|node| Box::pin(node.wait_for_failure())));
     let failure = tokio::select! {
         biased;
         () = signals.next() => None,
@@ -576,45 +592,52 @@ async fn demo(count: usize) -> Result<()> {
     }
 }
 
-/// Workers for what is no connection's: helpers of scans, requests of other nodes, work in the background. They are one more
-/// than the cores, as a commit may block one for a sync of the log (DESIGN §3); each more is one more to be woken in vain.
-pub fn runtime() -> Result<tokio::runtime::Runtime> {
+/// Builds the runtime for tasks that do not run on a connection's thread: parallel workers,
+/// requests from other nodes and background work.
+///
+/// It has one worker more than there are cores, because a commit may block a worker while it syncs
+/// the log. More workers would only add needless wakeups.
+pub fn build_runtime() -> Result<tokio::runtime::Runtime> {
     let cores = std::thread::available_parallelism().map_or(2, usize::from);
     tokio::runtime::Builder::new_multi_thread()
         .worker_threads(cores + 1)
         .thread_name("cairn")
         .enable_all()
         .build()
-        .map_err(|error| Error::new(format!("cannot start threads: {}", reason(&error))))
+        .map_err(|error| Error::new(format!("cannot start threads: {}", describe_io_error(&error))))
 }
 
-/// Runs what serves a node. Where that fails, says why and ends the process as a crash would: connections and the engine are still
-/// at work on their threads, and would meet timers and statics that have been taken down.
+/// Runs a node's main future on a new runtime.
+///
+/// On failure, prints the error and exits the process without cleanup, as a crash would. Connection
+/// and engine threads are still running at that point, and a normal exit would destroy timers and
+/// statics that they use.
 pub fn run_node(node: impl Future<Output = Result<()>>) -> Result<()> {
-    let runtime = runtime()?;
+    let runtime = build_runtime()?;
     let Err(error) = runtime.block_on(node) else { return Ok(()) };
-    complain(&error);
-    // SAFETY: it ends the process, and touches no memory.
+    print_error(&error);
+    // SAFETY: `_exit` ends the process and accesses no memory.
     unsafe { libc::_exit(1) }
 }
 
-fn complain(error: &Error) {
-    // Nobody may be listening, or the disk full that standard error goes to.
+fn print_error(error: &Error) {
+    // Ignore errors: standard error may be closed, or redirected to a full disk.
     let _ = writeln!(io::stderr(), "cairn: {error}");
 }
 
-/// Runs a command that asks a node.
-fn ask<F: Future<Output = Result<()>>>(
+/// Runs a command that sends admin RPCs to a node.
+fn run_admin_command<F: Future<Output = Result<()>>>(
     certs_dir: Option<&Path>,
-    command: impl FnOnce(Links) -> F,
+    command: impl FnOnce(NodeConnector) -> F,
 ) -> Result<()> {
     let certificates = certs_dir.map(Keyring::load).transpose()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| Error::new(format!("cannot begin: {}", reason(&error))))?;
-    runtime.block_on(command(Links(certificates.map(Arc::new))))
+    let runtime = runtime
+        .map_err(|error| Error::new(format!("cannot start the runtime: {}", describe_io_error(&error))))?;
+    runtime.block_on(command(NodeConnector(certificates.map(Arc::new))))
 }
 
-/// Logs to standard error, panics too.
+/// Sends log events and panic messages to standard error.
 pub fn log_to_stderr(level: LogLevel) {
     let level = match level {
         LogLevel::Error => tracing::Level::ERROR,
@@ -627,35 +650,35 @@ pub fn log_to_stderr(level: LogLevel) {
         .with_max_level(level)
         .with_writer(io::stderr)
         .with_ansi(io::stderr().is_terminal())
-        // It would say so on standard error, and panic.
+        // Otherwise a failed log write is reported on standard error, which fails too and panics.
         .log_internal_errors(false)
         .init();
-    // A session's panic is handled by its connection; the log says where it was.
+    // A session's panic is caught by its connection. This hook logs where it occurred.
     std::panic::set_hook(Box::new(|panic| {
-        let place = panic.location().map(ToString::to_string).unwrap_or_default();
+        let location = panic.location().map(ToString::to_string).unwrap_or_default();
         let message = panic.payload_as_str().unwrap_or("panic");
         let backtrace = std::backtrace::Backtrace::capture();
         match backtrace.status() {
             std::backtrace::BacktraceStatus::Captured => {
-                tracing::error!(place, message, "panicked\n{backtrace}");
+                tracing::error!(location, message, "panicked\n{backtrace}");
             }
-            _ => tracing::error!(place, message, "panicked"),
+            _ => tracing::error!(location, message, "panicked"),
         }
     }));
 }
 
-/// Serves the store of a stopped node until it is told to end.
+/// Serves the store of a stopped node until SIGTERM or SIGINT.
 async fn open_stopped(store: PathBuf, sql_addr: &str, insecure: bool) -> Result<()> {
-    let mut signals = Signals::new()?;
+    let mut signals = ShutdownSignals::new()?;
     let node = StoppedNode::start(store, sql_addr, insecure).await?;
     let path = std::path::absolute(node.path()).unwrap_or_else(|_| node.path().to_owned());
     let fields = node.notice().fields();
-    say(&format!(
+    print_stdout(&format!(
         "Cairn {}: a stopped store, read-only, until Ctrl-C\n  store    {}\n  holds    {}\n  connect  {}\n",
         crate::VERSION,
         path.display(),
         fields.detail.as_deref().unwrap_or_default(),
-        psql(node.sql_addr())
+        psql_command(node.sql_addr())
     ));
     signals.next().await;
     node.stop().await;
@@ -663,27 +686,27 @@ async fn open_stopped(store: PathBuf, sql_addr: &str, insecure: bool) -> Result<
 }
 
 fn run_debug(command: DebugCommand) -> Result<()> {
-    // A dump ends with its reader, as `cat` does before `head`: it has nothing to finish or to put away.
+    // Let SIGPIPE end a dump when its reader exits, as in `cat | head`. A dump needs no cleanup.
     if matches!(command, DebugCommand::Log { .. } | DebugCommand::Keys { .. }) {
-        // SAFETY: it puts back what the system does by itself, and touches no memory.
+        // SAFETY: restores the default signal disposition and accesses no memory.
         unsafe { libc::signal(libc::SIGPIPE, libc::SIG_DFL) };
     }
     let mut out = io::BufWriter::new(io::stdout().lock());
     let result = match &command {
-        DebugCommand::Log { store } => debug::log(store, &mut out),
+        DebugCommand::Log { store } => debug::dump_log(store, &mut out),
         DebugCommand::Keys { store, family, limit, raw } => {
-            debug::keys(store, family.as_deref(), limit.unwrap_or(usize::MAX), *raw, &mut out)
+            debug::dump_keys(store, family.as_deref(), limit.unwrap_or(usize::MAX), *raw, &mut out)
         }
         DebugCommand::Check { store } => check(store, &mut out),
         DebugCommand::Open { store, sql_addr, insecure } => {
             log_to_stderr(LogLevel::Warn);
-            runtime()?.block_on(open_stopped(store.clone(), sql_addr, *insecure))
+            build_runtime()?.block_on(open_stopped(store.clone(), sql_addr, *insecure))
         }
     };
-    // What was printed before an error belongs before it.
+    // Flush first, so that the output appears before any error message.
     match out.flush() {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-            Err(Error::new(format!("cannot write the output: {}", reason(&error))))
+            Err(Error::new(format!("cannot write the output: {}", describe_io_error(&error))))
         }
         _ => result,
     }

@@ -1,4 +1,5 @@
-//! The configuration file.
+//! The TOML configuration file of `cairn start`, and parsers for option values (sizes, durations,
+//! localities) that the command line shares.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -7,9 +8,9 @@ use cairn_sql::settings::Settings;
 use serde::Deserialize;
 
 use crate::cli::LogLevel;
-use crate::error::{Error, Result, reason};
+use crate::error::{Error, Result, describe_io_error};
 
-/// Options of `cairn start` in a file; the keys are the flags' names.
+/// Options of `cairn start` read from a file. The keys are the flag names.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct ConfigFile {
@@ -34,32 +35,32 @@ pub struct ConfigFile {
     /// `--insecure`
     pub insecure: Option<bool>,
     /// `--cache-size`
-    pub cache_size: Option<Bytes>,
+    pub cache_size: Option<ByteSize>,
     /// `--max-sql-memory`
-    pub max_sql_memory: Option<Bytes>,
+    pub max_sql_memory: Option<ByteSize>,
     /// `--max-connections`
     pub max_connections: Option<usize>,
     /// `--superuser-reserved-connections`
     pub superuser_reserved_connections: Option<usize>,
     /// `--replace-after`
-    pub replace_after: Option<Time>,
+    pub replace_after: Option<ConfigDuration>,
     /// `--history-retention`
-    pub history_retention: Option<Time>,
+    pub history_retention: Option<ConfigDuration>,
     /// `--keep-leases`
     pub keep_leases: Option<bool>,
     /// `--range-max-size`
-    pub range_max_size: Option<Bytes>,
-    /// `--crew-max-size`
-    pub crew_max_size: Option<Bytes>,
+    pub range_max_size: Option<ByteSize>,
+    /// `--shard-max-size`
+    pub shard_max_size: Option<ByteSize>,
     /// `--log-level`
     pub log_level: Option<LogLevel>,
 }
 
 impl ConfigFile {
-    /// Reads a file.
     pub fn read(path: &Path) -> Result<ConfigFile> {
-        let text = std::fs::read_to_string(path)
-            .map_err(|error| Error::new(format!("cannot read {}: {}", path.display(), reason(&error))))?;
+        let text = std::fs::read_to_string(path).map_err(|error| {
+            Error::new(format!("cannot read {}: {}", path.display(), describe_io_error(&error)))
+        })?;
         ConfigFile::parse(&text, path)
     }
 
@@ -74,17 +75,17 @@ impl ConfigFile {
 /// A number of bytes, as a number or as text with a unit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "toml::Value")]
-pub struct Bytes(pub usize);
+pub struct ByteSize(pub usize);
 
-impl TryFrom<toml::Value> for Bytes {
+impl TryFrom<toml::Value> for ByteSize {
     type Error = String;
 
-    fn try_from(value: toml::Value) -> Result<Bytes, String> {
+    fn try_from(value: toml::Value) -> Result<ByteSize, String> {
         match value {
             toml::Value::Integer(bytes) => {
-                usize::try_from(bytes).map(Bytes).map_err(|_| format!("{bytes} is not a size"))
+                usize::try_from(bytes).map(ByteSize).map_err(|_| format!("{bytes} is not a size"))
             }
-            toml::Value::String(text) => parse_bytes(&text).map(Bytes),
+            toml::Value::String(text) => parse_bytes(&text).map(ByteSize),
             _ => Err("a size is a number of bytes or text such as \"512MiB\"".into()),
         }
     }
@@ -93,21 +94,21 @@ impl TryFrom<toml::Value> for Bytes {
 /// A duration, as a number of seconds or as text with a unit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "toml::Value")]
-pub struct Time(pub Duration);
+pub struct ConfigDuration(pub Duration);
 
-impl TryFrom<toml::Value> for Time {
+impl TryFrom<toml::Value> for ConfigDuration {
     type Error = String;
 
-    fn try_from(value: toml::Value) -> Result<Time, String> {
+    fn try_from(value: toml::Value) -> Result<ConfigDuration, String> {
         match value {
-            toml::Value::Integer(seconds) => parse_duration(&seconds.to_string()).map(Time),
-            toml::Value::String(text) => parse_duration(&text).map(Time),
+            toml::Value::Integer(seconds) => parse_duration(&seconds.to_string()).map(ConfigDuration),
+            toml::Value::String(text) => parse_duration(&text).map(ConfigDuration),
             _ => Err("a time is a number of seconds or text such as \"5min\"".into()),
         }
     }
 }
 
-/// Where a node is: `region=eu,zone=a`.
+/// A node's location, such as `region=eu,zone=a`.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub struct Locality(pub String);
@@ -128,7 +129,7 @@ pub fn parse_setting(text: &str) -> Result<(String, String)> {
     Ok((name.to_owned(), value.to_owned()))
 }
 
-/// Reads a locality.
+/// Parses a comma-separated list of `key=value` tiers.
 pub fn parse_locality(text: &str) -> Result<Locality, String> {
     let is_word = |word: &str| !word.is_empty() && word.chars().all(|c| c.is_ascii_graphic() && c != '=');
     let is_tier =
@@ -140,7 +141,8 @@ pub fn parse_locality(text: &str) -> Result<Locality, String> {
     }
 }
 
-/// Reads a time such as `5min`, `30s`, `500ms` or `300`, in the units of PostgreSQL's settings.
+/// Parses a duration such as `5min`, `30s` or `500ms`, with the units of PostgreSQL's settings. A
+/// bare number means seconds.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let expected = || format!("\"{text}\" is not a time: a number with ms, s, min, h or d is expected");
     let text = text.trim();
@@ -157,7 +159,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
     number.checked_mul(unit).map(Duration::from_millis).ok_or_else(expected)
 }
 
-/// Reads a size such as `512MiB`, `4GB` or `1000000`.
+/// Parses a size such as `512MiB`, `4GB` or `1000000`.
 pub fn parse_bytes(text: &str) -> Result<usize, String> {
     let expected =
         || format!("\"{text}\" is not a size: a number with KiB, MiB or GiB (or KB, MB, GB) is expected");
@@ -182,7 +184,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_locality_has_keys_with_values() {
+    fn locality_requires_key_value_pairs() {
         assert_eq!(parse_locality("region=eu-1,zone=a"), Ok(Locality("region=eu-1,zone=a".into())));
         for wrong in ["", "eu", "region=", "=eu", "region=eu,", "region=eu, zone=a", "a=b=c"] {
             assert!(parse_locality(wrong).is_err(), "{wrong}");
@@ -190,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_have_units() {
+    fn parses_size_units() {
         assert_eq!(parse_bytes("512MiB"), Ok(512 << 20));
         assert_eq!(parse_bytes("4 gb"), Ok(4_000_000_000));
         assert_eq!(parse_bytes("10"), Ok(10));
@@ -200,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn times_have_units() {
+    fn parses_duration_units() {
         assert_eq!(parse_duration("5min"), Ok(Duration::from_secs(300)));
         assert_eq!(parse_duration("500 ms"), Ok(Duration::from_millis(500)));
         assert_eq!(parse_duration("30"), Ok(Duration::from_secs(30)));
@@ -210,12 +212,12 @@ mod tests {
     }
 
     #[test]
-    fn a_file_sets_options_and_names_its_mistakes() {
+    fn parses_file_and_reports_error_line() {
         let path = Path::new("cairn.toml");
         let file =
             ConfigFile::parse("store = \"/d\"\ncache-size = \"1GiB\"\nlog-level = \"warn\"\n", path).unwrap();
         assert_eq!(file.store.as_deref(), Some(Path::new("/d")));
-        assert_eq!(file.cache_size, Some(Bytes(1 << 30)));
+        assert_eq!(file.cache_size, Some(ByteSize(1 << 30)));
         assert_eq!(file.log_level, Some(LogLevel::Warn));
         let error = ConfigFile::parse("insecure = true\nstor = 1\n", path).unwrap_err().to_string();
         assert!(error.starts_with("cairn.toml, line 2: unknown field `stor`"), "{error}");

@@ -1,34 +1,34 @@
-//! A whole cluster in one process, on stores that go with it.
+//! `cairn demo`: runs a whole cluster in one process, on temporary stores.
 
 use std::time::Duration;
 
 use crate::error::Result;
-use crate::folder::Folder;
-use crate::node::{Hooks, Node, NodeConfig};
+use crate::node::{Node, NodeConfig, TestHooks};
+use crate::temp_dir::TempDir;
 
-/// The nodes, in the order in which they were started.
+/// A running demo cluster. `nodes` is in start order.
 pub struct Demo {
     nodes: Vec<Node>,
-    folder: Folder,
+    temp_dir: TempDir,
 }
 
 impl Demo {
-    /// Starts a cluster of `count` nodes, on ports that are free. They all serve.
+    /// Starts `count` nodes on free ports and waits until all of them serve clients.
     pub async fn start(count: usize) -> Result<Demo> {
-        let folder = Folder::create("demo")?;
-        let mut demo = Demo { nodes: Vec::new(), folder };
+        let temp_dir = TempDir::create("demo")?;
+        let mut demo = Demo { nodes: Vec::new(), temp_dir };
         for number in 1..=count {
             let config = NodeConfig {
-                store: demo.folder.path().join(number.to_string()),
+                store: demo.temp_dir.path().join(number.to_string()),
                 sql_addr: "127.0.0.1:0".into(),
                 rpc_addr: "127.0.0.1:0".into(),
                 http_addr: None,
-                // The first one founds the cluster.
+                // The first node bootstraps the cluster.
                 join: demo.nodes.first().map(|node| node.rpc_address().to_owned()).into_iter().collect(),
                 cache_bytes: (128 << 20) / count.max(1),
                 ..NodeConfig::default()
             };
-            match Node::start_with(&config, Hooks::default()).await {
+            match Node::start_with(&config, TestHooks::default()).await {
                 Ok(node) => demo.nodes.push(node),
                 Err(error) => {
                     let _ = demo.stop(Duration::ZERO).await;
@@ -39,18 +39,18 @@ impl Demo {
         Ok(demo)
     }
 
-    /// The nodes.
     pub fn nodes(&self) -> &[Node] {
         &self.nodes
     }
 
-    /// Ends all of them: the last first, so that the lease does not go from one to the next.
+    /// Stops the nodes in reverse start order, so that the lease is not transferred from one to the
+    /// next.
     pub async fn stop(self, drain: Duration) -> Result<()> {
-        let mut stopped = Ok(());
+        let mut result = Ok(());
         for node in self.nodes.into_iter().rev() {
-            stopped = node.stop(drain).await.and(stopped);
+            result = node.stop(drain).await.and(result);
         }
-        drop(self.folder);
-        stopped
+        drop(self.temp_dir);
+        result
     }
 }

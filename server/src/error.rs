@@ -1,18 +1,16 @@
-//! Errors that end the program: one sentence for a person.
+//! Fatal errors of the `cairn` program. Each is a single sentence addressed to the operator.
 
 use std::borrow::Cow;
 use std::fmt;
 use std::io;
 
-/// What went wrong, as one clear sentence.
+/// A fatal error message.
 #[derive(Debug)]
 pub struct Error(Cow<'static, str>);
 
-/// Result of what a command does.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 impl Error {
-    /// An error with its sentence.
     pub fn new(message: impl Into<Cow<'static, str>>) -> Error {
         Error(message.into())
     }
@@ -26,12 +24,14 @@ impl fmt::Display for Error {
 
 impl std::error::Error for Error {}
 
-/// An operating system's error in plain words.
-pub fn reason(error: &io::Error) -> Cow<'static, str> {
+/// Describes an operating system error, without the error number for common kinds.
+pub fn describe_io_error(error: &io::Error) -> Cow<'static, str> {
     match error.kind() {
         io::ErrorKind::PermissionDenied => "permission denied".into(),
         io::ErrorKind::NotFound => "no such file or directory".into(),
-        io::ErrorKind::ConnectionRefused => "connection refused: nobody listens there".into(),
+        io::ErrorKind::ConnectionRefused => {
+            "connection refused: no process is listening on that address".into()
+        }
         io::ErrorKind::AddrInUse => "address already in use".into(),
         io::ErrorKind::AddrNotAvailable => "this machine has no such address".into(),
         io::ErrorKind::StorageFull => "the disk is full".into(),

@@ -1,36 +1,33 @@
-//! The layers of a node, put together over its seams: the same in production and in the simulator,
-//! which differ in the seams alone.
+//! Assembles a node's storage, transaction and SQL layers on top of an environment. Production and
+//! the simulator share this code and differ only in the environment.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_kv::engine::SharedEngine;
-use cairn_kv::seam::Env;
+use cairn_kv::env::Env;
 use cairn_raft::{Store, StoreConfig, StoreError};
 use cairn_sql::session::SqlNode;
 use cairn_sql::{SqlError, SqlState};
 use cairn_txn::{Db, DbConfig, TxnError};
 
-/// What a node consists of below its connections.
+/// The layers of a node below the wire protocol.
 pub struct Layers {
-    /// Log, ranges and engine.
+    /// Raft log, replicas and storage engine.
     pub store: Arc<Store>,
-    /// Transactions.
+    /// Transaction layer.
     pub db: Arc<Db>,
-    /// What sessions share.
+    /// SQL state shared by all sessions.
     pub sql: Arc<SqlNode>,
 }
 
-/// Why a node cannot be put together.
+/// Identifies the layer that failed to open.
 #[derive(Debug, thiserror::Error)]
 pub enum LayersError {
-    /// The store does not open.
     #[error("the store does not open: {0}")]
     Store(#[from] StoreError),
-    /// Transactions cannot be served over it.
     #[error("the database does not open: {0}")]
     Db(#[from] TxnError),
-    /// The catalog does not load.
     #[error("the catalog does not load: {0}")]
     Sql(#[from] SqlError),
 }
@@ -50,54 +47,54 @@ impl Layers {
     }
 }
 
-/// How the transaction layer is opened for SQL.
+/// Returns the transaction layer configuration that the SQL layer requires.
 pub fn db_config() -> DbConfig {
     DbConfig {
-        objects: SqlNode::objects(),
-        catalog_locks: Some(SqlNode::catalog_locks()),
-        watched: Some(SqlNode::watched()),
-        followed: Some(SqlNode::followed()),
-        turn_micros: 500_000,
+        object_keys_start: SqlNode::object_lock_start(),
+        catalog_locks: Some(SqlNode::object_lock_span()),
+        catalog_span: Some(SqlNode::catalog_span()),
+        subscribed_span: Some(SqlNode::notification_span()),
+        contention_wait_micros: 500_000,
         ..DbConfig::default()
     }
 }
 
-/// Opens SQL over a database, as soon as that can be reached.
+/// Opens the SQL layer, waiting until the database is available.
 pub async fn open_sql(db: &Arc<Db>) -> Result<Arc<SqlNode>, SqlError> {
-    let sql = once_available(db, || SqlNode::open(Arc::clone(db))).await?;
-    // Others answer by now: the first statements find who has their keys.
-    db.survey().await;
+    let sql = retry_until_available(db, || SqlNode::open(Arc::clone(db))).await?;
+    // Other nodes are reachable by now. Run one round of range gossip so that the first statements
+    // know the leaseholders of their keys.
+    db.refresh_range_cache().await;
     cairn_sql::statistics::worker::start(sql.env());
     Ok(sql)
 }
 
-/// What the beginning of a node waits before it tries again.
-const PAUSE: Duration = Duration::from_millis(50);
+const STARTUP_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Pauses after which a node says that it waits.
-const PATIENCE: u32 = 40;
+/// Number of retries after which the node logs that it is waiting.
+const RETRIES_BEFORE_LOGGING: u32 = 40;
 
-/// Does what a node begins with, which may be done twice: again for as long as the range is not available, as nobody
-/// leads, or this node has not found out who.
-pub async fn once_available<T, F: Future<Output = Result<T, SqlError>>>(
+/// Runs a startup step, retrying while its range is unavailable because there is no leader or this
+/// node has not found it yet. `work` must be idempotent.
+pub async fn retry_until_available<T, F: Future<Output = Result<T, SqlError>>>(
     db: &Db,
     work: impl Fn() -> F,
 ) -> Result<T, SqlError> {
-    let mut pauses = 0;
+    let mut retries = 0;
     loop {
         let error = match work().await {
-            Err(error) if is_passing(&error) => error,
+            Err(error) if is_transient(&error) => error,
             done => return done,
         };
-        pauses += 1;
-        if pauses == PATIENCE {
-            tracing::info!(%error, "the data cannot be reached yet: this node waits for others");
+        retries += 1;
+        if retries == RETRIES_BEFORE_LOGGING {
+            tracing::info!(%error, "data is not available yet; waiting for other nodes");
         }
-        db.store().env().runtime.sleep(PAUSE).await;
+        db.store().env().runtime.sleep(STARTUP_RETRY_INTERVAL).await;
     }
 }
 
-fn is_passing(error: &SqlError) -> bool {
-    let passing = [SqlState::CANNOT_CONNECT_NOW, SqlState::COMPLETION_UNKNOWN];
-    error.fields().retryable || passing.contains(&error.state())
+fn is_transient(error: &SqlError) -> bool {
+    let transient = [SqlState::CANNOT_CONNECT_NOW, SqlState::COMPLETION_UNKNOWN];
+    error.fields().retryable || transient.contains(&error.state())
 }

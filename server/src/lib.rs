@@ -1,9 +1,12 @@
-//! The binary's crate: connections, the node put together, configuration and the command line.
+//! The server crate: client connections, node assembly, configuration and the command line.
 //!
-//! It is the only crate that knows sockets, threads, clocks and files: [`seams`] and [`disk`]
-//! implement the traits that the layers below are built with (R1), [`layers`] puts these together
-//! over any such seams, [`node`] does so in production, [`stopped`] over the store of a dead one, [`connection`] serves clients and [`cluster`] keeps a node's
-//! place among the others.
+//! This is the only database crate that uses real sockets, threads, clocks and files (invariant
+//! `injected-environment`).
+//! - [`env`] and [`disk`] implement the environment traits that the lower layers depend on.
+//! - [`layers`] assembles those layers on top of any environment.
+//! - [`node`] runs a production node, and [`stopped`] serves the store of a stopped node read-only.
+//! - [`connection`] implements the PostgreSQL wire protocol.
+//! - [`cluster`] manages cluster membership and the placement of replicas and leases.
 
 pub mod cli;
 pub mod cluster;
@@ -12,22 +15,21 @@ pub mod connection;
 pub mod debug;
 pub mod demo;
 pub mod disk;
+pub mod env;
 pub mod error;
-mod folder;
 pub mod http;
 pub mod layers;
 pub mod memory;
 mod metrics;
 pub mod node;
-pub mod opening;
-pub mod seams;
+pub mod startup;
 pub mod stopped;
 pub mod store_directory;
+mod temp_dir;
 pub mod tls;
 pub mod transport;
 mod unauthenticated;
 
 pub use error::{Error, Result};
 
-/// Cairn's version.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -1,4 +1,4 @@
-//! The binary `cairn`.
+//! Entry point of the `cairn` binary. Sets up allocators and process limits, then runs the CLI.
 
 use std::process::ExitCode;
 
@@ -10,24 +10,26 @@ static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 fn main() -> ExitCode {
     tune_malloc();
-    allow_files();
+    raise_open_file_limit();
     cairn_server::cli::main()
 }
 
-/// RocksDB keeps each of its tables open, and a store with more of them than the process may have files open stops. Many
-/// systems allow 1,024 unless a process asks for more.
-fn allow_files() {
+/// Raises the soft limit on open files to the hard limit. RocksDB keeps every SST file open, so the
+/// store stops once it has more of them than the limit allows. Many systems default to 1,024.
+fn raise_open_file_limit() {
     let limit = getrlimit(Resource::Nofile);
-    // Where that is refused it stays as it is.
+    // If this fails, the old limit stays in effect.
     let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
 }
 
-/// RocksDB's memory comes from the C library, which keeps what a thread freed for that thread: of a
-/// bulk update of 200 MB a node kept 1.1 GB (measured). With few arenas, and large pieces, memtables'
-/// above all, taken from the system and given back, it keeps 0.4 GB, most of it the block cache.
+/// Tunes glibc's allocator, which RocksDB uses, to return freed memory to the system.
+///
+/// By default, freed memory stays in per-thread arenas: we measured 1.1 GB retained after a 200 MB
+/// bulk update. With 2 arenas, and `mmap` for large allocations (mainly memtables), the node
+/// retains 0.4 GB, most of which is the block cache.
 fn tune_malloc() {
     #[cfg(target_env = "gnu")]
-    // SAFETY: sets parameters of the allocator, before there are other threads.
+    // SAFETY: only sets allocator parameters, and no other thread exists yet.
     unsafe {
         libc::mallopt(libc::M_ARENA_MAX, 2);
         libc::mallopt(libc::M_MMAP_THRESHOLD, 64 << 10);

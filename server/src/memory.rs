@@ -1,4 +1,5 @@
-//! Measures the heap for the SQL memory budget ([`cairn_sql::memory`]), and chooses the default budget.
+//! Measures the heap for the SQL memory budget ([`cairn_sql::memory`]), and chooses the default
+//! budget.
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::fs::read_to_string;
@@ -84,7 +85,7 @@ pub fn lowest_cgroup_limit(membership: &str, mount: &Path) -> Option<u64> {
             "memory" => (mount.join("memory"), "memory.limit_in_bytes"),
             _ => return None,
         };
-        // An unlimited group says "max". In a container, only the root may be visible.
+        // An unlimited group contains "max". In a container, only the root may be visible.
         let read =
             |group: &Path| read_to_string(root.join(group).join(file)).ok()?.trim().parse::<u64>().ok();
         Path::new(group.trim_start_matches('/')).ancestors().filter_map(read).min()

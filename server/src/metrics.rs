@@ -1,37 +1,36 @@
-//! What a node shows of itself at `/metrics`, in OpenMetrics' text format.
+//! Builds the `/metrics` response in the OpenMetrics text format.
 
 use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 
-/// A look at the metrics of a node.
+/// A snapshot of a node's metrics, built for each scrape.
 pub struct Metrics {
     registry: Registry,
 }
 
 impl Metrics {
-    /// Nothing yet.
     pub fn new() -> Metrics {
         Metrics { registry: Registry::with_prefix("cairn") }
     }
 
-    /// Something that goes up and down.
+    /// Adds a gauge.
     pub fn gauge(&mut self, name: &str, help: &str, value: u64) {
         self.registry.register(name, help, ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX)));
     }
 
-    /// Something that only rises. `_total` is put behind its name.
+    /// Adds a counter. The encoder appends `_total` to its name.
     pub fn counter(&mut self, name: &str, help: &str, value: u64) {
         self.registry.register(name, help, ConstCounter::new(value));
     }
 
-    /// For what registers itself.
+    /// Returns the registry, for components that register their own metrics.
     pub fn registry(&mut self) -> &mut Registry {
         &mut self.registry
     }
 
-    /// As text.
+    /// Encodes the metrics in the OpenMetrics text format.
     pub fn text(&self) -> String {
         let mut text = String::new();
         encode(&mut text, &self.registry).expect("writing to a string");

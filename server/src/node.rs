@@ -1,7 +1,8 @@
-//! A node: the layers put together over a store's directory, with listeners in front.
+//! A production node: binds the SQL, RPC and HTTP listeners, opens the store, and shuts both down.
 //!
-//! The listeners are first: a node that joins a cluster, or whose cluster has no leader yet, answers clients that it
-//! is starting up. What happens meanwhile is in [`crate::opening`].
+//! The listeners start first, so a node that is still joining its cluster, or whose cluster has no
+//! leader, can report to clients that it is starting up. The rest of the startup sequence runs in
+//! the background; see [`crate::opening`].
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -9,73 +10,76 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use cairn_kv::engine::{Engine, RocksEngine};
-use cairn_kv::seam::{Clock, Disk, Runtime as _, Transport};
+use cairn_kv::env::{Clock, Disk, Runtime as _, Transport};
 use cairn_raft::{Store, StoreConfig, StoreError};
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
 use crate::cluster::node_file::NodeFile;
-use crate::cluster::{Place, Stage, admin, cluster_name, replication};
-use crate::connection::Budget;
-use crate::connection::door::Door;
-use crate::connection::gate::Gate;
+use crate::cluster::{NodeStage, NodeState, admin, format_cluster_id, reconciler};
+use crate::connection::MessageBudget;
+use crate::connection::handshake::Handshake;
 use crate::connection::listener::Listener;
-use crate::connection::registry::{Phase, Registry};
-use crate::connection::thread::{STACK, Threads};
-use crate::error::{Error, Result, reason};
+use crate::connection::readiness::Readiness;
+use crate::connection::registry::{SessionRegistry, ShutdownPhase};
+use crate::connection::thread::{ConnectionThreads, STACK_BYTES};
+use crate::env::{SystemRng, TokioRuntime};
+use crate::error::{Error, Result, describe_io_error};
 use crate::http;
 use crate::metrics::Metrics;
-use crate::opening::Opening;
-use crate::seams::{SystemRng, TokioRuntime};
+use crate::startup::NodeStartup;
 use crate::store_directory::StoreDirectory;
 use crate::tls::Keyring;
-use crate::transport::{Links, Me, TcpTransport};
+use crate::transport::{NodeConnector, NodeIdentity, TcpTransport};
 
-/// Memory for messages above a mebibyte, of all connections together.
+/// Memory budget for protocol messages larger than 1 MiB, shared by all connections.
 const MESSAGE_BUDGET: usize = 512 << 20;
 
 /// Default of `superuser_reserved_connections`, as in PostgreSQL.
 const DEFAULT_RESERVED_CONNECTIONS: usize = 3;
 
-/// What a node is started with.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
     /// Directory of the store.
     pub store: PathBuf,
-    /// Where SQL clients connect, `HOST:PORT`.
+    /// Listen address for SQL clients, as `HOST:PORT`.
     pub sql_addr: String,
-    /// Where other nodes connect, `HOST:PORT`.
+    /// Listen address for other nodes, as `HOST:PORT`.
     pub rpc_addr: String,
-    /// Where others are told that they reach this node, `HOST:PORT`; none: where it listens.
+    /// Address that other nodes use to reach this one, as `HOST:PORT`. Defaults to the listen
+    /// address.
     pub advertise_addr: Option<String>,
-    /// Nodes of the cluster that a new node is to join, `HOST:PORT` each; none: it founds one.
+    /// RPC addresses of the cluster that a new node joins. If empty, the node bootstraps a cluster.
     pub join: Vec<String>,
-    /// What it has in common with other nodes, the widest first: `KEY=VALUE,…`, or nothing.
+    /// Locality tiers as `KEY=VALUE,…`, broadest first. May be empty.
     pub locality: String,
-    /// Where health and metrics are shown, `HOST:PORT`; none: nowhere.
+    /// Listen address for health and metrics, as `HOST:PORT`. `None` disables the listener.
     pub http_addr: Option<String>,
-    /// Directory of the certificates; none: nothing is encrypted.
+    /// Certificate directory. `None` disables TLS.
     pub certs_dir: Option<PathBuf>,
     /// Whether every client may connect unencrypted, and log in as a role that has no password.
     pub insecure: bool,
     /// Names and values of the cluster settings of a new cluster. An existing cluster ignores them.
     pub bootstrap_settings: Vec<(String, String)>,
-    /// Bytes of the block cache.
+    /// Block cache size.
     pub cache_bytes: usize,
-    /// Sessions at a time.
+    /// Maximum number of concurrent sessions.
     pub max_connections: usize,
-    /// Session slots that only superusers may take; must be less than `max_connections`. `None` means
-    /// 3, or fewer if that would leave no slot for other roles.
+    /// Session slots that only superusers may take; must be less than `max_connections`. `None`
+    /// means 3, or fewer if that would leave no slot for other roles.
     pub superuser_reserved_connections: Option<usize>,
-    /// A node that is away for so long is replaced, if this one has the lease.
+    /// Downtime after which another node's replicas are replaced, in shards whose lease this node
+    /// holds.
     pub replace_after: Duration,
-    /// Leases stay where they are, however much nodes have to do: see [`crate::cluster::balance`].
+    /// Disables load-based lease transfers; see [`crate::cluster::lease_rebalancer`].
     pub keep_leases: bool,
-    /// Ranges that are led here are split above so many bytes; none: as [`cairn_txn::Sizing`] has it, and not while the node is alone.
+    /// Split threshold for the ranges that this node leads. `None` uses the default of
+    /// [`cairn_txn::SplitPolicy`] and disables splits in a single-node cluster.
     pub range_max_bytes: Option<usize>,
-    /// Crews that are led here become two above so many bytes; none: as [`cairn_txn::Sizing`] has it.
-    pub crew_max_bytes: Option<usize>,
+    /// Split threshold for the shards that this node leads. `None` uses the default of
+    /// [`cairn_txn::SplitPolicy`].
+    pub shard_max_bytes: Option<usize>,
     /// How long garbage collection and VACUUM keep old row versions.
     pub history_retention: Duration,
 }
@@ -99,97 +103,100 @@ impl Default for NodeConfig {
             replace_after: Duration::from_secs(300),
             keep_leases: false,
             range_max_bytes: None,
-            crew_max_bytes: None,
+            shard_max_bytes: None,
             history_retention: Duration::from_micros(cairn_txn::DbConfig::default().gc_ttl_micros),
         }
     }
 }
 
-/// What stands between a node and its storage, for tests that take back what was not synced, flush
-/// often or break the store on purpose. Production has the default.
+/// Test hooks that wrap a node's environment, for example to discard unsynced writes, flush often
+/// or corrupt the store. Production uses the default, which changes nothing.
 #[derive(Default)]
-pub struct Hooks {
-    /// Wraps the log's disk.
-    pub disk: Option<Wrap<dyn Disk>>,
-    /// Wraps the engine.
-    pub engine: Option<Wrap<dyn Engine>>,
-    /// Wraps the clocks.
-    pub clock: Option<Wrap<dyn Clock>>,
-    /// Wraps what goes to other nodes and comes from them.
-    pub transport: Option<Wrap<dyn Transport>>,
-    /// How the store flushes, and the bugs planted in it.
+pub struct TestHooks {
+    /// Wraps the disk of the Raft log.
+    pub disk: Option<Wrapper<dyn Disk>>,
+    pub engine: Option<Wrapper<dyn Engine>>,
+    pub clock: Option<Wrapper<dyn Clock>>,
+    /// Wraps the transport between nodes.
+    pub transport: Option<Wrapper<dyn Transport>>,
+    /// Flush settings and injected bugs of the store.
     pub store: StoreConfig,
-    /// The bugs planted in transactions.
-    pub transactions: cairn_txn::Faults,
+    /// Injected bugs of the transaction layer.
+    pub txn_knobs: cairn_txn::TestingKnobs,
 }
 
-/// Puts something around a seam.
-pub type Wrap<T> = Box<dyn FnOnce(Arc<T>) -> Arc<T> + Send>;
+/// Decorates one component of the environment.
+pub type Wrapper<T> = Box<dyn FnOnce(Arc<T>) -> Arc<T> + Send>;
 
 /// A running node.
 pub struct Node {
     sql_addr: SocketAddr,
     http_addr: Option<SocketAddr>,
-    place: Arc<Place>,
+    state: Arc<NodeState>,
     transport: Arc<TcpTransport>,
     runtime: Arc<TokioRuntime>,
-    opening: JoinHandle<()>,
-    /// What became of the opening: none, it is under way.
-    opened: watch::Receiver<Option<Result<(), String>>>,
+    startup_task: JoinHandle<()>,
+    /// Result of the startup task; `None` while it is running.
+    startup_result: watch::Receiver<Option<Result<(), String>>>,
     stop_sql: oneshot::Sender<Duration>,
     sql_listener: JoinHandle<()>,
     http_listener: Option<JoinHandle<()>>,
-    /// Keeps the lock until everything else has ended.
+    /// Holds the store's lock until everything else has been dropped.
     directory: StoreDirectory,
-    /// The transport's.
-    _rpc_thread: OwnThread,
+    /// Runs the RPC transport.
+    _rpc_thread: DedicatedRuntime,
     /// Runs TLS handshakes and authentication, so that a flood of logins cannot delay other tasks.
-    _login_thread: OwnThread,
+    _login_thread: DedicatedRuntime,
 }
 
 impl Node {
-    /// Opens the store and begins to serve.
+    /// Starts a node and waits until it serves clients.
     pub async fn start(config: &NodeConfig) -> Result<Node> {
-        Node::start_with(config, Hooks::default()).await
+        Node::start_with(config, TestHooks::default()).await
     }
 
-    /// As [`Node::start`], on storage as a test wants it.
-    pub async fn start_with(config: &NodeConfig, hooks: Hooks) -> Result<Node> {
+    /// Like [`Node::start`], with test hooks.
+    pub async fn start_with(config: &NodeConfig, hooks: TestHooks) -> Result<Node> {
         let node = Node::launch(config, hooks).await?;
-        match node.serving().await {
+        match node.wait_until_serving().await {
             Ok(()) => Ok(node),
             Err(error) => {
-                // What it says of the end follows from why it did not begin.
+                // A shutdown error would only be a consequence of the startup error.
                 let _ = node.stop(Duration::ZERO).await;
                 Err(error)
             }
         }
     }
 
-    /// Listens, and opens the store behind the caller's back: [`Node::serving`] waits for that, which may take
-    /// until others have been started.
-    pub async fn launch(config: &NodeConfig, hooks: Hooks) -> Result<Node> {
-        // First what is quick to find wrong: recovery may take a second.
+    /// Binds the listeners and opens the store in the background. [`Node::wait_until_serving`]
+    /// waits for startup to finish, which may require other nodes to be started.
+    pub async fn launch(config: &NodeConfig, hooks: TestHooks) -> Result<Node> {
+        // Do the cheap checks first, because recovery may take a second.
         let keyring = config.certs_dir.as_deref().map(Keyring::load).transpose()?.map(Arc::new);
         let registry = session_registry(config)?;
-        let links = Links(keyring.clone());
+        let links = NodeConnector(keyring.clone());
         let is_safe = config.insecure || keyring.is_some();
-        let let_in = if is_safe { Reach::Everywhere } else { Reach::Here(WITHOUT_CERTIFICATES) };
-        // It is plain in any case, and shows nothing of the data.
-        let show = if is_safe { Reach::Everywhere } else { Reach::Here(SHOWN) };
-        let sql_socket = bind("SQL", "--sql-addr", &config.sql_addr, let_in).await?;
-        let rpc_socket = bind("RPC", "--rpc-addr", &config.rpc_addr, let_in).await?;
+        let access_policy = if is_safe {
+            BindPolicy::AnyAddress
+        } else {
+            BindPolicy::LoopbackOnly(UNAUTHENTICATED_ACCESS_ERROR)
+        };
+        // HTTP is never encrypted, but it exposes no user data.
+        let http_policy =
+            if is_safe { BindPolicy::AnyAddress } else { BindPolicy::LoopbackOnly(EXPOSED_METRICS_ERROR) };
+        let sql_socket = bind("SQL", "--sql-addr", &config.sql_addr, access_policy).await?;
+        let rpc_socket = bind("RPC", "--rpc-addr", &config.rpc_addr, access_policy).await?;
         let http_socket = match &config.http_addr {
-            Some(addr) => Some(bind("HTTP", "--http-addr", addr, show).await?),
+            Some(addr) => Some(bind("HTTP", "--http-addr", addr, http_policy).await?),
             None => None,
         };
-        let (sql_addr, rpc_addr) = (address_of(&sql_socket)?, address_of(&rpc_socket)?);
-        let http_addr = http_socket.as_ref().map(address_of).transpose()?;
+        let (sql_addr, rpc_addr) = (local_addr_of(&sql_socket)?, local_addr_of(&rpc_socket)?);
+        let http_addr = http_socket.as_ref().map(local_addr_of).transpose()?;
         let rpc_address = match &config.advertise_addr {
             Some(address) => address.clone(),
             None if rpc_addr.ip().is_unspecified() => {
                 return Err(Error::new(format!(
-                    "--rpc-addr {rpc_addr} is no address that other nodes can be told: say --advertise-addr too"
+                    "--rpc-addr {rpc_addr} is not an address that other nodes can connect to: also specify --advertise-addr"
                 )));
             }
             None => rpc_addr.to_string(),
@@ -201,73 +208,81 @@ impl Node {
         let directory = StoreDirectory::open_or_create(&config.store)?;
         let file = NodeFile::open(directory.path())?;
         let is_new = directory.has_no_log()?;
-        if let Some(Me { cluster, node }) = file.me().filter(|_| is_new && file.is_founded()) {
+        if let Some(NodeIdentity { cluster, node }) =
+            file.identity().filter(|_| is_new && file.has_created_store())
+        {
             return Err(Error::new(format!(
-                "the store in {} is that of node {node} of cluster {}, and its log is lost: under that number it \
-                 cannot come back, as it no longer knows what it has promised. An empty directory can join the \
+                "the store in {} belongs to node {node} of cluster {}, and its log is lost: the node \
+                 cannot rejoin under that id, because it has lost its votes and acknowledged entries. An empty directory can join the \
                  cluster as a new node",
                 directory.path().display(),
-                cluster_name(cluster)
+                format_cluster_id(cluster)
             )));
         }
 
         let clients = Arc::clone(&registry);
-        let (place, told) =
-            Place::new(file, rpc_address.clone(), sql_address, links.clone(), clients, config);
-        let rpc_thread = OwnThread::start("cairn-rpc")?;
-        let login_thread = OwnThread::start("cairn-login")?;
+        let (state, init_requests) =
+            NodeState::new(file, rpc_address.clone(), sql_address, links.clone(), clients, config);
+        let rpc_thread = DedicatedRuntime::start("cairn-rpc")?;
+        let login_thread = DedicatedRuntime::start("cairn-login")?;
         let transport = {
             let _entered = rpc_thread.enter();
             let socket = rpc_socket.into_std().and_then(TcpListener::from_std);
-            let socket = socket.map_err(|error| Error::new(format!("cannot listen: {}", reason(&error))))?;
-            TcpTransport::listen(socket, rpc_address, links, Some(admin::server(Arc::clone(&place))))
+            let socket = socket
+                .map_err(|error| Error::new(format!("cannot listen: {}", describe_io_error(&error))))?;
+            TcpTransport::listen(socket, rpc_address, links, Some(admin::server(Arc::clone(&state))))
         };
         let runtime = TokioRuntime::current();
-        let gate = Gate::default();
+        let readiness = Readiness::default();
         if let Some(keyring) = keyring.clone() {
             runtime.spawn("certificates", Box::pin(async move { keyring.watch().await }));
         }
-        let door = Door { keyring, insecure: config.insecure };
-        let listener = Listener::new(gate.clone(), Arc::clone(&registry), Budget::new(MESSAGE_BUDGET), door);
+        let handshake = Handshake { keyring, insecure: config.insecure };
+        let listener = Listener::new(
+            readiness.clone(),
+            Arc::clone(&registry),
+            MessageBudget::new(MESSAGE_BUDGET),
+            handshake,
+        );
         let (stop_sql, stopped) = oneshot::channel();
         let sql_listener = {
             let _entered = login_thread.enter();
             tokio::spawn(listener.serve(sql_socket, stopped))
         };
         let engine = Arc::new(OnceLock::new());
-        let status = NodeStatus {
-            place: Arc::clone(&place),
+        let status = HttpStatus {
+            state: Arc::clone(&state),
             registry,
-            gate: gate.clone(),
+            readiness: readiness.clone(),
             engine: Arc::clone(&engine),
         };
         let http_listener = http_socket.map(|socket| tokio::spawn(http::serve(socket, Arc::new(status))));
-        let opening = Opening {
+        let startup_task = NodeStartup {
             config: config.clone(),
             hooks,
             is_new,
-            data: directory.data(),
-            log: directory.log(),
-            temporary: directory.temporary(),
-            place: Arc::clone(&place),
+            data_dir: directory.data_dir(),
+            log_dir: directory.log_dir(),
+            temp_dir: directory.temp_dir(),
+            state: Arc::clone(&state),
             transport: Arc::clone(&transport),
             runtime: Arc::clone(&runtime),
             engine,
-            gate,
+            readiness,
         };
-        let (outcome, opened) = watch::channel(None);
-        let opening = tokio::spawn(async move {
-            let opened = opening.run(told).await;
-            outcome.send_replace(Some(opened.map_err(|error| error.to_string())));
+        let (outcome, startup_result) = watch::channel(None);
+        let startup_task = tokio::spawn(async move {
+            let startup_result = startup_task.run(init_requests).await;
+            outcome.send_replace(Some(startup_result.map_err(|error| error.to_string())));
         });
         Ok(Node {
             sql_addr,
             http_addr,
-            place,
+            state,
             transport,
             runtime,
-            opening,
-            opened,
+            startup_task,
+            startup_result,
             stop_sql,
             sql_listener,
             http_listener,
@@ -277,67 +292,68 @@ impl Node {
         })
     }
 
-    /// Waits until clients are served; an error is why that will not be.
-    pub async fn serving(&self) -> Result<()> {
-        let mut opened = self.opened.clone();
+    /// Waits until the node serves clients. Returns the error if startup failed.
+    pub async fn wait_until_serving(&self) -> Result<()> {
+        let mut opened = self.startup_result.clone();
         let outcome = opened.wait_for(Option::is_some).await;
         let outcome = outcome.map_err(|_| Error::new("opening the store panicked: see the log"))?;
-        outcome.clone().expect("waited for").map_err(Error::new)
+        outcome.clone().expect("wait_for saw a result").map_err(Error::new)
     }
 
-    /// Its certificates, if it has some.
+    /// Returns the node's certificates, or `None` if TLS is disabled.
     pub fn keyring(&self) -> Option<Arc<Keyring>> {
-        self.place.links.0.clone()
+        self.state.links.0.clone()
     }
 
-    /// Where SQL clients connect.
+    /// Returns the bound address of the SQL listener.
     pub fn sql_addr(&self) -> SocketAddr {
         self.sql_addr
     }
 
-    /// Where other nodes reach this one.
+    /// Returns the address advertised to other nodes.
     pub fn rpc_address(&self) -> &str {
-        &self.place.rpc_address
+        &self.state.rpc_address
     }
 
-    /// Where health and metrics are shown.
+    /// Returns the bound address of the HTTP listener.
     pub fn http_addr(&self) -> Option<SocketAddr> {
         self.http_addr
     }
 
-    /// Who it is in which cluster, once that is settled.
-    pub fn me(&self) -> Option<Me> {
-        self.place.stage().me()
+    /// Returns the cluster and node ids, or `None` if they are not assigned yet.
+    pub fn identity(&self) -> Option<NodeIdentity> {
+        self.state.stage().identity()
     }
 
-    /// Whether it waits for a cluster to join, or to be told to found one.
-    pub fn waits_for_cluster(&self) -> bool {
-        self.me().is_none() && self.place.file.me().is_none() && self.place.stage() == Stage::Waiting
+    /// Returns true if the node is waiting to join a cluster or to receive `cairn init`.
+    pub fn is_waiting_for_cluster(&self) -> bool {
+        self.identity().is_none()
+            && self.state.file.identity().is_none()
+            && self.state.stage() == NodeStage::Waiting
     }
 
-    /// The store's directory.
     pub fn directory(&self) -> &Path {
         self.directory.path()
     }
 
-    /// The store, once it is open: for measurements.
+    /// Returns the store once it is open. Used for measurements.
     pub fn store(&self) -> Option<&Arc<Store>> {
-        self.place.opened().map(|opened| &opened.store)
+        self.state.storage().map(|opened| &opened.store)
     }
 
-    /// Completes when the node has left its cluster: it can end.
-    pub async fn left(&self) {
-        self.place.reached(|stage| matches!(stage, Stage::Left(_))).await;
+    /// Completes when the node has been decommissioned and can exit.
+    pub async fn wait_until_decommissioned(&self) {
+        self.state.wait_for_stage(|stage| matches!(stage, NodeStage::Decommissioned(_))).await;
     }
 
-    /// Completes when the node cannot go on: what it says has happened to the store.
-    pub async fn failed(&self) -> Error {
+    /// Completes with the cause when the store, the startup or a background task fails.
+    pub async fn wait_for_failure(&self) -> Error {
         let store = async {
-            self.place.reached(|_| self.place.opened().is_some()).await;
-            self.store().expect("waited for").failed().await
+            self.state.wait_for_stage(|_| self.state.storage().is_some()).await;
+            self.store().expect("the store is open").failed().await
         };
-        let opening = async {
-            match self.serving().await {
+        let startup = async {
+            match self.wait_until_serving().await {
                 Ok(()) => std::future::pending().await,
                 Err(error) => error,
             }
@@ -347,16 +363,16 @@ impl Node {
             failure = store => {
                 Error::new(format!("the store in {} has failed: {failure}", self.directory().display()))
             }
-            error = opening => error,
+            error = startup => error,
             task = self.runtime.failed() => {
                 Error::new(format!("the background task \"{task}\" has failed: see the log"))
             }
         }
     }
 
-    /// Ends well: sessions outside a transaction at once, the others within `drain`; then another node gets the
-    /// lease, if this one has it, and what is in memory is flushed. Clients of other nodes are served all the
-    /// while.
+    /// Shuts down gracefully. Closes idle sessions immediately and gives open transactions `drain`
+    /// to finish, then transfers this node's leases and flushes the store. Clients of other nodes
+    /// are served throughout.
     pub async fn stop(self, drain: Duration) -> Result<()> {
         // The receiver is gone only when the listener's task has ended, which is what we want.
         let _ = self.stop_sql.send(drain);
@@ -364,11 +380,11 @@ impl Node {
         if let Some(http) = self.http_listener {
             http.abort();
         }
-        self.opening.abort();
-        // Aborted, ended or panicked: said by `serving`.
-        let _ = self.opening.await;
-        replication::hand_all_over(&self.place).await;
-        let closed = match self.place.opened() {
+        self.startup_task.abort();
+        // Ignore the result: `wait_until_serving` reports startup errors and panics.
+        let _ = self.startup_task.await;
+        reconciler::transfer_leases_on_shutdown(&self.state).await;
+        let closed = match self.state.storage() {
             Some(opened) => opened.store.close().await,
             None => Ok(()),
         };
@@ -381,8 +397,8 @@ impl Node {
 
 /// Creates the session registry. Lowers `max_connections` to what the file descriptor limit allows,
 /// because otherwise the descriptors would run out before the reserved slots are reached.
-fn session_registry(config: &NodeConfig) -> Result<Arc<Registry>> {
-    let limit = config.max_connections.min(Threads::most());
+fn session_registry(config: &NodeConfig) -> Result<Arc<SessionRegistry>> {
+    let limit = config.max_connections.min(ConnectionThreads::max_sessions());
     if limit < config.max_connections {
         tracing::warn!(
             requested = config.max_connections,
@@ -397,55 +413,56 @@ fn session_registry(config: &NodeConfig) -> Result<Arc<Registry>> {
             "--superuser-reserved-connections ({reserved}) must be less than --max-connections ({limit})"
         )));
     }
-    Ok(Registry::with_reserved(limit, reserved, Arc::new(SystemRng)))
+    Ok(SessionRegistry::with_reserved(limit, reserved, Arc::new(SystemRng)))
 }
 
-/// A thread for what must not wait behind syncs, scans and compactions: other nodes take one that is silent for dead.
-struct OwnThread(Option<tokio::runtime::Runtime>);
+/// A single-threaded runtime for work that must not queue behind syncs, scans and compactions. For
+/// example, other nodes consider this one dead if its heartbeats are late.
+struct DedicatedRuntime(Option<tokio::runtime::Runtime>);
 
-impl OwnThread {
-    fn start(name: &str) -> Result<OwnThread> {
+impl DedicatedRuntime {
+    fn start(name: &str) -> Result<DedicatedRuntime> {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .thread_name(name)
             // A login may load the catalog, which needs as much stack as a statement.
-            .thread_stack_size(STACK)
+            .thread_stack_size(STACK_BYTES)
             .enable_all()
             .build()
-            .map_err(|error| Error::new(format!("cannot start threads: {}", reason(&error))))?;
-        Ok(OwnThread(Some(runtime)))
+            .map_err(|error| Error::new(format!("cannot start threads: {}", describe_io_error(&error))))?;
+        Ok(DedicatedRuntime(Some(runtime)))
     }
 
     fn enter(&self) -> tokio::runtime::EnterGuard<'_> {
-        self.0.as_ref().expect("it is there until it is dropped").enter()
+        self.0.as_ref().expect("the runtime is only taken on drop").enter()
     }
 }
 
-impl Drop for OwnThread {
+impl Drop for DedicatedRuntime {
     fn drop(&mut self) {
         if let Some(runtime) = self.0.take() {
-            // To wait is not allowed here.
+            // Drop may run in an async context, where blocking is not allowed.
             runtime.shutdown_background();
         }
     }
 }
 
-/// What the HTTP listener shows of a node.
-struct NodeStatus {
-    place: Arc<Place>,
-    registry: Arc<Registry>,
-    gate: Gate,
+/// Supplies `/health` and `/metrics` for a node.
+struct HttpStatus {
+    state: Arc<NodeState>,
+    registry: Arc<SessionRegistry>,
+    readiness: Readiness,
     engine: Arc<OnceLock<Arc<RocksEngine>>>,
 }
 
-impl http::Status for NodeStatus {
-    fn refusal(&self) -> Option<&'static str> {
-        let failed = self.place.opened().is_some_and(|opened| opened.store.failure().is_some());
+impl http::StatusProvider for HttpStatus {
+    fn unavailable_reason(&self) -> Option<&'static str> {
+        let failed = self.state.storage().is_some_and(|opened| opened.store.failure().is_some());
         match self.registry.phase() {
             _ if failed => Some("failed"),
-            Phase::Serving if self.gate.is_open() => None,
-            Phase::Serving => Some("starting"),
-            Phase::Draining | Phase::Killed => Some("draining"),
+            ShutdownPhase::Serving if self.readiness.is_ready() => None,
+            ShutdownPhase::Serving => Some("starting"),
+            ShutdownPhase::Draining | ShutdownPhase::Killed => Some("draining"),
         }
     }
 
@@ -454,56 +471,52 @@ impl http::Status for NodeStatus {
         metrics.gauge(
             "uptime_seconds",
             "Seconds since the node was started",
-            self.place.started.elapsed().as_secs(),
+            self.state.started.elapsed().as_secs(),
         );
-        metrics.gauge("sessions", "SQL sessions at present", self.registry.count() as u64);
+        metrics.gauge("sessions", "Open SQL sessions", self.registry.count() as u64);
         metrics.gauge(
             "sql_memory_bytes",
             "Heap that counts against the SQL memory budget",
             cairn_sql::memory::used() as u64,
         );
         metrics.gauge("sql_memory_budget_bytes", "The SQL memory budget", cairn_sql::memory::budget() as u64);
-        if let Some(transport) = self.place.transport() {
+        if let Some(transport) = self.state.transport() {
             let peers = transport.peers();
             let reached = peers.iter().filter(|(_, _, is_connected)| *is_connected).count();
-            metrics.gauge("peers", "Other nodes known here", peers.len() as u64);
-            metrics.gauge("peers_reached", "Other nodes with a stream to them", reached as u64);
+            metrics.gauge("peers", "Other nodes known to this node", peers.len() as u64);
+            metrics.gauge("peers_reached", "Other nodes that this node is connected to", reached as u64);
         }
-        if let (Some(opened), Some(cache)) = (self.place.opened(), self.engine.get()) {
+        if let (Some(opened), Some(cache)) = (self.state.storage(), self.engine.get()) {
             let (store, engine) = (opened.store.stats(), cache.stats());
-            let leases = crate::cluster::replication::led(&opened.store).len() as u64;
-            metrics.gauge("leases", "Leases that this node has, each for one range or many", leases);
-            let crews = opened.store.known().captains().len() as u64;
-            metrics.gauge("crews", "Leases that there are, whichever node has them", crews);
+            let leases = crate::cluster::reconciler::leased_shards(&opened.store).len() as u64;
+            metrics.gauge("leases", "Shard leases held by this node", leases);
+            let shards = opened.store.cached_ranges().lease_ranges().len() as u64;
+            metrics.gauge("shards", "Shards in the cluster", shards);
             metrics.counter("commits", "Log entries applied", store.commits);
             metrics.counter("log_syncs", "Syncs of the log", store.syncs);
             metrics.counter("log_bytes", "Bytes written to the log", store.log_bytes);
             metrics.counter("flushes", "Flushes of the engine", store.flushes);
             metrics.counter(
                 "follower_reads",
-                "Looks at the past served from here without the lease",
+                "Historical reads served by this node without the lease",
                 opened.db.follower_reads(),
             );
             metrics.counter(
                 "transactions_resumed",
-                "Transactions of other nodes that went on when this node took the lease over",
-                opened.db.resumed_sessions(),
+                "Transactions of other nodes that were resumed after this node acquired the lease",
+                opened.db.resumed_txn_count(),
             );
             metrics.gauge(
                 "transactions_with_intents",
-                "Large transactions under this node's leases that are open, or have ended and are being tidied up after",
-                opened.db.intent_holders(),
+                "Large transactions under this node's leases that are open, or have ended and await intent resolution",
+                opened.db.intent_holder_count(),
             );
-            metrics.gauge(
-                "unmerged_tables",
-                "Table files that wait for a compaction",
-                engine.unmerged_tables,
-            );
+            metrics.gauge("unmerged_tables", "SST files awaiting compaction", engine.l0_files);
             metrics.gauge("memtable_bytes", "Bytes in memtables", engine.memtable_bytes);
-            metrics.gauge("table_bytes", "Bytes of live table files", engine.table_bytes);
+            metrics.gauge("table_bytes", "Bytes of live SST files", engine.table_bytes);
             metrics.gauge("block_cache_bytes", "Bytes in the block cache", cache.cache_usage() as u64);
             opened.store.metrics().register(metrics.registry());
-            if let Some(sql) = self.place.sql_metrics.get() {
+            if let Some(sql) = self.state.sql_metrics.get() {
                 sql.register(metrics.registry());
             }
         }
@@ -511,65 +524,73 @@ impl http::Status for NodeStatus {
     }
 }
 
-/// Who may reach an address.
+/// Restricts the addresses that a listener may bind to.
 #[derive(Clone, Copy)]
-pub(crate) enum Reach {
-    /// This machine only, for the reason given.
-    Here(&'static str),
-    Everywhere,
+pub(crate) enum BindPolicy {
+    /// Loopback addresses only. The text is the error message for any other address.
+    LoopbackOnly(&'static str),
+    AnyAddress,
 }
 
-const WITHOUT_CERTIFICATES: &str = "would let anyone in who reaches this machine: make certificates for it \
-    (`cairn cert create-ca`, then `cairn cert create-node HOST`) and name their directory by --certs-dir, use a \
-    loopback address, or say --insecure if the network is yours alone";
+const UNAUTHENTICATED_ACCESS_ERROR: &str = "would let anyone in who reaches this machine: make certificates for it \
+    (`cairn cert create-ca`, then `cairn cert create-node HOST`) and pass their directory as --certs-dir, use a \
+    loopback address, or pass --insecure if the network is trusted";
 
-const SHOWN: &str = "would show how the node is to anyone who reaches this machine: name certificates by --certs-dir, \
-    use a loopback address, or say --insecure if the network is yours alone";
+const EXPOSED_METRICS_ERROR: &str = "would expose the node's metrics to anyone who reaches this machine: pass --certs-dir, \
+    use a loopback address, or pass --insecure if the network is trusted";
 
-/// Connections that may wait to be accepted. Pools come all at once when their node has died, and who finds no room among
-/// the usual 128 tries again only after a second.
+/// Length of the accept queue. When a node dies, its clients' connection pools all reconnect at
+/// once. A client that does not fit in the usual queue of 128 retries only after 1 s.
 const BACKLOG: i32 = 4096;
 
-/// Listens on an address, if that is safe.
-pub(crate) async fn bind(what: &str, flag: &str, addr: &str, reach: Reach) -> Result<TcpListener> {
+/// Binds a listener to `addr`. Fails if the address violates the bind policy.
+pub(crate) async fn bind(
+    description: &str,
+    flag: &str,
+    addr: &str,
+    policy: BindPolicy,
+) -> Result<TcpListener> {
     let resolved: Vec<SocketAddr> = tokio::net::lookup_host(addr)
         .await
         .map_err(|_| Error::new(format!("{flag} {addr} is not an address: HOST:PORT is expected")))?
         .collect();
-    if let Reach::Here(why) = reach
+    if let BindPolicy::LoopbackOnly(why) = policy
         && let Some(open) = resolved.iter().find(|addr| !addr.ip().is_loopback())
     {
         return Err(Error::new(format!("{flag} {open} {why}")));
     }
-    let failed =
-        |error: std::io::Error| Error::new(format!("cannot listen for {what} on {addr}: {}", reason(&error)));
+    let failed = |error: std::io::Error| {
+        Error::new(format!("cannot listen for {description} on {addr}: {}", describe_io_error(&error)))
+    };
     let socket = TcpListener::bind(&resolved[..]).await.map_err(failed)?;
     rustix::net::listen(&socket, BACKLOG).map_err(|errno| failed(errno.into()))?;
     Ok(socket)
 }
 
-pub(crate) fn address_of(socket: &TcpListener) -> Result<SocketAddr> {
-    socket.local_addr().map_err(|error| Error::new(format!("cannot listen: {}", reason(&error))))
+pub(crate) fn local_addr_of(socket: &TcpListener) -> Result<SocketAddr> {
+    socket.local_addr().map_err(|error| Error::new(format!("cannot listen: {}", describe_io_error(&error))))
 }
 
-/// A store's error as a sentence about its directory.
+/// Converts a store error to a message that names the store's directory.
 pub fn store_error(path: &Path, error: &StoreError) -> Error {
     let path = path.display();
     Error::new(match error {
-        StoreError::Kv(cairn_kv::Error::Corruption(what)) => {
-            format!("the store in {path} is damaged: {what}")
+        StoreError::Kv(cairn_kv::Error::Corruption(description)) => {
+            format!("the store in {path} is damaged: {description}")
         }
         StoreError::Kv(cairn_kv::Error::NewerFormat { found, supported }) => format!(
             "the store in {path} has format {found}, and this cairn knows formats up to {supported}: use a \
              newer cairn"
         ),
-        StoreError::Kv(error) => format!("cannot open the store in {path}: {}", plain(&error.to_string())),
-        StoreError::Mismatch(what) => format!("the store in {path} does not belong together: {what}"),
+        StoreError::Kv(error) => {
+            format!("cannot open the store in {path}: {}", strip_error_decoration(&error.to_string()))
+        }
+        StoreError::Mismatch(description) => format!("the store in {path} is inconsistent: {description}"),
     })
 }
 
-/// Storage errors without the decoration that libraries put around the operating system's words.
-fn plain(text: &str) -> String {
+/// Strips the "storage failure: " prefix and the "(os error N)" suffix from an error message.
+fn strip_error_decoration(text: &str) -> String {
     let text = text.strip_prefix("storage failure: ").unwrap_or(text);
     match text.rsplit_once(" (os error ") {
         Some((text, number)) if number.ends_with(')') => text.to_owned(),
@@ -581,13 +602,14 @@ fn plain(text: &str) -> String {
 mod tests {
     use super::*;
 
-    /// The kernel passes over who finds no room, and that one tries again a second later.
+    /// The kernel drops connection attempts that overflow the backlog, which delays them by 1 s.
     #[tokio::test]
-    async fn a_whole_pool_can_wait_to_be_accepted() {
-        let socket = bind("SQL", "--sql-addr", "127.0.0.1:0", Reach::Here("")).await.expect("listens");
-        let addr = address_of(&socket).expect("it has one");
+    async fn backlog_holds_a_connection_pool() {
+        let socket =
+            bind("SQL", "--sql-addr", "127.0.0.1:0", BindPolicy::LoopbackOnly("")).await.expect("listens");
+        let addr = local_addr_of(&socket).expect("the socket is bound");
         let connect = |_| std::net::TcpStream::connect_timeout(&addr, Duration::from_secs(5));
         let pool: std::io::Result<Vec<_>> = (0..200).map(connect).collect();
-        pool.expect("there is room for all");
+        pool.expect("all connections fit in the backlog");
     }
 }

@@ -1,29 +1,28 @@
-//! `cairn debug open`: the store of a stopped node answers SQL, and stays as it is to the last byte.
+//! `cairn debug open`: serves SQL from the store of a stopped node without modifying its files.
 //!
-//! Three things lie on one another:
+//! Three engines are stacked:
+//! 1. RocksDB, opened read-only, holds the data that the node had flushed.
+//! 2. An in-memory overlay holds the rest of the log, replayed by `cairn_raft::stopped`. This is
+//!    the state that the node would recover, and the one that `cairn_internal` shows.
+//! 3. A second overlay holds a single-replica store that is bootstrapped on top of that state. Its
+//!    log is in a temporary directory.
 //!
-//! | | |
-//! |---|---|
-//! | RocksDB, opened for reading | what the node had flushed |
-//! | a layer in memory | what its log has beyond that: the state that it would come back with (`cairn_raft::stopped`). `cairn_internal` shows this one |
-//! | another layer | a store that is founded anew over that state, as its only replica, with a log among the temporary files |
-//!
-//! Over the last one run the layers of any node, so that sessions are served by what serves them in production; that
-//! they only read is SQL's to see to. What a start does with a store, such as to end transactions that were cut off,
-//! happens there and is forgotten.
+//! The ordinary transaction and SQL layers run on the top overlay, so sessions use the same code as
+//! in production. The SQL layer rejects writes. Changes made by startup, such as aborting
+//! interrupted transactions, go to the top overlay and are discarded on exit.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_kv::engine::{Cf, Engine, LayerEngine, RocksEngine, RocksOptions, SharedEngine, WriteBatch};
-use cairn_kv::seam::{Clock, Disk, Env, NoPeers};
+use cairn_kv::engine::{Cf, Engine, OverlayEngine, RocksEngine, RocksOptions, SharedEngine, WriteBatch};
+use cairn_kv::env::{Clock, Disk, Env, NoPeers};
 use cairn_kv::{Timestamp, encoding, local_keys};
 use cairn_raft::log_reader::{self, ReplicaInfo};
-use cairn_raft::stopped::{Stopped, replay};
+use cairn_raft::offline::{OfflineStore, replay};
 use cairn_raft::{Store, StoreConfig};
-use cairn_sql::catalog::system::inspect::Inspected;
+use cairn_sql::catalog::system::inspect::InspectedStore;
 use cairn_sql::session::SqlNode;
 use cairn_sql::types::datetime::EPOCH_UNIX_MICROS;
 use cairn_sql::types::{Datum, TextContext, Type, TypeKind, text_of};
@@ -32,70 +31,72 @@ use cairn_txn::{Db, DbConfig};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-use crate::connection::Budget;
-use crate::connection::door::Door;
-use crate::connection::gate::Gate;
+use crate::connection::MessageBudget;
+use crate::connection::handshake::Handshake;
 use crate::connection::listener::Listener;
-use crate::connection::registry::Registry;
-use crate::connection::thread::Threads;
+use crate::connection::readiness::Readiness;
+use crate::connection::registry::SessionRegistry;
+use crate::connection::thread::ConnectionThreads;
 use crate::disk::DirectoryDisk;
-use crate::error::{Error, Result, reason};
-use crate::folder::Folder;
+use crate::env::{SystemClock, SystemRng, TokioRuntime};
+use crate::error::{Error, Result, describe_io_error};
 use crate::layers::db_config;
-use crate::node::{Reach, address_of, bind, store_error};
-use crate::seams::{SystemClock, SystemRng, TokioRuntime};
+use crate::node::{BindPolicy, bind, local_addr_of, store_error};
 use crate::store_directory::StoreDirectory;
+use crate::temp_dir::TempDir;
 
-/// Memory for messages above a mebibyte, of all connections together.
+/// Memory budget for protocol messages larger than 1 MiB, shared by all connections.
 const MESSAGE_BUDGET: usize = 64 << 20;
 
-/// Sessions at a time.
 const MAX_CONNECTIONS: usize = 100;
 
-/// Bytes of the block cache.
+/// Block cache size.
 const CACHE_BYTES: usize = 128 << 20;
 
-/// Why only this machine may reach it: it is neither encrypted nor asks for a password.
-const IN_THE_OPEN: &str = "would show what is there to anyone who reaches this machine: use a loopback address, or say \
-    --insecure if the network is yours alone";
+/// Error for a non-loopback address. This server has neither encryption nor passwords.
+const EXPOSED_DATA_ERROR: &str = "would expose the data to anyone who reaches this machine: use a loopback address, or pass \
+    --insecure if the network is trusted";
 
-/// Bytes of the file system that temporary files leave free.
-const FREE_SPACE: u64 = 256 << 20;
+/// Bytes of disk space that temporary files must leave free.
+const RESERVED_DISK_BYTES: u64 = 256 << 20;
 
-/// What a stopped store holds: its engine with its log applied in memory.
+/// A stopped node's store, with its log replayed in memory.
 pub struct StoppedStore {
-    /// The state that the node would come back with.
+    /// The state that the node would recover on restart.
     pub engine: SharedEngine,
-    /// Its log, open for reading.
+    /// The Raft log, opened read-only.
     pub log: Arc<dyn Disk>,
-    stopped: Stopped,
-    /// Keeps nodes from starting on it.
+    replay: OfflineStore,
+    /// Holds the lock that prevents a node from starting on this store.
     directory: StoreDirectory,
 }
 
 impl StoppedStore {
-    /// Reads the store in a directory, without changing anything there.
+    /// Opens the store read-only and replays its log in memory.
     pub fn open(path: &Path) -> Result<StoppedStore> {
         let directory = StoreDirectory::open_stopped(path)?;
         let options = RocksOptions { cache_bytes: CACHE_BYTES, ..RocksOptions::default() };
-        let flushed = RocksEngine::open_read_only(&directory.data(), &options)
+        let flushed = RocksEngine::open_read_only(&directory.data_dir(), &options)
             .map_err(|error| store_error(path, &error.into()))?;
-        let log = DirectoryDisk::open_read_only(&directory.log()).map_err(|error| {
-            Error::new(format!("cannot open {}: {}", directory.log().display(), reason(&error)))
+        let log = DirectoryDisk::open_read_only(&directory.log_dir()).map_err(|error| {
+            Error::new(format!(
+                "cannot open {}: {}",
+                directory.log_dir().display(),
+                describe_io_error(&error)
+            ))
         })?;
-        let engine = LayerEngine::over(Arc::new(flushed));
+        let engine = OverlayEngine::new(Arc::new(flushed));
         let stopped = replay(&log, &engine, Arc::new(SystemClock::default()));
         let stopped = stopped.map_err(|error| store_error(path, &error))?;
-        Ok(StoppedStore { engine: Arc::new(engine), log: Arc::new(log), stopped, directory })
+        Ok(StoppedStore { engine: Arc::new(engine), log: Arc::new(log), replay: stopped, directory })
     }
 
-    /// The directory.
     pub fn path(&self) -> &Path {
         self.directory.path()
     }
 }
 
-/// A stopped node that answers SQL.
+/// A read-only SQL server for a [`StoppedStore`].
 pub struct StoppedNode {
     store: StoppedStore,
     notice: SqlError,
@@ -103,108 +104,112 @@ pub struct StoppedNode {
     stop_sql: oneshot::Sender<Duration>,
     listener: JoinHandle<()>,
     runtime: Arc<TokioRuntime>,
-    /// Log and temporary files of the store in memory.
-    _folder: Folder,
+    /// Holds the log and the temporary files of the overlay store.
+    _temp_dir: TempDir,
 }
 
 impl StoppedNode {
-    /// Opens the store in a directory and begins to serve.
+    /// Opens the store in `path` and starts serving SQL.
     pub async fn start(path: PathBuf, sql_addr: &str, insecure: bool) -> Result<StoppedNode> {
-        let reach = if insecure { Reach::Everywhere } else { Reach::Here(IN_THE_OPEN) };
-        let socket = bind("SQL", "--sql-addr", sql_addr, reach).await?;
-        let sql_addr = address_of(&socket)?;
+        let policy =
+            if insecure { BindPolicy::AnyAddress } else { BindPolicy::LoopbackOnly(EXPOSED_DATA_ERROR) };
+        let socket = bind("SQL", "--sql-addr", sql_addr, policy).await?;
+        let sql_addr = local_addr_of(&socket)?;
         let opened = tokio::task::spawn_blocking(move || {
             let store = StoppedStore::open(&path)?;
             let replicas = log_reader::replicas(Arc::clone(&store.log), &*store.engine);
             let replicas = replicas.map_err(|error| store_error(&path, &error.into()))?;
-            let has = |key: &[u8]| replicas.values().any(|of| of.descriptor.start == key);
-            let is_whole = has(b"") && replicas.values().all(|of| has(&of.descriptor.end));
-            // What one of them lacks is told of all.
+            let starts_range =
+                |key: &[u8]| replicas.values().any(|replica_info| replica_info.descriptor.start == key);
+            let covers_all_keys = starts_range(b"")
+                && replicas.values().all(|replica_info| starts_range(&replica_info.descriptor.end));
+            // The notice describes the replica with the oldest closed timestamp.
             Ok((
                 store,
                 replicas.len(),
-                is_whole,
-                replicas.into_values().min_by_key(ReplicaInfo::complete_until),
+                covers_all_keys,
+                replicas.into_values().min_by_key(ReplicaInfo::closed_timestamp),
             ))
         });
-        let (store, ranges, is_whole, replica) =
+        let (store, ranges, covers_all_keys, replica) =
             opened.await.map_err(|_| Error::new("opening the store panicked"))??;
         let path = store.path().to_owned();
-        let Some(replica) = replica.filter(|_| store.stopped.has_replica) else {
+        let Some(replica) = replica.filter(|_| store.replay.has_replica) else {
             return Err(Error::new(format!(
                 "the store in {} holds no data: its node has not been given a replica yet",
                 path.display()
             )));
         };
-        let notice = notice(&replica, ranges, is_whole);
-        let folder = Folder::create("debug")?;
+        let notice = build_notice(&replica, ranges, covers_all_keys);
+        let temp_dir = TempDir::create("debug")?;
         let runtime = TokioRuntime::current();
-        let sql = open_sql(&store, &folder, &runtime, notice.clone()).await;
-        let sql =
-            sql.map_err(|why| Error::new(format!("cannot serve the store in {}: {why}", path.display())))?;
-        let gate = Gate::default();
-        gate.open(sql);
-        let registry = Registry::new(MAX_CONNECTIONS.min(Threads::most()), Arc::new(SystemRng));
-        let door = Door { keyring: None, insecure };
-        let listener = Listener::new(gate, registry, Budget::new(MESSAGE_BUDGET), door);
+        let sql = open_sql(&store, &temp_dir, &runtime, notice.clone()).await;
+        let sql = sql
+            .map_err(|cause| Error::new(format!("cannot serve the store in {}: {cause}", path.display())))?;
+        let readiness = Readiness::default();
+        readiness.set_ready(sql);
+        let registry =
+            SessionRegistry::new(MAX_CONNECTIONS.min(ConnectionThreads::max_sessions()), Arc::new(SystemRng));
+        let handshake = Handshake { keyring: None, insecure };
+        let listener = Listener::new(readiness, registry, MessageBudget::new(MESSAGE_BUDGET), handshake);
         let (stop_sql, stopped) = oneshot::channel();
         let listener = tokio::spawn(listener.serve(socket, stopped));
-        Ok(StoppedNode { store, notice, sql_addr, stop_sql, listener, runtime, _folder: folder })
+        Ok(StoppedNode { store, notice, sql_addr, stop_sql, listener, runtime, _temp_dir: temp_dir })
     }
 
-    /// The store's directory.
+    /// Returns the store's directory.
     pub fn path(&self) -> &Path {
         self.store.path()
     }
 
-    /// Where SQL clients connect.
+    /// Returns the bound address of the SQL listener.
     pub fn sql_addr(&self) -> SocketAddr {
         self.sql_addr
     }
 
-    /// What clients are told of the store.
+    /// Returns the notice that describes the store to each client.
     pub fn notice(&self) -> &SqlError {
         &self.notice
     }
 
-    /// Ends all sessions.
+    /// Closes all sessions and stops the server.
     pub async fn stop(self) {
-        // An error: the listener has ended by itself.
+        // Fails only if the listener has already exited.
         let _ = self.stop_sql.send(Duration::ZERO);
         let _ = self.listener.await;
         self.runtime.stop().await;
     }
 }
 
-/// Founds a store over the state of the stopped one and opens SQL over it; an error is why that does not go.
+/// Bootstraps a single-replica store on an overlay of the stopped store, and opens SQL on it.
 async fn open_sql(
     stopped: &StoppedStore,
-    folder: &Folder,
+    temp_dir: &TempDir,
     runtime: &Arc<TokioRuntime>,
     notice: SqlError,
 ) -> Result<Arc<SqlNode>, String> {
     let disk = |name: &str| {
-        let path = folder.path().join(name);
+        let path = temp_dir.path().join(name);
         DirectoryDisk::open(&path)
-            .map_err(|error| format!("cannot open {}: {}", path.display(), reason(&error)))
+            .map_err(|error| format!("cannot open {}: {}", path.display(), describe_io_error(&error)))
     };
     let env = Env {
-        clock: Arc::new(LaterClock::after(stopped.stopped.after)),
+        clock: Arc::new(OffsetClock::after(stopped.replay.max_timestamp)),
         rng: Arc::new(SystemRng),
         runtime: Arc::clone(runtime) as _,
         disk: Arc::new(disk("log")?),
-        temporary: Arc::new(disk("tmp")?.leaving(FREE_SPACE)),
+        temporary: Arc::new(disk("tmp")?.with_reserved_space(RESERVED_DISK_BYTES)),
         transport: Arc::new(NoPeers),
     };
-    let engine = LayerEngine::over(Arc::clone(&stopped.engine));
-    let mut anew = WriteBatch::default();
-    anew.delete(Cf::Local, local_keys::ident());
-    for prefix in [local_keys::range_descriptors(), local_keys::range_states()] {
+    let engine = OverlayEngine::new(Arc::clone(&stopped.engine));
+    let mut reset_batch = WriteBatch::default();
+    reset_batch.delete(Cf::Local, local_keys::ident());
+    for prefix in [local_keys::range_descriptor_prefix(), local_keys::range_state_prefix()] {
         let end = encoding::prefix_end(&prefix);
-        anew.delete_range(Cf::Local, prefix, end);
+        reset_batch.delete_range(Cf::Local, prefix, end);
     }
-    engine.write(&anew).map_err(|error| error.to_string())?;
-    // All that the store has kept stays readable, however long it is looked at.
+    engine.write(&reset_batch).map_err(|error| error.to_string())?;
+    // Disable garbage collection, so that all retained history stays readable.
     let never = Timestamp::MAX.micros();
     let config = DbConfig {
         gc_ttl_micros: never,
@@ -215,73 +220,76 @@ async fn open_sql(
     let store = Store::open(env, Arc::new(engine), StoreConfig::default()).await;
     let db = Db::open(store.map_err(|error| error.to_string())?, config).await;
     let (engine, log) = (Arc::clone(&stopped.engine), Arc::clone(&stopped.log));
-    let inspected = Inspected { engine, log, live: None };
+    let inspected = InspectedStore { engine, log, live: None };
     let sql = SqlNode::open_stopped(db.map_err(|error| error.to_string())?, inspected, notice).await;
     sql.map_err(|error| error.message().to_string())
 }
 
-/// What sessions are told: how much of the truth this store has, of whose `ranges` that of `replica` has least. `is_whole`: they
-/// have all keys.
-fn notice(replica: &ReplicaInfo, ranges: usize, is_whole: bool) -> SqlError {
-    let what = |mut detail: String| {
-        if !is_whole {
+/// Builds the notice that tells sessions how up to date the store is. `replica` has the oldest
+/// closed timestamp of the store's `ranges` replicas. `covers_all_keys` is true if they cover the
+/// whole key space.
+fn build_notice(replica: &ReplicaInfo, ranges: usize, covers_all_keys: bool) -> SqlError {
+    let with_detail = |mut detail: String| {
+        if !covers_all_keys {
             detail.insert_str(0, "Some ranges are on other nodes only: their rows are MISSING here. ");
         }
         let message =
             format!("this is the store of node {}, which is stopped: it can only be read", replica.store);
         SqlError::new(SqlState::SUCCESS, message)
             .detail(detail)
-            .hint("SELECT * FROM cairn_internal.tables shows what else there is to see.")
+            .hint("SELECT * FROM cairn_internal.tables lists the available debug tables.")
     };
     let index = replica.state.index;
-    let until = match replica.complete_until() {
+    let until = match replica.closed_timestamp() {
         Timestamp::MAX => {
-            return what(format!("It has all that was ever committed, up to log entry {index}."));
+            return with_detail(format!("It has all that was ever committed, up to log entry {index}."));
         }
         Timestamp::ZERO => "Other nodes may have committed more, at any time.".to_owned(),
         until => {
-            let until = time_of(until);
-            format!("All that was committed until {until} is here, what is newer may be missing.")
+            let until = format_timestamp(until);
+            format!("All commits up to {until} are present; later ones may be missing.")
         }
     };
     if ranges > 1 {
-        // Their logs are in no order to one another. That of an idle one does not say that nothing has been missed.
-        return what(format!(
-            "It has {ranges} ranges. {until} Of such a transaction some ranges may have their part. That goes by the \
-             range of which least is known, often an idle one: cairn_internal.ranges has complete_until for each."
+        // The ranges' logs are not ordered relative to each other, and the log of an idle range
+        // does not prove that the replica has missed nothing.
+        return with_detail(format!(
+            "It has {ranges} ranges. {until} A later transaction may be present in some ranges only. This bound comes from the \
+             least up-to-date range, often an idle one: cairn_internal.ranges has complete_until for each."
         ));
     }
     let unknown = match replica.log.last.saturating_sub(index) {
         0 => String::new(),
-        count => format!(" {count} more in its log may be committed or not."),
+        count => format!(" {count} more entries in its log may or may not be committed."),
     };
-    what(format!("It has applied the log up to entry {index}.{unknown} {until}"))
+    with_detail(format!("It has applied the log up to entry {index}.{unknown} {until}"))
 }
 
-/// A time as SQL shows it.
-pub fn time_of(ts: Timestamp) -> String {
+/// Formats a timestamp as SQL displays a `timestamptz`.
+pub fn format_timestamp(ts: Timestamp) -> String {
     let micros = ts.micros() as i64 - EPOCH_UNIX_MICROS;
     let time = Type::new(TypeKind::TimestampTz);
     text_of(&Datum::Timestamp(micros), time, &TextContext::default()).unwrap_or_default().to_string()
 }
 
-/// The system's clocks, where these are ahead of all that the store has seen; else as far ahead as they have to be.
-struct LaterClock {
+/// The system clock, shifted forward if necessary so that it is later than every timestamp in the
+/// store.
+struct OffsetClock {
     clock: SystemClock,
-    ahead_micros: u64,
+    offset_micros: u64,
 }
 
-impl LaterClock {
-    fn after(ts: Timestamp) -> LaterClock {
+impl OffsetClock {
+    fn after(ts: Timestamp) -> OffsetClock {
         let clock = SystemClock::default();
-        let ahead_micros = (ts.micros() + 1).saturating_sub(clock.wall_micros());
-        LaterClock { clock, ahead_micros }
+        let offset_micros = (ts.micros() + 1).saturating_sub(clock.wall_micros());
+        OffsetClock { clock, offset_micros }
     }
 }
 
-impl Clock for LaterClock {
+impl Clock for OffsetClock {
     fn wall_micros(&self) -> u64 {
-        self.clock.wall_micros() + self.ahead_micros
+        self.clock.wall_micros() + self.offset_micros
     }
 
     fn monotonic_nanos(&self) -> u64 {

@@ -1,13 +1,13 @@
-//! A store's directory: its layout, its format version and its lock.
+//! A store's directory: its layout, format version and lock.
 //!
 //! ```text
 //! cairn-data/
-//!   FORMAT   version of this layout and who created it; written last when a store is created
-//!   NODE     the node's place in its cluster: `cluster::node_file`
-//!   LOCK     held (flock) by the process that works on the store, whose id it names, or by those that look into it
-//!   log/     the Raft log, through `Disk`
+//!   FORMAT   layout version and creating Cairn version; written last when a store is created
+//!   NODE     the node's cluster identity and peers; see `cluster::node_file`
+//!   LOCK     flock: exclusive for a node, which writes its pid there; shared for `cairn debug`
+//!   log/     the Raft log, accessed through `Disk`
 //!   data/    RocksDB
-//!   tmp/     spilled work; emptied at start
+//!   tmp/     spill files; emptied at startup
 //! ```
 
 use std::fs::{self, File, OpenOptions};
@@ -19,7 +19,7 @@ use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 
 use crate::disk::create_directory;
-use crate::error::{Error, Result, reason};
+use crate::error::{Error, Result, describe_io_error};
 
 /// Version of the layout above.
 const FORMAT: u32 = 1;
@@ -29,7 +29,7 @@ const FORMAT: u32 = 1;
 struct FormatFile {
     /// Version of the layout.
     format: u32,
-    /// The Cairn that created the store, for people.
+    /// Version of Cairn that created the store. Informational only.
     created_by: String,
 }
 
@@ -42,39 +42,42 @@ pub struct StoreDirectory {
 }
 
 impl StoreDirectory {
-    /// Opens a store's directory for a node, creating it where there is none.
+    /// Opens and exclusively locks a store's directory, creating it if it is missing.
     pub fn open_or_create(path: &Path) -> Result<StoreDirectory> {
         create(path)?;
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(false).mode(0o600);
         let mut lock = options.open(path.join("LOCK")).map_err(|error| {
-            Error::new(format!("cannot open the store in {}: {}", path.display(), reason(&error)))
+            Error::new(format!("cannot open the store in {}: {}", path.display(), describe_io_error(&error)))
         })?;
         take_lock(&mut lock, path, FlockOperation::NonBlockingLockExclusive)?;
-        let mut opened = || -> io::Result<()> {
+        let mut write_pid = || -> io::Result<()> {
             lock.set_len(0)?;
             lock.rewind()?;
             writeln!(lock, "{}", std::process::id())
         };
-        opened()
-            .map_err(|error| Error::new(format!("cannot write to {}: {}", path.display(), reason(&error))))?;
+        write_pid().map_err(|error| {
+            Error::new(format!("cannot write to {}: {}", path.display(), describe_io_error(&error)))
+        })?;
         match read_format(path)? {
             Some(format) => check_format(path, &format)?,
             None => initialize(path)?,
         }
         let tmp = path.join("tmp");
-        let emptied = || -> io::Result<()> {
+        let clear_tmp = || -> io::Result<()> {
             if tmp.exists() {
                 fs::remove_dir_all(&tmp)?;
             }
             create_directory(&tmp)
         };
-        emptied()
-            .map_err(|error| Error::new(format!("cannot empty {}: {}", tmp.display(), reason(&error))))?;
+        clear_tmp().map_err(|error| {
+            Error::new(format!("cannot empty {}: {}", tmp.display(), describe_io_error(&error)))
+        })?;
         Ok(StoreDirectory { path: path.to_owned(), _lock: lock })
     }
 
-    /// Opens the directory of a stopped store, changing nothing. No node starts there meanwhile; others may look, too.
+    /// Opens a stopped store's directory without modifying it. Takes a shared lock, which keeps a
+    /// node from starting but allows other readers.
     pub fn open_stopped(path: &Path) -> Result<StoreDirectory> {
         if !path.is_dir() {
             return Err(Error::new(format!("there is no directory {}", path.display())));
@@ -87,37 +90,36 @@ impl StoreDirectory {
         };
         check_format(path, &format)?;
         let mut lock = File::open(path.join("LOCK")).map_err(|error| {
-            Error::new(format!("cannot open {}/LOCK: {}", path.display(), reason(&error)))
+            Error::new(format!("cannot open {}/LOCK: {}", path.display(), describe_io_error(&error)))
         })?;
         take_lock(&mut lock, path, FlockOperation::NonBlockingLockShared)?;
         Ok(StoreDirectory { path: path.to_owned(), _lock: lock })
     }
 
-    /// The directory.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Whether nothing was ever written to the log, or all of it is lost.
+    /// Returns true if the log directory is empty: the store is new, or its log was lost.
     pub fn has_no_log(&self) -> Result<bool> {
-        let log = self.log();
-        let mut files = fs::read_dir(&log)
-            .map_err(|error| Error::new(format!("cannot read {}: {}", log.display(), reason(&error))))?;
+        let log = self.log_dir();
+        let mut files = fs::read_dir(&log).map_err(|error| {
+            Error::new(format!("cannot read {}: {}", log.display(), describe_io_error(&error)))
+        })?;
         Ok(files.next().is_none())
     }
 
-    /// Where the log lies.
-    pub fn log(&self) -> PathBuf {
+    pub fn log_dir(&self) -> PathBuf {
         self.path.join("log")
     }
 
-    /// Where temporary files lie: empty when the directory has been opened.
-    pub fn temporary(&self) -> PathBuf {
+    /// Returns the directory for temporary files, which is emptied when a node opens the store.
+    pub fn temp_dir(&self) -> PathBuf {
         self.path.join("tmp")
     }
 
-    /// Where RocksDB's files lie.
-    pub fn data(&self) -> PathBuf {
+    /// Returns RocksDB's directory.
+    pub fn data_dir(&self) -> PathBuf {
         self.path.join("data")
     }
 }
@@ -129,30 +131,34 @@ fn create(path: &Path) -> Result<()> {
     if path.exists() {
         return Err(Error::new(format!("{} cannot have a store: it is no directory", path.display())));
     }
-    let made = || -> io::Result<()> {
+    let create_dir = || -> io::Result<()> {
         if let Some(parent) = path.parent().filter(|parent| !parent.as_os_str().is_empty()) {
             create_directory(parent)?;
         }
-        // Nobody else is to read the data.
+        // Only the owner may read the data.
         fs::DirBuilder::new().mode(0o700).create(path)?;
         let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
         File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
     };
-    made().map_err(|error| {
-        Error::new(format!("cannot create the store directory {}: {}", path.display(), reason(&error)))
+    create_dir().map_err(|error| {
+        Error::new(format!(
+            "cannot create the store directory {}: {}",
+            path.display(),
+            describe_io_error(&error)
+        ))
     })
 }
 
 fn take_lock(lock: &mut File, path: &Path, operation: FlockOperation) -> Result<()> {
     match flock(&*lock, operation) {
         Ok(()) => Ok(()),
-        // The id in the file is that of the last node.
+        // Only readers hold the lock. The pid in the file is stale: it belongs to the last node.
         Err(rustix::io::Errno::WOULDBLOCK)
             if flock(&*lock, FlockOperation::NonBlockingLockShared).is_ok() =>
         {
             let path = path.display();
             Err(Error::new(format!(
-                "the store in {path} is being looked into by `cairn debug`: end that first"
+                "the store in {path} is being inspected by `cairn debug`: stop that process first"
             )))
         }
         Err(rustix::io::Errno::WOULDBLOCK) => {
@@ -164,9 +170,11 @@ fn take_lock(lock: &mut File, path: &Path, operation: FlockOperation) -> Result<
             };
             Err(Error::new(format!("the store in {} is in use by {holder}", path.display())))
         }
-        Err(error) => {
-            Err(Error::new(format!("cannot lock the store in {}: {}", path.display(), reason(&error.into()))))
-        }
+        Err(error) => Err(Error::new(format!(
+            "cannot lock the store in {}: {}",
+            path.display(),
+            describe_io_error(&error.into())
+        ))),
     }
 }
 
@@ -175,7 +183,7 @@ fn read_format(path: &Path) -> Result<Option<FormatFile>> {
         Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => {
-            let message = format!("cannot read {}/FORMAT: {}", path.display(), reason(&error));
+            let message = format!("cannot read {}/FORMAT: {}", path.display(), describe_io_error(&error));
             return Err(Error::new(message));
         }
     };
@@ -195,13 +203,14 @@ fn check_format(path: &Path, format: &FormatFile) -> Result<()> {
     Ok(())
 }
 
-/// Makes an empty directory a store.
+/// Creates the store's layout in an empty directory.
 fn initialize(path: &Path) -> Result<()> {
-    let strange = |path: &Path| -> io::Result<bool> {
+    let has_foreign_files = |path: &Path| -> io::Result<bool> {
         for entry in fs::read_dir(path)? {
             let entry = entry?;
             let name = entry.file_name();
-            // What a creation left that was interrupted: the parts exist, but hold nothing yet.
+            // Accept the leftovers of an interrupted initialization: our own entries, without any
+            // data.
             let ours = match name.to_str() {
                 Some("LOCK" | "FORMAT.new" | "tmp") => true,
                 Some("log" | "data") => fs::read_dir(entry.path())?.next().is_none(),
@@ -213,16 +222,16 @@ fn initialize(path: &Path) -> Result<()> {
         }
         Ok(false)
     };
-    let cannot = |error: io::Error| {
-        Error::new(format!("cannot create a store in {}: {}", path.display(), reason(&error)))
+    let create_error = |error: io::Error| {
+        Error::new(format!("cannot create a store in {}: {}", path.display(), describe_io_error(&error)))
     };
-    if strange(path).map_err(cannot)? {
+    if has_foreign_files(path).map_err(create_error)? {
         return Err(Error::new(format!(
             "the directory {} is not empty and not a Cairn store: name another one with --store",
             path.display()
         )));
     }
-    let written = || -> io::Result<()> {
+    let write_layout = || -> io::Result<()> {
         create_directory(&path.join("log"))?;
         create_directory(&path.join("data"))?;
         let format = FormatFile { format: FORMAT, created_by: crate::VERSION.to_owned() };
@@ -233,7 +242,7 @@ fn initialize(path: &Path) -> Result<()> {
         fs::rename(path.join("FORMAT.new"), path.join("FORMAT"))?;
         File::open(path)?.sync_all()
     };
-    written().map_err(cannot)
+    write_layout().map_err(create_error)
 }
 
 #[cfg(test)]
@@ -245,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn a_store_is_created_once_and_locked_by_one() {
+    fn store_is_created_once_and_locked_exclusively() {
         let root = tempfile::tempdir().unwrap();
         let path = root.path().join("a/b");
         let open = StoreDirectory::open_or_create(&path).unwrap();
@@ -253,14 +262,14 @@ mod tests {
         assert_eq!(error_of(StoreDirectory::open_or_create(&path)), in_use);
         assert_eq!(error_of(StoreDirectory::open_stopped(&path)), in_use);
         drop(open);
-        let looks = [(); 2].map(|()| StoreDirectory::open_stopped(&path).unwrap());
-        assert!(error_of(StoreDirectory::open_or_create(&path)).contains("looked into by `cairn debug`"));
-        drop(looks);
+        let readers = [(); 2].map(|()| StoreDirectory::open_stopped(&path).unwrap());
+        assert!(error_of(StoreDirectory::open_or_create(&path)).contains("inspected by `cairn debug`"));
+        drop(readers);
         StoreDirectory::open_or_create(&path).unwrap();
     }
 
     #[test]
-    fn strange_newer_and_damaged_directories_are_refused() {
+    fn rejects_foreign_newer_and_corrupt_directories() {
         let root = tempfile::tempdir().unwrap();
         let path = root.path().join("s");
         fs::create_dir(&path).unwrap();
@@ -273,7 +282,7 @@ mod tests {
         assert!(error_of(StoreDirectory::open_or_create(&path)).contains("use a newer cairn"));
         fs::write(path.join("FORMAT"), "form").unwrap();
         assert!(error_of(StoreDirectory::open_or_create(&path)).contains("is damaged"));
-        // A store whose FORMAT is lost is not taken for an empty directory.
+        // A store that lost its FORMAT file must not be mistaken for an empty directory.
         fs::remove_file(path.join("FORMAT")).unwrap();
         fs::write(path.join("log/1"), "x").unwrap();
         assert!(error_of(StoreDirectory::open_or_create(&path)).contains("not a Cairn store"));

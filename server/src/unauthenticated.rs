@@ -25,7 +25,7 @@ pub struct SocketPool {
 /// Sockets by source and order of arrival. Dropping a sender evicts its socket.
 type Sockets = BTreeMap<IpAddr, BTreeMap<u64, oneshot::Sender<()>>>;
 
-/// One socket's place in a [`SocketPool`], released on drop.
+/// One socket's slot in a [`SocketPool`], released on drop.
 pub struct SocketSlot {
     sockets: Arc<Mutex<Sockets>>,
     source: IpAddr,
@@ -57,8 +57,8 @@ impl SocketPool {
         SocketPool { permits: Arc::new(Semaphore::new(capacity)), sockets: Arc::default(), next_id: 0 }
     }
 
-    /// Returns a slot for a socket from `peer`. If the pool is full, evicts another socket and waits
-    /// until it is closed, so each slot must [run](SocketSlot::run) on a task of its own.
+    /// Returns a slot for a socket from `peer`. If the pool is full, evicts another socket and
+    /// waits until it is closed, so each slot must [run](SocketSlot::run) on a task of its own.
     pub async fn admit(&mut self, peer: IpAddr) -> SocketSlot {
         if self.permits.available_permits() == 0 {
             self.evict();

@@ -1,11 +1,14 @@
-//! What the layout promises: dependencies point one way, and time, chance, threads and files enter
-//! through the seams only (R1).
+//! Checks architectural rules by scanning the source tree.
+//!
+//! Crates depend only on lower layers. Below the server, time, randomness, threads and files are
+//! accessed only through the injected environment (invariant `injected-environment`), so that a
+//! simulation is reproducible from its seed.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// From the top down. A crate may use those after it.
+/// The crates from top to bottom. A crate may depend only on those after it.
 const LAYERS: [&str; 15] = [
     "jepsen",
     "server",
@@ -34,45 +37,45 @@ fn crates_except(excluded: [&str; 2]) -> impl Iterator<Item = &'static str> {
     LAYERS.into_iter().filter(move |name| !excluded.contains(name))
 }
 
-/// As seen from where tests run, their package. A path known at compile time would be another
-/// checkout's where two share a target directory.
-fn root() -> PathBuf {
+/// Returns the workspace root, relative to the package directory in which tests run. A path fixed
+/// at compile time could point to another checkout that shares the target directory.
+fn workspace_root() -> PathBuf {
     PathBuf::from("..")
 }
 
 #[test]
 fn dependencies_point_down() {
-    let mut wrong = Vec::new();
+    let mut violations = Vec::new();
     for (layer, name) in LAYERS.iter().enumerate() {
-        let text = fs::read_to_string(root().join(name).join("Cargo.toml")).unwrap();
+        let text = fs::read_to_string(workspace_root().join(name).join("Cargo.toml")).unwrap();
         let manifest: toml::Table = toml::from_str(&text).unwrap();
         assert_eq!(manifest["package"]["name"].as_str(), Some(&*format!("cairn-{}", package_name(name))));
         for section in ["dependencies", "dev-dependencies", "build-dependencies"] {
             let Some(dependencies) = manifest.get(section).and_then(toml::Value::as_table) else { continue };
             for dependency in dependencies.keys().filter_map(|key| key.strip_prefix("cairn-")) {
-                let below =
+                let dependency_layer =
                     LAYERS.iter().position(|other| package_name(other) == dependency).expect("a known crate");
-                if below <= layer {
-                    wrong.push(format!("{name} depends on {dependency} ({section})"));
+                if dependency_layer <= layer {
+                    violations.push(format!("{name} depends on {dependency} ({section})"));
                 }
             }
         }
     }
-    assert!(wrong.is_empty(), "{wrong:#?}");
-    let text = fs::read_to_string(root().join("Cargo.toml")).unwrap();
+    assert!(violations.is_empty(), "{violations:#?}");
+    let text = fs::read_to_string(workspace_root().join("Cargo.toml")).unwrap();
     let workspace: toml::Table = toml::from_str(&text).unwrap();
     let mut members: Vec<&str> =
         workspace["workspace"]["members"].as_array().unwrap().iter().filter_map(|v| v.as_str()).collect();
     members.sort_unstable();
     let mut layers = LAYERS;
     layers.sort_unstable();
-    assert_eq!(members, layers, "every crate has its place in the order");
+    assert_eq!(members, layers, "every workspace member is listed in LAYERS");
 }
 
 #[test]
 fn the_lower_sql_crates_do_not_depend_on_transactions_or_raft() {
     for name in ["txn/types", "sql/types", "sql/parser", "sql/expr"] {
-        let text = fs::read_to_string(root().join(name).join("Cargo.toml")).unwrap();
+        let text = fs::read_to_string(workspace_root().join(name).join("Cargo.toml")).unwrap();
         let manifest: toml::Table = toml::from_str(&text).unwrap();
         for forbidden in ["cairn-txn", "cairn-raft"] {
             assert!(manifest["dependencies"].get(forbidden).is_none(), "{name} depends on {forbidden}");
@@ -84,10 +87,10 @@ fn the_lower_sql_crates_do_not_depend_on_transactions_or_raft() {
 #[test]
 fn the_server_builds_without_injected_bugs() {
     for name in crates_except(["jepsen", "kv"]) {
-        let text = fs::read_to_string(root().join(name).join("Cargo.toml")).unwrap();
+        let text = fs::read_to_string(workspace_root().join(name).join("Cargo.toml")).unwrap();
         let manifest: toml::Table = toml::from_str(&text).unwrap();
         assert!(!manifest["dependencies"].to_string().contains("injected-bugs"), "{name}");
-        for (path, text) in sources(&root().join(name).join("src")) {
+        for (path, text) in sources(&workspace_root().join(name).join("src")) {
             for (number, line) in production_lines(&text) {
                 let reads_switch = contains_path(line, "faults.") || contains_path(line, "faults().");
                 assert!(!reads_switch, "{}:{number}: use injected!", path.display());
@@ -96,7 +99,8 @@ fn the_server_builds_without_injected_bugs() {
     }
 }
 
-/// What only the seams' implementations may use, with the reason.
+/// APIs that only implementations of the environment may use, each with the reason or the
+/// replacement.
 const FORBIDDEN: &[(&str, &str)] = &[
     ("std::time::Instant", "the monotonic clock: use Clock"),
     ("std::time::SystemTime", "the wall clock: use Clock"),
@@ -123,59 +127,60 @@ const FORBIDDEN: &[(&str, &str)] = &[
     ("std::env", "configuration comes from server/"),
     ("rand::", "entropy: use Rng"),
     ("getrandom", "entropy: use Rng"),
-    ("RandomState", "hashes by entropy"),
+    ("RandomState", "randomly seeded hasher"),
     ("thread_rng", "entropy: use Rng"),
 ];
 
-/// Files that implement a seam, and what they may use.
+/// Files that implement part of the environment, and the forbidden APIs that they may use.
 const EXCEPTIONS: &[(&str, &[&str])] = &[
-    // RocksDB is an implementation of `Engine`: it works on real files, in threads of its own.
+    // RocksDB implements `Engine`. It uses real files and its own threads.
     ("kv/src/engine/rocks.rs", &["std::fs"]),
 ];
 
 #[test]
-fn time_chance_threads_and_files_enter_through_the_seams() {
-    let mut wrong = Vec::new();
+fn time_randomness_threads_and_files_use_the_environment() {
+    let mut violations = Vec::new();
     for name in crates_except(["jepsen", "server"]) {
-        for (path, text) in sources(&root().join(name).join("src")) {
-            let relative = path.strip_prefix(root()).unwrap().to_str().unwrap().to_owned();
+        for (path, text) in sources(&workspace_root().join(name).join("src")) {
+            let relative = path.strip_prefix(workspace_root()).unwrap().to_str().unwrap().to_owned();
             let allowed =
-                EXCEPTIONS.iter().find(|(file, _)| *file == relative).map_or(&[][..], |(_, what)| what);
+                EXCEPTIONS.iter().find(|(file, _)| *file == relative).map_or(&[][..], |(_, pattern)| pattern);
             let lines: Vec<(usize, &str)> = production_lines(&text).collect();
-            for (at, &(number, line)) in lines.iter().enumerate() {
-                // R1 forbids the unbiased kind only.
-                let biased = lines.get(at + 1).is_some_and(|(_, next)| next.trim() == "biased;");
+            for (index, &(number, line)) in lines.iter().enumerate() {
+                // A biased `select!` is deterministic, so it is allowed (invariant
+                // `injected-environment`).
+                let biased = lines.get(index + 1).is_some_and(|(_, next)| next.trim() == "biased;");
                 if biased && line.trim_end().ends_with("tokio::select! {") {
                     continue;
                 }
-                // Whether a destructor runs because of a panic has nothing to do with scheduling.
+                // Checking whether a destructor runs during a panic does not affect scheduling.
                 let line = &line.replace("std::thread::panicking()", "");
-                for (what, why) in FORBIDDEN {
-                    if contains_path(line, what) && !allowed.contains(what) {
-                        wrong.push(format!("{relative}:{number}: {what} ({why})"));
+                for (pattern, reason) in FORBIDDEN {
+                    if contains_path(line, pattern) && !allowed.contains(pattern) {
+                        violations.push(format!("{relative}:{number}: {pattern} ({reason})"));
                     }
                 }
             }
         }
     }
-    assert!(wrong.is_empty(), "{wrong:#?}");
+    assert!(violations.is_empty(), "{violations:#?}");
 }
 
-/// Iterating over a hash map goes through it in an order of the map's own, which differs between
-/// runs: a seed would no longer replay.
+/// The iteration order of a hash map differs between runs, so a seed would no longer reproduce a
+/// simulation.
 #[test]
 fn hash_maps_are_not_iterated() {
-    let mut wrong = Vec::new();
+    let mut violations = Vec::new();
     for name in crates_except(["jepsen", "server"]) {
-        for (path, text) in sources(&root().join(name).join("src")) {
-            let relative = path.strip_prefix(root()).unwrap().to_str().unwrap().to_owned();
+        for (path, text) in sources(&workspace_root().join(name).join("src")) {
+            let relative = path.strip_prefix(workspace_root()).unwrap().to_str().unwrap().to_owned();
             let lines: Vec<(usize, &str)> = production_lines(&text).collect();
             let maps: BTreeMap<String, usize> = lines
                 .iter()
                 .filter(|(_, line)| {
                     ["HashMap<", "HashSet<", "HashMap::", "HashSet::"].iter().any(|map| line.contains(map))
                 })
-                .filter_map(|(number, line)| Some((declared(line)?, *number)))
+                .filter_map(|(number, line)| Some((declared_name(line)?, *number)))
                 .collect();
             for (number, line) in &lines {
                 for map in maps.keys() {
@@ -191,19 +196,20 @@ fn hash_maps_are_not_iterated() {
                     ]
                     .iter()
                     .any(|call| contains_path(line, &format!("{map}{call}")));
-                    // A sum, a maximum or a sort does not depend on the order; the line says so.
+                    // If the order does not matter, as for a sum, a maximum or a sort, the line
+                    // must say so with an `order:` comment.
                     if iterated && !line.contains("order:") {
-                        wrong.push(format!("{relative}:{number}: {}", line.trim()));
+                        violations.push(format!("{relative}:{number}: {}", line.trim()));
                     }
                 }
             }
         }
     }
-    assert!(wrong.is_empty(), "{wrong:#?}");
+    assert!(violations.is_empty(), "{violations:#?}");
 }
 
-/// The name that a line declares: of a field, a binding or a parameter.
-fn declared(line: &str) -> Option<String> {
+/// Returns the name of the field, variable or parameter that `line` declares.
+fn declared_name(line: &str) -> Option<String> {
     let line = line.trim_start();
     if line.starts_with("use ") || line.starts_with("fn ") || line.contains("fn ") {
         return None;
@@ -217,17 +223,18 @@ fn declared(line: &str) -> Option<String> {
         .then_some(name)
 }
 
-/// Whether `line` contains `what` not as the end of a longer name.
-fn contains_path(line: &str, what: &str) -> bool {
-    line.match_indices(what)
-        .any(|(at, _)| !line[..at].chars().next_back().is_some_and(|c| c.is_ascii_alphanumeric() || c == '_'))
+/// Returns whether `line` contains `pattern` other than as the suffix of a longer identifier.
+fn contains_path(line: &str, pattern: &str) -> bool {
+    line.match_indices(pattern).any(|(index, _)| {
+        !line[..index].chars().next_back().is_some_and(|c| c.is_ascii_alphanumeric() || c == '_')
+    })
 }
 
-/// Lines with their numbers, without comments and without the tests at the end of a file.
+/// Returns the numbered lines of a source file, without comment lines and the trailing test module.
 fn production_lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
     text.lines()
         .enumerate()
-        .map(|(at, line)| (at + 1, line))
+        .map(|(index, line)| (index + 1, line))
         .take_while(|(_, line)| line.trim() != "#[cfg(test)]")
         .filter(|(_, line)| !line.trim_start().starts_with("//"))
 }
@@ -249,10 +256,10 @@ fn sources(directory: &Path) -> Vec<(PathBuf, String)> {
 }
 
 #[test]
-fn the_search_finds_what_it_should() {
+fn source_scanner_recognizes_patterns() {
     assert!(contains_path("use std::time::Instant;", "std::time::Instant"));
     assert!(!contains_path("operand::x", "rand::"));
-    assert_eq!(declared("    pub waiting: HashMap<u64, Waiter>,").as_deref(), Some("waiting"));
-    assert_eq!(declared("let mut seen = HashSet::new();").as_deref(), Some("seen"));
+    assert_eq!(declared_name("    pub waiting: HashMap<u64, Waiter>,").as_deref(), Some("waiting"));
+    assert_eq!(declared_name("let mut seen = HashSet::new();").as_deref(), Some("seen"));
     assert_eq!(production_lines("a\n// b\n#[cfg(test)]\nc").count(), 1);
 }

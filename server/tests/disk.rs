@@ -1,4 +1,4 @@
-//! The contract of `Disk`, on a real directory.
+//! Tests that `DirectoryDisk` satisfies the contract of `Disk` on a real directory.
 
 use std::future::Future;
 use std::pin::pin;
@@ -6,14 +6,15 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use cairn_kv::Error;
-use cairn_kv::seam::{Disk, DiskFile};
+use cairn_kv::env::{Disk, DiskFile};
 use cairn_server::disk::DirectoryDisk;
 
-/// Syncs are ready at once in production: the log's group commit counts on it.
-fn at_once<T>(future: impl Future<Output = T>) -> T {
+/// Polls a future that must be ready immediately. The log's group commit relies on this for syncs
+/// in production.
+fn expect_ready<T>(future: impl Future<Output = T>) -> T {
     match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(output) => output,
-        Poll::Pending => panic!("a sync was not ready at once"),
+        Poll::Pending => panic!("sync was not ready immediately"),
     }
 }
 
@@ -31,7 +32,7 @@ fn contents(file: &Arc<dyn DiskFile>) -> Vec<u8> {
 }
 
 #[test]
-fn a_file_is_read_as_it_was_written() {
+fn reads_return_written_data() {
     let (_root, disk) = disk();
     let file = disk.open("f", true).unwrap();
     assert_eq!(file.len().unwrap(), 0);
@@ -46,8 +47,8 @@ fn a_file_is_read_as_it_was_written() {
     file.set_len(2).unwrap();
     file.set_len(4).unwrap();
     assert_eq!(contents(&file), b"ab\0\0");
-    at_once(file.sync()).unwrap();
-    // Every handle is the same file.
+    expect_ready(file.sync()).unwrap();
+    // All handles refer to the same file.
     let other = disk.open("f", false).unwrap();
     other.write_at(1, b"B").unwrap();
     assert_eq!(contents(&file), b"aB\0\0");
@@ -62,7 +63,7 @@ fn names_are_listed_in_order_renamed_and_removed() {
     assert_eq!(disk.list().unwrap(), ["a", "b", "c"]);
     disk.rename("a", "c").unwrap();
     disk.remove("b").unwrap();
-    at_once(disk.sync_dir()).unwrap();
+    expect_ready(disk.sync_dir()).unwrap();
     assert_eq!(disk.list().unwrap(), ["c"]);
     assert_eq!(contents(&disk.open("c", false).unwrap()), b"a");
     // Opening does not truncate.
@@ -70,7 +71,7 @@ fn names_are_listed_in_order_renamed_and_removed() {
 }
 
 #[test]
-fn what_is_missing_or_outside_is_an_error() {
+fn missing_files_and_invalid_names_are_errors() {
     let (root, disk) = disk();
     let is_io = |result: cairn_kv::Result<()>| assert!(matches!(result, Err(Error::Io(_))), "{result:?}");
     is_io(disk.open("missing", false).map(drop));
@@ -80,7 +81,11 @@ fn what_is_missing_or_outside_is_an_error() {
         is_io(disk.open(name, true).map(drop));
         is_io(disk.remove(name));
     }
-    assert_eq!(std::fs::read_dir(root.path()).unwrap().count(), 1, "nothing was made outside");
+    assert_eq!(
+        std::fs::read_dir(root.path()).unwrap().count(),
+        1,
+        "nothing was created outside the directory"
+    );
 }
 
 #[test]
@@ -91,30 +96,31 @@ fn an_error_names_operation_and_file() {
 }
 
 #[test]
-fn what_is_to_stay_free_is_not_written() {
+fn writes_into_reserved_free_space_fail() {
     let (_root, disk) = disk();
     disk.open("f", true).unwrap().write_at(0, b"abc").unwrap();
-    let disk = disk.leaving(u64::MAX);
+    let disk = disk.with_reserved_space(u64::MAX);
     let file = disk.open("f", false).unwrap();
     assert!(matches!(file.write_at(3, b"def"), Err(Error::DiskFull(_))));
     assert_eq!(contents(&file), b"abc");
 }
 
 #[test]
-fn what_goes_past_the_page_cache_is_read_with_the_rest() {
+fn direct_and_buffered_writes_are_consistent() {
     let (_root, disk) = disk();
-    let file = disk.direct().open("f", true).unwrap();
+    let file = disk.with_direct_io().open("f", true).unwrap();
     let mut expected = vec![1; 3 * 4096];
     file.write_at(0, &expected).unwrap();
     assert_eq!(contents(&file), expected);
-    // In turn, so that the cache has what is written around it, and the other way round.
+    // Alternate unaligned (buffered) and aligned (direct) writes, so that each kind overwrites data
+    // of the other.
     for (offset, len, byte) in
         [(4096, 5, 2), (4096, 4096, 3), (8190, 4, 4), (0, 8192, 5), (12288, 5 << 20, 6)]
     {
         expected.resize(expected.len().max(offset + len), 0);
         expected[offset..offset + len].fill(byte);
         file.write_at(offset as u64, &vec![byte; len]).unwrap();
-        at_once(file.sync()).unwrap();
+        expect_ready(file.sync()).unwrap();
         assert!(contents(&file) == expected, "after {len} bytes at {offset}");
     }
 }

@@ -1,9 +1,15 @@
-//! The SQL layer: parse, bind, optimize, execute; catalog, types and functions; session semantics.
+//! The SQL layer: parser, binder, optimizer and executor, together with the catalog, types,
+//! functions and sessions.
 //!
-//! A statement's way: [`parse`] lowers text into [`ast`]; [`bind`] resolves names and types into a
-//! [`plan::logical`] plan; [`optimize`] turns that into a [`plan::physical`] plan, which is cached; [`exec`]
-//! runs it over `cairn-txn`. [`session`] is what a connection holds; it knows nothing of sockets. [`inspect`]
-//! shows what lies in a store.
+//! A statement passes through these modules:
+//!
+//! - [`parse`] turns text into an [`ast`].
+//! - [`bind`] resolves names and types, and produces a [`plan::logical`] plan.
+//! - [`optimize`] turns that into a [`plan::physical`] plan, which is cached.
+//! - [`exec`] runs the plan on top of `cairn-txn`.
+//!
+//! [`session`] holds the state of a connection and is independent of the network. [`inspect`]
+//! displays the contents of a store.
 
 pub mod session;
 

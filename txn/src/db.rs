@@ -1,150 +1,169 @@
-//! A node's database handle: begins transactions.
+//! [`Db`], a node's entry point to the transaction layer.
+//!
+//! It begins transactions, routes administrative requests (splits, bulk loads, garbage collection)
+//! to the right shard, and dispatches incoming RPCs to the leaseholders on this node.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use cairn_kv::effects::Load;
-use cairn_kv::seam::BoxFuture;
+use cairn_kv::effects::BulkLoad;
+use cairn_kv::env::BoxFuture;
 use cairn_kv::{Timestamp, injected};
 use cairn_raft::store::FIRST_RANGE;
-use cairn_raft::{Boundary, RangeId, Store};
+use cairn_raft::{RangeId, SplitReason, Store};
 use futures_util::future::{join_all, try_join_all};
 use parking_lot::{Mutex, RwLock};
 use prost::Message;
 use tokio::sync::mpsc;
 
-use crate::crews::{Crew, parts_of};
-use crate::errands::Errands;
-use crate::gateway::catalog::Covered;
-use crate::gateway::progress::Onlooker;
-use crate::gateway::remote::{Hints, RemoteLeaseholder, RemoteSession, refusal};
-use crate::gateway::turns::Turns;
-use crate::leaseholder::commit::changed_leaseholder;
+use crate::gateway::catalog::CoveredVersions;
+use crate::gateway::client::{LeaseholderClient, LeaseholderHint, RemoteTxnHandle, not_leaseholder_response};
+use crate::gateway::commit_hook::CommitHook;
+use crate::gateway::contention_queue::ContentionQueues;
+use crate::inline_tasks::InlineSpawner;
+use crate::leaseholder::catalog_version::CatalogVersion;
+use crate::leaseholder::commit::leaseholder_changed;
 use crate::leaseholder::lock_table::LockEntry;
-use crate::leaseholder::propose::no_timestamp;
-use crate::leaseholder::resume::ToldSession;
-use crate::leaseholder::watched::Watch;
-use crate::leaseholder::{Leaseholder, tenure};
-use crate::survey::Sizes;
-use crate::wire::calls::Calls;
+use crate::leaseholder::propose::store_unavailable;
+use crate::leaseholder::resume::ReportedTxn;
+use crate::leaseholder::{Leaseholder, lifecycle};
+use crate::range_gossip::RangeSizes;
+use crate::shards::{Shard, split_by_shard};
 use crate::wire::convert::malformed;
+use crate::wire::rpc::RpcEndpoint;
 use crate::wire::{
-    Answer, Body, Clear, CollectGarbage, Draw, Gateway, NodeId, Outcome, Queues, Remote, Request, Span,
-    SplitAt, WIRE_VERSION,
+    ClearSpanRequest, CollectGarbageRequest, EmptyRequest, GatewayId, NodeId, Request, RequestBody, Response,
+    ResponseBody, RpcClient, Span, SplitAt, WIRE_VERSION, WaitQueues,
 };
-use crate::{CancelToken, Sizing, Txn, TxnError, TxnOptions};
+use crate::{CancelToken, SplitPolicy, Txn, TxnError, TxnOptions};
 
 /// Settings of the transaction layer.
 #[derive(Clone, Debug)]
 pub struct DbConfig {
-    /// History is kept this long, microseconds (default 10 min).
+    /// How long old versions stay readable, in microseconds (default 10 min).
     pub gc_ttl_micros: u64,
-    /// Tombstones stay in `data` this long, microseconds (default 10 s).
+    /// How long tombstones stay in the `data` column family, in microseconds (default 10 s).
     pub tombstone_lag_micros: u64,
-    /// Commit markers are kept this long, microseconds (default 60 s).
+    /// How long commit markers are kept, in microseconds (default 60 s).
     pub marker_lag_micros: u64,
-    /// Timestamps are closed so far behind now, microseconds (default 3 s): reads at or below them are served by
-    /// all replicas. Commits of transactions that are older have to look at what they read again.
+    /// How far the closed timestamp trails the clock, in microseconds (default 3 s). Any replica
+    /// can serve reads at or below it. An older transaction must refresh its reads in order to
+    /// commit.
     pub closed_lag_micros: u64,
-    /// Buffered writes above it go out as intents (default: what fits one command).
+    /// Size of the write buffer above which it is flushed as intents (default: what fits in one
+    /// Raft command).
     pub max_buffer_bytes: usize,
-    /// Locks of rows that a transaction holds in memory; more go out as intents (default 65,536, some 30 MB).
+    /// Maximum number of row locks that a transaction holds in memory before they are written as
+    /// intents (default 65,536, about 30 MB).
     pub max_locks: usize,
-    /// Keys from this one on are only locked, and stand for objects rather than rows: whoever wants one waits also for those
-    /// who have asked for it before.
-    pub objects: Bytes,
-    /// A span of those that stand for objects of the catalog: where there are several crews, each has their locks
+    /// Keys at or above this one identify objects rather than rows. They are locked but never
+    /// written, and their locks are granted in arrival order.
+    pub object_keys_start: Bytes,
+    /// The span of object keys that identify catalog objects. Every shard keeps locks on these
     /// ([`crate::gateway::catalog`]).
     pub catalog_locks: Option<(Bytes, Bytes)>,
-    /// A span of keys of which gateways want to know whether others have changed it ([`Watch`]); an empty end: no
-    /// bound.
-    pub watched: Option<(Bytes, Bytes)>,
-    /// A span of keys of which gateways want to hear when something was committed there ([`Db::follow`]).
-    pub followed: Option<(Bytes, Bytes)>,
-    /// So many rows of a scan come from a leaseholder on another node at first (default 64). The rest is read from this node's own
-    /// replicas, once these have all that the scan sees.
-    pub far_rows: u32,
-    /// What is committed begins to be resolved so much later, microseconds (default 0): tests have readers meet it so.
+    /// The span that stores the catalog. Commits to it change the [`CatalogVersion`]. An empty end
+    /// key means no upper bound.
+    pub catalog_span: Option<(Bytes, Bytes)>,
+    /// The span whose commits gateways can wait for ([`Db::wait_for_span_commit`]).
+    pub subscribed_span: Option<(Bytes, Bytes)>,
+    /// Number of rows that a scan fetches from a remote leaseholder first (default 64). The
+    /// remainder is read from local replicas once they have caught up.
+    pub remote_scan_rows: u32,
+    /// Delay before the intents of a committed transaction are resolved, in microseconds (default
+    /// 0). Tests use it to make readers encounter such intents.
     pub resolve_lag_micros: u64,
-    /// So many deleted keys in a row are remembered, so that scans need not pass them again (default 64).
-    pub gap_keys: u32,
-    /// What was deleted in the last so many microseconds is not among them (default 50 ms).
-    pub gap_lag_micros: u64,
-    /// Who has read a row that it is going to write keeps others who want to do the same waiting for so long, microseconds
-    /// (default 0: they do not wait, [`crate::gateway::turns`]).
-    pub turn_micros: u64,
-    /// When ranges split and merge by themselves (default: never).
-    pub sizing: Option<Sizing>,
-    /// Whether a commit over crews sends its record together with its intents (default true, [`crate::leaseholder::staging`]);
-    /// else behind them, as those do that write many keys.
+    /// Minimum number of consecutive deleted keys for an entry in the tombstone span cache (default
+    /// 64).
+    pub tombstone_span_min_keys: u32,
+    /// Keys deleted more recently than this are left out of the tombstone span cache, in
+    /// microseconds (default 50 ms).
+    pub tombstone_span_lag_micros: u64,
+    /// How long a transaction may stay at the head of a contention queue while others wait, in
+    /// microseconds. The default, 0, disables the queues ([`crate::gateway::contention_queue`]).
+    pub contention_wait_micros: u64,
+    /// Policy for automatic splits and merges (default: disabled).
+    pub sizing: Option<SplitPolicy>,
+    /// Enables parallel commit: a multi-shard commit writes its record concurrently with its
+    /// intents (default true, [`crate::leaseholder::parallel_commit`]). Otherwise the record
+    /// follows the intents, as it always does for commits with many keys.
     pub parallel_commit: bool,
-    /// Mistakes to make, so that tests can show that they are noticed. For tests only.
-    pub faults: Faults,
+    /// Injected bugs. For tests only.
+    pub faults: TestingKnobs,
 }
 
 cairn_kv::bug_switches! {
-    /// Parts of the transaction protocol that a test can switch off, to see that its checks notice.
+    /// Injected bugs. Each breaks one part of the protocol, so that a test can prove that its
+    /// checker notices.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-    pub struct Faults {
-        /// A transaction whose timestamp moves does not look at what it has read again.
+    pub struct TestingKnobs {
+        /// Skips the read refresh when a transaction's timestamp moves.
         pub no_refresh: bool,
-        /// Where was written last is not remembered.
+        /// Does not track the last write time of each table and index.
         pub forget_writes: bool,
-        /// Reads are not recorded: writes can take effect below them.
+        /// Does not record reads, so writes can commit below them.
         pub no_timestamp_cache: bool,
-        /// A commit does not look whether what it locked or read and overwrites is still the newest.
+        /// Skips the commit-time check that the versions locked or overwritten are still the
+        /// newest.
         pub no_validation: bool,
-        /// What was seen under locks that go before the transaction ends is not remembered as read.
+        /// Does not record a read for versions observed under locks that are released early.
         pub forget_released: bool,
-        /// A READ COMMITTED transaction keeps its first snapshot for all of its statements.
+        /// Keeps the first snapshot of a READ COMMITTED transaction for all its statements.
         pub one_snapshot: bool,
-        /// Reads do not look for what is committed and not resolved yet.
+        /// Makes reads ignore committed but unresolved intents.
         pub blind_to_unresolved: bool,
-        /// What is written where all was deleted is not told to those who remember that.
+        /// Does not invalidate the tombstone span cache on writes.
         pub deaf_gaps: bool,
-        /// A key that a row refers to is read as any other: at the snapshot, once, without a lock.
+        /// Reads a key referenced by a foreign key like any other: once, at the snapshot, without a
+        /// lock.
         pub blind_references: bool,
-        /// Bulk does not look whether the keys that it inserts are taken.
+        /// Skips the duplicate key check of bulk inserts.
         pub blind_bulk: bool,
-        /// A leaseholder does not ask whether its lease lasts before it tells what it has read.
+        /// Returns read results without confirming that the lease is still valid.
         pub serve_after_tenure: bool,
-        /// A gateway draws the snapshots of remote transactions from its own clock.
+        /// Takes the snapshots of remote transactions from the gateway's clock.
         pub own_snapshots: bool,
-        /// A gateway tells a new leaseholder of sessions that others may have had the locks of meanwhile.
+        /// Offers transactions for resumption even though others may have held their locks in
+        /// between.
         pub resume_unsure: bool,
-        /// Of a commit over several ranges only the first key is made visible.
+        /// Makes only the first key of a multi-range commit visible.
         pub half_commits: bool,
-        /// A range that a split has made knows nothing of what was read before.
+        /// Forgets earlier reads in a range created by a split.
         pub forget_reads_at_split: bool,
-        /// Some commands go to the first range, whatever was split ([`cairn_raft::Faults::cross_splits`]).
+        /// Sends some commands to the first range regardless of splits
+        /// ([`cairn_raft::TestingKnobs::cross_splits`]).
         pub stale_ranges: bool,
-        /// A leaseholder does not look whether a commit took effect under an earlier lease whose session goes on.
+        /// Does not check whether the commit of a resumed transaction took effect under an earlier
+        /// lease.
         pub resume_unasked: bool,
-        /// The rest of a scan is read from a node's own replicas whether or not they have all of it yet.
+        /// Continues a scan on local replicas without waiting for them to catch up.
         pub read_behind: bool,
-        /// A SQL transaction that is run again after a conflict does not look whether it answers as before.
+        /// Does not check that a retried SQL transaction returns the same results as before.
         pub blind_replay: bool,
-        /// A leaseholder serves other nodes' gateways whatever keys they ask for, also those that were split apart from its own.
+        /// Serves remote requests for any key, including keys that have moved to another shard.
         pub any_keys: bool,
-        /// Stamps of reads count under whatever lease they were taken.
+        /// Trusts slot versions taken under a different lease.
         pub old_stamps: bool,
-        /// What gateways that have fallen silent have at a leaseholder stays there.
+        /// Never cleans up the transactions of unresponsive gateways.
         pub keep_the_dead: bool,
-        /// Readers pass the intents of a commit over crews as if they had pushed it, of which the anchor knows nothing.
+        /// Lets readers skip the intents of a multi-shard commit as if they had pushed it, without
+        /// the anchor's knowledge.
         pub push_prepared: bool,
-        /// An anchor that has no record of a transaction yet says that it has failed, and goes on with it.
+        /// Makes an anchor report a transaction without a record as aborted, yet lets it commit
+        /// later.
         pub answer_undecided: bool,
-        /// A snapshot that was drawn at one crew's leaseholder is read at any other, whatever its clock shows.
+        /// Uses a snapshot from one shard's leaseholder at any other, regardless of that one's
+        /// clock.
         pub one_clock: bool,
-        /// Other crews than the first one are not told of a commit into the watched span.
-        pub unwarned_crews: bool,
-        /// Of a commit over several crews, whoever has lost its coordinator takes it for aborted, without having asked.
+        /// Does not notify the other shards of a catalog commit.
+        pub unwarned_shards: bool,
+        /// Makes a participant that has lost its coordinator abort without asking the anchor.
         pub abort_unasked: bool,
-        /// The same for committed.
+        /// Makes a participant that has lost its coordinator commit without asking the anchor.
         pub commit_unasked: bool,
-        /// Who has said that a staging transaction lacks an intent, or its record, lays it all the same.
+        /// Writes a staging transaction's intent or record even after reporting it as missing.
         pub late_intents: bool,
     }
 }
@@ -158,292 +177,319 @@ impl Default for DbConfig {
             closed_lag_micros: 3_000_000,
             max_buffer_bytes: (4 << 20) - (64 << 10),
             max_locks: 65_536,
-            objects: Bytes::new(),
+            object_keys_start: Bytes::new(),
             catalog_locks: None,
-            watched: None,
-            followed: None,
-            far_rows: 64,
+            catalog_span: None,
+            subscribed_span: None,
+            remote_scan_rows: 64,
             resolve_lag_micros: 0,
-            gap_keys: 64,
-            gap_lag_micros: 50_000,
-            turn_micros: 0,
+            tombstone_span_min_keys: 64,
+            tombstone_span_lag_micros: 50_000,
+            contention_wait_micros: 0,
             sizing: None,
             parallel_commit: true,
-            faults: Faults::default(),
+            faults: TestingKnobs::default(),
         }
     }
 }
 
-/// The gateway of a node: its view of the database. Its leaseholder, too, while the node's store has the lease.
+/// A node's transaction gateway. It also hosts the leaseholders of the shards that this node leads.
 pub struct Db {
     pub(crate) config: DbConfig,
     store: Arc<Store>,
-    /// This node.
     pub(crate) node: NodeId,
-    /// The crew of the first range: mostly there is no other one.
-    pub(crate) first: Arc<Crew>,
-    /// The others, by their captains.
-    pub(crate) others: RwLock<BTreeMap<RangeId, Arc<Crew>>>,
-    /// Those of their leaseholders that are on this node: who looks at these passes no crews that have ended.
-    pub(crate) others_here: RwLock<BTreeMap<RangeId, Arc<Leaseholder>>>,
-    /// There are other crews. Set before a leaseholder without all keys is asked for anything.
-    pub(crate) is_apart: AtomicBool,
-    /// What is known of their watches.
-    pub(crate) covered: Mutex<Covered>,
-    pub(crate) sizes: Mutex<Sizes>,
-    /// This node gives away whatever lease it gets.
+    /// The shard that contains the first range. Often it is the only one.
+    pub(crate) first_shard: Arc<Shard>,
+    /// The remaining shards, by id.
+    pub(crate) other_shards: RwLock<BTreeMap<RangeId, Arc<Shard>>>,
+    /// The local leaseholders of `other_shards`. Kept separately so that iteration does not visit
+    /// shards that were merged away.
+    pub(crate) other_leaseholders: RwLock<BTreeMap<RangeId, Arc<Leaseholder>>>,
+    /// Whether there are several shards. Set before any request goes to a leaseholder that owns
+    /// only part of the key space.
+    pub(crate) is_multi_shard: AtomicBool,
+    /// The catalog versions of other shards that are known to be covered by one of the first shard.
+    pub(crate) covered_versions: Mutex<CoveredVersions>,
+    pub(crate) remote_range_sizes: Mutex<RangeSizes>,
+    /// Whether this node transfers away every lease that it acquires.
     pub(crate) is_drained: AtomicBool,
-    resumed: AtomicU64,
-    /// The highest that [`Db::gc_threshold`] has said: the next leaseholder may know of less.
+    resumed_txns: AtomicU64,
+    /// The highest value that [`Db::gc_threshold`] has returned. A new leaseholder may report a
+    /// lower one.
     gc_threshold: AtomicU64,
-    /// So many commits over crews are not tried in one round, as one was refused.
-    pub(crate) untried: AtomicU64,
-    pub(crate) turns: Arc<Turns>,
-    /// Answers questions of other nodes.
-    answers: OnceLock<Answers>,
-    pub(crate) onlooker: OnceLock<Onlooker>,
+    /// Number of upcoming multi-shard commits that skip the one-round attempt, because one was
+    /// rejected recently.
+    pub(crate) one_round_backoff: AtomicU64,
+    pub(crate) contention_queues: Arc<ContentionQueues>,
+    broadcast_handler: OnceLock<BroadcastHandler>,
+    pub(crate) commit_hook: OnceLock<CommitHook>,
 }
 
-/// What answers a question of another node, at once.
-pub type Answers = Box<dyn Fn(Bytes) -> Bytes + Send + Sync>;
+/// Handles a [`Db::broadcast`] from another node. Must not block.
+pub type BroadcastHandler = Box<dyn Fn(Bytes) -> Bytes + Send + Sync>;
 
-/// Where a crew's leaseholder is.
+/// The location of a shard's leaseholder.
 #[derive(Clone)]
 pub(crate) enum Target {
-    /// On this node: a function call.
+    /// On this node; reached by function call.
     Local(Arc<Leaseholder>),
-    /// On another one ([`crate::wire`]), or nobody knows.
-    Remote(Arc<RemoteLeaseholder>),
+    /// On another node, or unknown; reached by RPC ([`crate::wire`]).
+    Remote(Arc<LeaseholderClient>),
 }
 
 impl Db {
-    /// Opens the transaction layer over a store. While that has the lease, requests are served here, those of other
-    /// nodes, too; else they are sent to whoever has it, over the store's transport. A store that has never had to do
-    /// with others has its lease for good: what it finds unfinished is taken up before this returns.
+    /// Opens the transaction layer on `store`. Requests are served locally for shards whose lease
+    /// the store holds, and otherwise sent to the leaseholder over the store's transport.
+    ///
+    /// A store that has never been part of a cluster holds its lease permanently. In that case,
+    /// recovery of unfinished transactions completes before this returns.
     pub fn open(store: Arc<Store>, config: DbConfig) -> BoxFuture<'static, Result<Arc<Db>, TxnError>> {
-        // The code of a future is made wherever it is awaited, with all that it awaits.
-        Box::pin(Db::open_here(store, config))
+        // Box the future so that its code is generated once, here, and not in every crate that
+        // awaits it.
+        Box::pin(Db::open_inner(store, config))
     }
 
-    async fn open_here(store: Arc<Store>, config: DbConfig) -> Result<Arc<Db>, TxnError> {
+    async fn open_inner(store: Arc<Store>, config: DbConfig) -> Result<Arc<Db>, TxnError> {
         let (env, node, changes) = (store.env().clone(), store.identity().store, store.lease_changes());
-        let (errands, inbox) = Errands::new(Arc::clone(&env.runtime));
-        let calls = Calls::new(env.clone(), node, errands.clone());
-        let remote = Arc::clone(&calls) as Arc<dyn Remote>;
-        let db = Db::over(store, (remote, errands), node, Hints::OfStore, config).await?;
+        let (inline_tasks, inbox) = InlineSpawner::new(Arc::clone(&env.runtime));
+        let calls = RpcEndpoint::new(env.clone(), node, inline_tasks.clone());
+        let remote = Arc::clone(&calls) as Arc<dyn RpcClient>;
+        let db = Db::new(store, (remote, inline_tasks), node, LeaseholderHint::FromStore, config).await?;
         calls.serve(Arc::downgrade(&db), inbox);
         if let Some(lease) = db.store.lease(FIRST_RANGE).filter(|_| db.store.is_alone()) {
-            tenure::begin(&db, &db.first, lease).await?;
+            lifecycle::start_leaseholder(&db, &db.first_shard, lease).await?;
         }
-        env.runtime.spawn("crews", Box::pin(tenure::follow_all(Arc::downgrade(&db), changes)));
+        env.runtime.spawn("shards", Box::pin(lifecycle::track_shards(Arc::downgrade(&db), changes)));
         Ok(db)
     }
 
-    /// Opens the transaction layer on `node`, where another one (presumably `leaseholder`) has the lease, for good. Of
-    /// the store it uses clock and seams.
+    /// Opens a gateway-only instance on `node`, which never holds a lease and first sends requests
+    /// to `leaseholder`. It uses only the clock and the environment of `store`.
     pub async fn open_remote(
         store: Arc<Store>,
-        remote: Arc<dyn Remote>,
+        remote: Arc<dyn RpcClient>,
         node: NodeId,
         leaseholder: NodeId,
         config: DbConfig,
     ) -> Result<Arc<Db>, TxnError> {
-        let (errands, _) = Errands::new(Arc::clone(&store.env().runtime));
-        Db::over(store, (remote, errands), node, Hints::Only(leaseholder), config).await
+        let (inline_tasks, _) = InlineSpawner::new(Arc::clone(&store.env().runtime));
+        Db::new(store, (remote, inline_tasks), node, LeaseholderHint::Fixed(leaseholder), config).await
     }
 
-    async fn over(
+    async fn new(
         store: Arc<Store>,
-        (remote, errands): (Arc<dyn Remote>, Errands),
+        (remote, inline_tasks): (Arc<dyn RpcClient>, InlineSpawner),
         node: NodeId,
-        hints: Hints,
+        hints: LeaseholderHint,
         config: DbConfig,
     ) -> Result<Arc<Db>, TxnError> {
-        let link = RemoteLeaseholder::new(Arc::clone(&store), (remote, errands), node, hints).await?;
+        let client = LeaseholderClient::new(Arc::clone(&store), (remote, inline_tasks), node, hints).await?;
         Ok(Arc::new(Db {
             config,
             store,
             node,
-            first: Crew::new(link),
-            others: RwLock::default(),
-            others_here: RwLock::default(),
-            is_apart: AtomicBool::new(false),
-            covered: Mutex::default(),
-            sizes: Mutex::default(),
+            first_shard: Shard::new(client),
+            other_shards: RwLock::default(),
+            other_leaseholders: RwLock::default(),
+            is_multi_shard: AtomicBool::new(false),
+            covered_versions: Mutex::default(),
+            remote_range_sizes: Mutex::default(),
             is_drained: AtomicBool::new(false),
-            resumed: AtomicU64::new(0),
+            resumed_txns: AtomicU64::new(0),
             gc_threshold: AtomicU64::new(0),
-            untried: AtomicU64::new(0),
-            turns: Arc::default(),
-            answers: OnceLock::new(),
-            onlooker: OnceLock::new(),
+            one_round_backoff: AtomicU64::new(0),
+            contention_queues: Arc::default(),
+            broadcast_handler: OnceLock::new(),
+            commit_hook: OnceLock::new(),
         }))
     }
 
-    /// Mistakes that a test has planted.
-    pub fn faults(&self) -> Faults {
+    /// Returns the injected bugs that a test has enabled.
+    pub fn faults(&self) -> TestingKnobs {
         self.config.faults
     }
 
-    /// The nodes that may have the lease: all live ones but this one.
-    pub fn set_contacts(&self, nodes: Vec<NodeId>) {
-        for crew in self.others.read().values() {
-            crew.link.set_contacts(nodes.clone());
+    /// Sets the nodes to try when searching for a leaseholder: all live nodes except this one.
+    pub fn set_peers(&self, nodes: Vec<NodeId>) {
+        for shard in self.other_shards.read().values() {
+            shard.client.set_peers(nodes.clone());
         }
-        self.first.link.set_contacts(nodes);
+        self.first_shard.client.set_peers(nodes);
     }
 
-    /// Says what answers questions of other nodes ([`Db::ask_others`]).
-    pub fn on_question(&self, answers: Answers) {
-        let _ = self.answers.set(answers);
+    /// Registers the handler for [`Db::broadcast`] messages from other nodes.
+    pub fn set_broadcast_handler(&self, responses: BroadcastHandler) {
+        let _ = self.broadcast_handler.set(responses);
     }
 
-    /// Asks all other nodes something that the layer above understands. One that does not answer soon is left out.
-    pub async fn ask_others(&self, question: Bytes) -> Vec<Bytes> {
-        let (sender, mut answers) = mpsc::unbounded_channel();
-        let link = &self.first.link;
-        let others = link.contacts().into_iter().filter(|node| !self.store.is_silent(*node));
+    /// Sends an opaque request from the layer above to all other nodes and collects the responses.
+    /// Nodes that do not respond promptly are omitted.
+    pub async fn broadcast(&self, request: Bytes) -> Vec<Bytes> {
+        let (sender, mut responses) = mpsc::unbounded_channel();
+        let client = &self.first_shard.client;
+        let others = client.peers().into_iter().filter(|node| !self.store.is_unresponsive(*node));
         for node in others {
-            let (link, sender, question) = (Arc::clone(link), sender.clone(), question.clone());
+            let (client, sender, request) = (Arc::clone(client), sender.clone(), request.clone());
             let ask = async move {
-                if let Some(Outcome::Answered(answer)) = link.ask_node(node, Body::Question(question)).await {
-                    // Nobody may wait any more.
-                    let _ = sender.send(answer);
+                if let Some(ResponseBody::Broadcast(response)) =
+                    client.call_node(node, RequestBody::Broadcast(request)).await
+                {
+                    // The receiver may have been dropped.
+                    let _ = sender.send(response);
                 }
             };
-            self.store.env().runtime.spawn("question to a node", Box::pin(ask));
+            self.store.env().runtime.spawn("broadcast request", Box::pin(ask));
         }
         drop(sender);
         let mut all = Vec::new();
-        while let Some(answer) = answers.recv().await {
-            all.push(answer);
+        while let Some(response) = responses.recv().await {
+            all.push(response);
         }
         all
     }
 
-    /// Whether this node serves under the first range's lease.
+    /// Returns whether this node holds the first shard's lease.
     pub fn has_lease(&self) -> bool {
-        self.first
-            .with_target(|target| matches!(target, Target::Local(leaseholder) if !leaseholder.is_over()))
+        self.first_shard.with_target(
+            |target| matches!(target, Target::Local(leaseholder) if !leaseholder.has_lost_lease()),
+        )
     }
 
-    /// Whether this node serves the keys of `[start, end)` under the first range's lease.
+    /// Returns whether this node holds the first shard's lease and that shard contains
+    /// `[start, end)`.
     pub fn has_lease_of(&self, start: &[u8], end: &[u8]) -> bool {
-        self.first.leaseholder().is_some_and(|first| !first.is_over() && first.has_span(start, end))
+        self.first_shard
+            .leaseholder()
+            .is_some_and(|first| !first.has_lost_lease() && first.owns_span(start, end))
     }
 
-    /// Whether the keys of `[start, end)` go by the first range's lease, wherever that is.
-    pub fn is_of_first_crew(&self, start: &[u8], end: &[u8]) -> bool {
-        let ranges = self.store().known();
-        ranges.over(start, end).is_some_and(|over| over.iter().all(|range| range.captain() == FIRST_RANGE))
+    /// Returns whether `[start, end)` is within the first shard, on whichever node that is led.
+    pub fn is_in_first_shard(&self, start: &[u8], end: &[u8]) -> bool {
+        let ranges = self.store().cached_ranges();
+        ranges
+            .covering(start, end)
+            .is_some_and(|over| over.iter().all(|range| range.lease_range() == FIRST_RANGE))
     }
 
-    /// Whether this node serves a key.
+    /// Returns whether this node is the leaseholder for `key`.
     pub fn serves(&self, key: &[u8]) -> bool {
-        let leaseholder = self.crew(self.captain_of(key)).leaseholder();
-        leaseholder.is_some_and(|leaseholder| !leaseholder.is_over())
+        let leaseholder = self.shard(self.shard_id_of(key)).leaseholder();
+        leaseholder.is_some_and(|leaseholder| !leaseholder.has_lost_lease())
     }
 
-    /// Where requests to the first crew go now.
+    /// Returns where requests for the first shard are currently routed.
     #[inline]
     pub(crate) fn target(&self) -> Target {
-        self.first.target()
+        self.first_shard.target()
     }
 
-    /// Carries out an encoded request of another node and returns the encoded answer. The caller
-    /// drives it to its end, whether or not somebody still waits for the answer.
+    /// Executes an encoded request from another node and returns the encoded response. The caller
+    /// must poll the future to completion even if the sender has stopped waiting.
     pub async fn serve(&self, request: Bytes) -> Bytes {
         self.serve_decoded(Request::decode(request).ok()).await
     }
 
-    /// The same of one that is decoded, if it is one.
+    /// Like [`Db::serve`], for a decoded request. `None` stands for one that failed to decode.
     pub(crate) async fn serve_decoded(&self, request: Option<Request>) -> Bytes {
-        let answer =
-            |outcome| Answer { version: WIRE_VERSION, outcome, ..Answer::default() }.encode_to_vec().into();
+        let response =
+            |body| Response { version: WIRE_VERSION, body, ..Response::default() }.encode_to_vec().into();
         match &request {
-            Some(Request { body: Some(Body::Question(question)), .. }) => {
-                return answer(
-                    self.answers.get().map(|answers| Outcome::Answered(answers(question.clone()))),
+            Some(Request { body: Some(RequestBody::Broadcast(question)), .. }) => {
+                return response(
+                    self.broadcast_handler
+                        .get()
+                        .map(|responses| ResponseBody::Broadcast(responses(question.clone()))),
                 );
             }
-            Some(Request { gateway, body: Some(Body::Survey(digest)), .. }) => {
-                return answer(Some(Outcome::Surveyed(self.surveyed(gateway.node, *digest))));
+            Some(Request { gateway, body: Some(RequestBody::Gossip(digest)), .. }) => {
+                return response(Some(ResponseBody::Gossip(self.gossip_response(gateway.node, *digest))));
             }
-            Some(Request { body: Some(Body::AskQueues(_)), .. }) => {
-                return answer(Some(Outcome::Queues(Queues::from(self.queues()))));
+            Some(Request { body: Some(RequestBody::ListWaitQueues(_)), .. }) => {
+                return response(Some(ResponseBody::WaitQueues(WaitQueues::from(self.wait_queues()))));
             }
-            Some(Request { range, gateway, body: Some(Body::Tell(tell)), .. }) => {
-                self.store.hear_of_ranges(tell.ranges.clone());
-                self.store.hear_of_lease(*range, tell.lease, gateway.node);
+            Some(Request {
+                shard_id: range, gateway, body: Some(RequestBody::ListOpenTxns(tell)), ..
+            }) => {
+                self.store.update_range_cache(tell.ranges.clone());
+                self.store.update_cached_lease(*range, tell.lease, gateway.node);
             }
             _ => {}
         }
-        let named = request.as_ref().map_or(FIRST_RANGE, |request| request.range);
-        let Some(crew) = self.named_crew(named) else {
-            return refusal(&self.store, None);
+        let shard_id = request.as_ref().map_or(FIRST_RANGE, |request| request.shard_id);
+        let Some(shard) = self.find_shard(shard_id) else {
+            return not_leaseholder_response(&self.store, None);
         };
-        if let Some(Request { gateway, body: Some(Body::Tell(tell)), .. }) = &request {
-            return crew.link.tell(gateway.node, tell.lease, injected!(self.config.faults, resume_unsure));
+        if let Some(Request { gateway, body: Some(RequestBody::ListOpenTxns(tell)), .. }) = &request {
+            return shard.client.report_open_txns(
+                gateway.node,
+                tell.lease,
+                injected!(self.config.faults, resume_unsure),
+            );
         }
-        let leaseholder = match crew.leaseholder() {
-            None => crew.due_leaseholder().await,
+        let leaseholder = match shard.leaseholder() {
+            None => shard.wait_for_leaseholder().await,
             serving => serving,
         };
         match leaseholder {
             Some(leaseholder) => leaseholder.serve(request).await,
-            None => crew.link.refuse(),
+            None => shard.client.not_leaseholder(),
         }
     }
 
-    /// The sessions of all gateways for a crew's `leaseholder` to go on with.
-    pub(crate) async fn gather(&self, crew: &Crew, leaseholder: &Leaseholder) -> Vec<ToldSession> {
-        let others = crew.link.contacts().into_iter();
-        leaseholder.gather(&crew.link, others.chain([self.node]).collect()).await
+    /// Collects from all gateways the transactions that the shard's new `leaseholder` should
+    /// resume.
+    pub(crate) async fn collect_open_txns(
+        &self,
+        shard: &Shard,
+        leaseholder: &Leaseholder,
+    ) -> Vec<ReportedTxn> {
+        let others = shard.client.peers().into_iter();
+        leaseholder.collect_open_txns(&shard.client, others.chain([self.node]).collect()).await
     }
 
-    /// So many transactions go on here.
-    pub(crate) fn went_on(&self, sessions: u64) {
-        self.resumed.fetch_add(sessions, Ordering::Relaxed);
+    pub(crate) fn add_resumed_txns(&self, count: u64) {
+        self.resumed_txns.fetch_add(count, Ordering::Relaxed);
     }
 
-    /// Transactions of any gateway that have gone on here when this node took the lease over.
-    pub fn resumed_sessions(&self) -> u64 {
-        self.resumed.load(Ordering::Relaxed)
+    /// Returns the number of transactions, from any gateway, that were resumed when this node
+    /// acquired a lease.
+    pub fn resumed_txn_count(&self) -> u64 {
+        self.resumed_txns.load(Ordering::Relaxed)
     }
 
-    /// Large transactions that have intents under this node's leases: open ones, and those that are being resolved.
-    pub fn intent_holders(&self) -> u64 {
-        self.leaseholders().iter().map(|leaseholder| leaseholder.holders.count() as u64).sum()
+    /// Returns the number of large transactions with intents under this node's leases, whether open
+    /// or being resolved.
+    pub fn intent_holder_count(&self) -> u64 {
+        self.local_leaseholders().iter().map(|leaseholder| leaseholder.intent_holders.count() as u64).sum()
     }
 
-    /// The gateway of `node` still waits for an answer.
-    pub(crate) fn heard(&self, node: NodeId) {
-        for leaseholder in self.leaseholders() {
-            leaseholder.gateways.heard(node, self.store.env().clock.monotonic_nanos());
+    /// Records that the gateway of `node` is alive, because it is still waiting for a response.
+    pub(crate) fn record_gateway_activity(&self, node: NodeId) {
+        for leaseholder in self.local_leaseholders() {
+            leaseholder.gateways.record_contact(node, self.store.env().clock.monotonic_nanos());
         }
     }
 
-    /// Another node is dead, or has closed its gateway: its transactions are ended here.
-    pub fn gateway_gone(&self, gateway: Gateway) {
-        for leaseholder in self.leaseholders() {
-            leaseholder.gateway_gone(gateway);
+    /// Ends the transactions of a gateway whose node has died or shut down.
+    pub fn remove_gateway(&self, gateway: GatewayId) {
+        for leaseholder in self.local_leaseholders() {
+            leaseholder.remove_gateway(gateway);
         }
     }
 
-    /// How this node's gateway names itself to the leaseholder of another.
-    pub fn gateway(&self) -> Option<Gateway> {
+    /// Returns this gateway's identity towards the first shard's leaseholder, or `None` if that is
+    /// local.
+    pub fn gateway(&self) -> Option<GatewayId> {
         match &self.target() {
             Target::Local(_) => None,
-            Target::Remote(link) => Some(link.gateway()),
+            Target::Remote(client) => Some(client.gateway()),
         }
     }
 
-    /// This node.
     pub fn node(&self) -> NodeId {
         self.node
     }
 
-    /// The store.
     pub fn store(&self) -> &Arc<Store> {
         &self.store
     }
@@ -453,10 +499,17 @@ impl Db {
         Txn::new(Arc::clone(self), options)
     }
 
-    /// Writes many new keys, ascending and distinct, of a span that nobody reads yet and into which only this writes, as
-    /// that of an index being built; they must fit a command. `entries` are as [`Load::pack`] makes them. `others` of them may
-    /// have been loaded before this is called: then [`TxnError::Exists`] names a key that is taken. `at`: where a transaction reads that is to see them,
-    /// which [expects them](Txn::expect_loads); with `others` only at the leaseholder's node. After an error any of them may be there, or come yet: the span is of no use any more.
+    /// Bulk-loads new keys, ascending and distinct, into a span that no other transaction reads or
+    /// writes yet, such as an index under construction. `entries` is built with [`BulkLoad::pack`]
+    /// and must fit in one Raft command.
+    ///
+    /// - If `check_duplicates` is set, earlier loads may have written some of the keys.
+    ///   [`TxnError::Exists`] then names a duplicate.
+    /// - `at` is the snapshot of a transaction that must see the keys ([`Txn::expect_loads`]).
+    ///   Combining it with `check_duplicates` works only on the leaseholder's node.
+    ///
+    /// After an error, any of the keys may be present or may still appear, so the span must be
+    /// discarded.
     pub async fn load(
         self: &Arc<Db>,
         entries: Bytes,
@@ -464,94 +517,113 @@ impl Db {
         at: Option<Timestamp>,
     ) -> Result<(), TxnError> {
         let others_upto = if others { self.now().await? } else { Timestamp::ZERO };
-        for (captain, load) in self.load_by_crew(Load { ts: 0, entries })? {
-            let crew = self.crew(captain);
-            if let Some(leaseholder) = crew.leaseholder() {
+        for (shard_id, load) in self.split_load_by_shard(BulkLoad { ts: 0, entries })? {
+            let shard = self.shard(shard_id);
+            if let Some(leaseholder) = shard.leaseholder() {
                 leaseholder.check_load(&load)?;
                 match leaseholder.load(load.clone(), others_upto, at).await {
                     Ok(()) => continue,
-                    // Whoever is next takes it.
-                    Err(_) if leaseholder.is_over() && !self.store.is_closed() => {}
+                    // The lease has ended. Send the load to the next leaseholder.
+                    Err(_) if leaseholder.has_lost_lease() && !self.store.is_closed() => {}
                     Err(error) => return Err(error),
                 }
             }
-            // Were it taken again, it could not tell by their time its own keys from the others.
+            // If such a load were executed twice, the duplicate check could not distinguish its own
+            // keys from earlier ones by their timestamp.
             if others && at.is_some() {
-                return Err(changed_leaseholder());
+                return Err(leaseholder_changed());
             }
-            let load = Load { ts: at.map_or(0, |at| at.0), entries: load.entries };
-            crew.link.load(load, others_upto).await?;
+            let load = BulkLoad { ts: at.map_or(0, |at| at.0), entries: load.entries };
+            shard.client.load(load, others_upto).await?;
         }
         Ok(())
     }
 
-    /// A load by the captains of the crews that have its keys.
-    fn load_by_crew(&self, load: Load) -> Result<Vec<(RangeId, Load)>, TxnError> {
-        if !self.is_apart() {
+    fn split_load_by_shard(&self, load: BulkLoad) -> Result<Vec<(RangeId, BulkLoad)>, TxnError> {
+        if !self.is_multi_shard() {
             return Ok(vec![(FIRST_RANGE, load)]);
         }
-        let (mut captain, mut is_of_one) = (None, true);
+        let (mut shard_id, mut is_single_shard) = (None, true);
         load.for_each(|key, _| {
-            let own = self.captain_of(key);
-            is_of_one &= *captain.get_or_insert(own) == own;
+            let own = self.shard_id_of(key);
+            is_single_shard &= *shard_id.get_or_insert(own) == own;
             Ok(())
         })?;
-        if let Some(captain) = captain.filter(|_| is_of_one) {
-            return Ok(vec![(captain, load)]);
+        if let Some(shard_id) = shard_id.filter(|_| is_single_shard) {
+            return Ok(vec![(shard_id, load)]);
         }
-        let mut by_crew: BTreeMap<RangeId, Vec<u8>> = BTreeMap::new();
+        let mut by_shard: BTreeMap<RangeId, Vec<u8>> = BTreeMap::new();
         load.for_each(|key, value| {
-            Load::pack(by_crew.entry(self.captain_of(key)).or_default(), key, value);
+            BulkLoad::pack(by_shard.entry(self.shard_id_of(key)).or_default(), key, value);
             Ok(())
         })?;
         let part =
-            |(captain, entries): (RangeId, Vec<u8>)| (captain, Load { ts: 0, entries: entries.into() });
-        Ok(by_crew.into_iter().map(part).collect())
+            |(shard_id, entries): (RangeId, Vec<u8>)| (shard_id, BulkLoad { ts: 0, entries: entries.into() });
+        Ok(by_shard.into_iter().map(part).collect())
     }
 
-    /// A new timestamp.
+    /// Returns a new timestamp from this node's clock.
     pub async fn now(&self) -> Result<Timestamp, TxnError> {
-        self.store().now().await.map_err(no_timestamp)
+        self.store().now().await.map_err(store_unavailable)
     }
 
-    /// What other gateways have committed into the watched span, as far as this one has heard. It has heard of all
-    /// that lies below a snapshot it has drawn.
-    pub fn watch(&self) -> Watch {
-        self.first.with_target(|target| match target {
-            Target::Local(leaseholder) => leaseholder.watched.watch(self.node),
-            Target::Remote(link) => link.watch(),
+    /// Returns the first shard's catalog version as last seen by this gateway. It includes every
+    /// catalog commit by other gateways below any snapshot that this gateway has acquired.
+    pub fn catalog_version(&self) -> CatalogVersion {
+        self.first_shard.with_target(|target| match target {
+            Target::Local(leaseholder) => leaseholder.catalog_commits.version(self.node),
+            Target::Remote(client) => client.catalog_version(),
         })
     }
 
-    /// The first crew's watch, once nothing is in flight there.
-    pub(crate) async fn ask_first_for_watch(&self) -> Result<Watch, TxnError> {
-        self.first.link.await_strays().await?;
+    /// Fetches the first shard's catalog version, waiting for catalog commits in flight.
+    pub(crate) async fn fetch_first_shard_version(&self) -> Result<CatalogVersion, TxnError> {
+        self.first_shard.client.wait_for_abandoned_commits().await?;
         if let Target::Local(leaseholder) = self.target() {
-            match leaseholder.ask_watch(self.node).await {
-                // Whoever is next tells.
+            match leaseholder.stable_catalog_version(self.node).await {
+                // The lease has ended. Ask the next leaseholder.
                 Err(TxnError::Retry { .. }) => {}
                 outcome => return outcome,
             }
         }
-        let link = &self.first.link;
-        Ok(link.look(None, Body::AskWatch(Draw {}), None, &CancelToken::default()).await?.watch)
+        let client = &self.first_shard.client;
+        Ok(client
+            .send_idempotent(
+                None,
+                RequestBody::GetCatalogVersion(EmptyRequest {}),
+                None,
+                &CancelToken::default(),
+            )
+            .await?
+            .catalog_version)
     }
 
-    /// What was committed into the followed span, once it is not what is `known`; under a new lease at once. It can be read
-    /// then. A leaseholder on another node also answers when there has long been nothing new.
-    pub async fn follow(&self, known: Watch) -> Result<Watch, TxnError> {
+    /// Waits until the commit count of the subscribed span differs from `known`, and returns the
+    /// new count. The commits are readable by then. The count uses the same representation as a
+    /// catalog version.
+    ///
+    /// Returns immediately under a new lease. A remote leaseholder also responds after a timeout,
+    /// with the count unchanged.
+    pub async fn wait_for_span_commit(&self, known: CatalogVersion) -> Result<CatalogVersion, TxnError> {
         if let Target::Local(leaseholder) = self.target() {
-            match leaseholder.follow(known).await {
-                Ok(count) => return Ok(Watch { lease: leaseholder.lease.sequence, count }),
-                // Whoever is next tells.
+            match leaseholder.wait_for_span_commit(known).await {
+                Ok(count) => return Ok(CatalogVersion { lease: leaseholder.lease.sequence, count }),
+                // The lease has ended. Ask the next leaseholder.
                 Err(TxnError::Retry { .. }) => {}
                 Err(error) => return Err(error),
             }
         }
-        let link = &self.first.link;
-        let reply = link.look(None, Body::Follow(known.into()), None, &CancelToken::default()).await?;
-        match reply.outcome {
-            Outcome::Followed(count) => Ok(Watch { lease: reply.lease, count }),
+        let client = &self.first_shard.client;
+        let reply = client
+            .send_idempotent(
+                None,
+                RequestBody::WaitForSpanCommit(known.into()),
+                None,
+                &CancelToken::default(),
+            )
+            .await?;
+        match reply.body {
+            ResponseBody::SpanCommitCount(count) => Ok(CatalogVersion { lease: reply.lease, count }),
             _ => Err(malformed()),
         }
     }
@@ -584,13 +656,14 @@ impl Db {
         spans: &[(Bytes, Bytes)],
         cancel: &CancelToken,
     ) -> Result<(), TxnError> {
-        for (captain, spans) in self.by_crew(spans)? {
-            match &self.crew(captain).target() {
+        for (shard_id, spans) in self.split_spans_by_shard(spans)? {
+            match &self.shard(shard_id).target() {
                 Target::Local(leaseholder) => {
-                    let collected =
-                        crate::garbage::collect(leaseholder, &spans, retention_micros, cancel).await;
+                    let collected = crate::gc::collect(leaseholder, &spans, retention_micros, cancel).await;
                     collected.map_err(|error| match error {
-                        // So the end of a tenure is met, and the next leaseholder can be asked. A store that has failed says why.
+                        // These errors also occur when the lease ends. Report that instead, so that
+                        // the caller retries at the next leaseholder. If the store has failed, keep
+                        // its error.
                         TxnError::Unavailable(_) | TxnError::Ambiguous(_)
                             if self.store.failure().is_none() =>
                         {
@@ -600,60 +673,73 @@ impl Db {
                     })?;
                 }
                 Target::Remote(_) if cancel.is_canceled() => return Err(TxnError::Canceled),
-                Target::Remote(link) => {
+                Target::Remote(client) => {
                     let spans = spans.into_iter().map(|(start, end)| Span { start, end });
-                    let body =
-                        Body::CollectGarbage(CollectGarbage { spans: spans.collect(), retention_micros });
-                    RemoteSession::new(Arc::clone(link), 0, None).last_step(body, cancel).await?;
+                    let body = RequestBody::CollectGarbage(CollectGarbageRequest {
+                        spans: spans.collect(),
+                        retention_micros,
+                    });
+                    RemoteTxnHandle::new(Arc::clone(client), 0, None).send_final(body, cancel).await?;
                 }
             }
         }
         Ok(())
     }
 
-    /// Spans by the captains of the crews that have them.
-    fn by_crew(&self, spans: &[(Bytes, Bytes)]) -> Result<BTreeMap<RangeId, Vec<(Bytes, Bytes)>>, TxnError> {
-        if !self.is_apart() {
+    /// Splits `spans` at shard boundaries and groups the parts by shard.
+    fn split_spans_by_shard(
+        &self,
+        spans: &[(Bytes, Bytes)],
+    ) -> Result<BTreeMap<RangeId, Vec<(Bytes, Bytes)>>, TxnError> {
+        if !self.is_multi_shard() {
             return Ok(BTreeMap::from([(FIRST_RANGE, spans.to_vec())]));
         }
-        let mut by_crew: BTreeMap<RangeId, Vec<(Bytes, Bytes)>> = BTreeMap::new();
+        let mut by_shard: BTreeMap<RangeId, Vec<(Bytes, Bytes)>> = BTreeMap::new();
         for (start, end) in spans {
-            let unknown = || TxnError::Unavailable("not all ranges are known here".into());
-            for (captain, start, end) in parts_of(&self.store.known(), start, end).ok_or_else(unknown)? {
-                by_crew.entry(captain).or_default().push((start, end));
+            let unknown =
+                || TxnError::Unavailable("this node has not received all range descriptors yet".into());
+            for (shard_id, start, end) in
+                split_by_shard(&self.store.cached_ranges(), start, end).ok_or_else(unknown)?
+            {
+                by_shard.entry(shard_id).or_default().push((start, end));
             }
         }
-        Ok(by_crew)
+        Ok(by_shard)
     }
 
-    /// [`Db::collect_garbage`] of everything.
+    /// Runs [`Db::collect_garbage`] on the whole key space.
     pub async fn collect_all_garbage(&self, cancel: &CancelToken) -> Result<(), TxnError> {
         self.collect_garbage(&[(Bytes::new(), Bytes::new())], cancel).await
     }
 
-    /// Has a range begin with the key `at`.
+    /// Splits the range that contains `at`, so that a range starts at that key.
     pub async fn split(&self, at: &Bytes) -> Result<(), TxnError> {
-        match &self.crew(self.captain_of(at)).target() {
+        match &self.shard(self.shard_id_of(at)).target() {
             Target::Local(leaseholder) => leaseholder.split(at).await,
-            Target::Remote(link) => {
-                let body = Body::Split(SplitAt { key: at.clone() });
-                link.look(None, body, None, &CancelToken::default()).await.map(|_| ())
+            Target::Remote(client) => {
+                let body = RequestBody::Split(SplitAt { key: at.clone() });
+                client.send_idempotent(None, body, None, &CancelToken::default()).await.map(|_| ())
             }
         }
     }
 
-    /// Removes everything in some spans, in all its versions, at once and for good. Each belonged to
-    /// something that a transaction gave up at or below [`Db::gc_threshold`], so no read can want it,
-    /// and nothing will be written there again. Nor is a range wanted to begin in one any more, or at its end.
+    /// Irreversibly removes all versions of all keys in `spans`, and releases the manual split
+    /// points within them and at their ends.
+    ///
+    /// Each span must belong to an object that was dropped at or below [`Db::gc_threshold`], so
+    /// that no read can need it, and must never be written again.
     pub async fn clear_spans(&self, spans: &[(Bytes, Bytes)]) -> Result<(), TxnError> {
-        let given_up = self.gc_threshold();
-        for (captain, spans) in self.by_crew(spans)? {
-            match &self.crew(captain).target() {
-                Target::Local(leaseholder) => crate::garbage::clear(leaseholder, &spans, given_up).await?,
-                Target::Remote(link) => {
+        let dropped_at = self.gc_threshold();
+        for (shard_id, spans) in self.split_spans_by_shard(spans)? {
+            match &self.shard(shard_id).target() {
+                Target::Local(leaseholder) => crate::gc::clear(leaseholder, &spans, dropped_at).await?,
+                Target::Remote(client) => {
                     for (start, end) in spans {
-                        let body = Body::Clear(Clear { span: Span { start, end }, given_up: given_up.0 });
-                        link.look(None, body, None, &CancelToken::default()).await?;
+                        let body = RequestBody::ClearSpan(ClearSpanRequest {
+                            span: Span { start, end },
+                            dropped_at: dropped_at.0,
+                        });
+                        client.send_idempotent(None, body, None, &CancelToken::default()).await?;
                     }
                 }
             }
@@ -664,128 +750,147 @@ impl Db {
         Ok(())
     }
 
-    /// Lets a range be merged that was asked to begin with the key `at`, as one is behind what is led apart ([`Db::lead_apart`]).
+    /// Releases a manual split point at `at`, such as the one that [`Db::create_shard`] puts at the
+    /// end of a shard, so that the range can be merged.
     async fn drop_boundary(&self, at: &Bytes) -> Result<(), TxnError> {
-        let known = self.store.known();
-        let is_asked =
-            known.find(at).is_some_and(|range| range.start == *at && range.boundary() == Boundary::Asked);
-        if at.is_empty() || !is_asked {
+        let known = self.store.cached_ranges();
+        let is_manual = known
+            .find(at)
+            .is_some_and(|range| range.start == *at && range.split_reason() == SplitReason::Manual);
+        if at.is_empty() || !is_manual {
             return Ok(());
         }
-        match &self.crew(self.captain_of(at)).target() {
-            Target::Local(leaseholder) => crate::garbage::drop_boundary(leaseholder, at).await,
-            Target::Remote(link) => {
-                let body = Body::DropBoundary(SplitAt { key: at.clone() });
-                link.look(None, body, None, &CancelToken::default()).await.map(|_| ())
+        match &self.shard(self.shard_id_of(at)).target() {
+            Target::Local(leaseholder) => crate::gc::drop_boundary(leaseholder, at).await,
+            Target::Remote(client) => {
+                let body = RequestBody::DropBoundary(SplitAt { key: at.clone() });
+                client.send_idempotent(None, body, None, &CancelToken::default()).await.map(|_| ())
             }
         }
     }
 
-    /// Reads below it fail, as far as this node knows; zero while nothing was collected. It only rises.
+    /// Returns the highest GC threshold known to this node. Reads below it fail. It never
+    /// decreases, and is zero until garbage is first collected.
     pub fn gc_threshold(&self) -> Timestamp {
-        let of_first = match &self.target() {
+        let first_shard_threshold = match &self.target() {
             Target::Local(leaseholder) => leaseholder.gc_threshold(),
-            Target::Remote(link) => link.gc_threshold(),
+            Target::Remote(client) => client.gc_threshold(),
         };
-        // Another crew's may be ahead, and a store holds all reads against it.
-        let known = of_first.max(self.store.thresholds().gc).0;
+        // Another shard's threshold may be higher, and a store checks all reads against its
+        // highest.
+        let known = first_shard_threshold.max(self.store.thresholds().gc).0;
         Timestamp(self.gc_threshold.fetch_max(known, Ordering::SeqCst).max(known))
     }
 
-    /// Reads of the past that this node has served from its own replica, without having the lease.
+    /// Returns the number of follower reads that this node has served.
     pub fn follower_reads(&self) -> u64 {
-        self.crews().iter().map(|crew| crew.link.follower_reads()).sum()
+        self.shards().iter().map(|shard| shard.client.follower_reads()).sum()
     }
 
-    /// All locks in memory, held or waited for, wherever the leaseholder is.
+    /// Returns the in-memory locks of all shards, held or requested.
     pub async fn all_locks(&self, cancel: &CancelToken) -> Result<Vec<LockEntry>, TxnError> {
-        let crews = self.crews();
-        let tables = try_join_all(crews.iter().map(|crew| self.lock_table(crew, cancel))).await?;
-        Ok(self.as_one(tables))
+        let shards = self.shards();
+        let tables = try_join_all(shards.iter().map(|shard| self.lock_table(shard, cancel))).await?;
+        Ok(self.merge_lock_tables(tables))
     }
 
-    /// The same without those of crews whose leaseholders are not reached, and the captains of these. The first crew is needed.
-    pub async fn reached_locks(
+    /// Like [`Db::all_locks`], but skips shards whose leaseholder is unreachable and returns their
+    /// ids as well. The first shard must be reachable.
+    pub async fn reachable_locks(
         &self,
         cancel: &CancelToken,
     ) -> Result<(Vec<LockEntry>, Vec<RangeId>), TxnError> {
-        let crews = self.crews();
-        let answers = join_all(crews.iter().map(|crew| self.lock_table(crew, cancel))).await;
-        let (mut tables, mut unreached) = (Vec::new(), Vec::new());
-        for (crew, answer) in crews.iter().zip(answers) {
-            match answer {
-                Err(TxnError::Unavailable(_)) if crew.captain != FIRST_RANGE => unreached.push(crew.captain),
+        let shards = self.shards();
+        let responses = join_all(shards.iter().map(|shard| self.lock_table(shard, cancel))).await;
+        let (mut tables, mut unreachable) = (Vec::new(), Vec::new());
+        for (shard, response) in shards.iter().zip(responses) {
+            match response {
+                Err(TxnError::Unavailable(_)) if shard.id != FIRST_RANGE => unreachable.push(shard.id),
                 table => tables.push(table?),
             }
         }
-        Ok((self.as_one(tables), unreached))
+        Ok((self.merge_lock_tables(tables), unreachable))
     }
 
-    /// The locks of crews, of which the first crew is the first.
-    fn as_one(&self, tables: Vec<Vec<LockEntry>>) -> Vec<LockEntry> {
+    /// Combines the lock tables of several shards. The first shard's table must come first.
+    fn merge_lock_tables(&self, tables: Vec<Vec<LockEntry>>) -> Vec<LockEntry> {
         let mut tables = tables.into_iter();
         let mut all = tables.next().unwrap_or_default();
-        if self.is_apart() {
-            // Who has a strong lock anywhere has it at the first crew.
+        if self.is_multi_shard() {
+            // A strong lock held at any shard is also held at the first shard, so list it only
+            // once.
             all.extend(
-                tables.flatten().filter(|lock| !lock.granted || !self.is_strong(&lock.key, lock.strength)),
+                tables
+                    .flatten()
+                    .filter(|lock| !lock.granted || !self.is_strong_lock(&lock.key, lock.strength)),
             );
             all.sort_by(|a, b| (&a.key, !a.granted).cmp(&(&b.key, !b.granted)));
         }
         all
     }
 
-    /// The locks of one crew.
+    /// Fetches the lock table of one shard.
     pub(crate) async fn lock_table(
         &self,
-        crew: &Crew,
+        shard: &Shard,
         cancel: &CancelToken,
     ) -> Result<Vec<LockEntry>, TxnError> {
-        match crew.target() {
+        match shard.target() {
             Target::Local(leaseholder) => Ok(leaseholder.locks.list()),
-            Target::Remote(link) => {
-                match link.look(None, Body::AskLocks(Draw {}), None, cancel).await?.outcome {
-                    Outcome::Locks(locks) => Ok(locks.into()),
+            Target::Remote(client) => {
+                match client
+                    .send_idempotent(None, RequestBody::ListLocks(EmptyRequest {}), None, cancel)
+                    .await?
+                    .body
+                {
+                    ResponseBody::Locks(locks) => Ok(locks.into()),
                     _ => Err(malformed()),
                 }
             }
         }
     }
 
-    /// Whether somebody has locked an object against all others, so that a read must not go without a lock. Only this
-    /// node's leaseholders know.
+    /// Returns whether some object is locked against readers, so that reads must take object locks.
+    /// Considers only this node's leaseholders.
     #[inline]
-    pub fn has_closed(&self) -> bool {
-        let has_closed = |leaseholder: &Arc<Leaseholder>| leaseholder.locks.has_closed();
-        self.first.with_target(|target| matches!(target, Target::Local(first) if has_closed(first)))
-            || self.is_apart() && self.others_here.read().values().any(has_closed)
+    pub fn has_read_blocking_lock(&self) -> bool {
+        let has_closed = |leaseholder: &Arc<Leaseholder>| leaseholder.locks.has_read_blocking_lock();
+        self.first_shard.with_target(|target| matches!(target, Target::Local(first) if has_closed(first)))
+            || self.is_multi_shard() && self.other_leaseholders.read().values().any(has_closed)
     }
 
-    /// The locks in this node's memory, held or waited for: those of all nodes' transactions while it has the lease.
-    pub fn locks(&self) -> Vec<LockEntry> {
-        self.leaseholders().iter().flat_map(|leaseholder| leaseholder.locks.list()).collect()
+    /// Returns the locks, held or requested, in the lock tables on this node. They include those of
+    /// other nodes' transactions.
+    pub fn local_locks(&self) -> Vec<LockEntry> {
+        self.local_leaseholders().iter().flat_map(|leaseholder| leaseholder.locks.list()).collect()
     }
 
-    /// Those of them whose keys are waited for, by the captains of the crews that it still leads.
-    fn queues(&self) -> Vec<(RangeId, Vec<LockEntry>)> {
-        let serving = self.leaseholders().into_iter().filter(|one| !one.is_over());
-        serving.map(|one| (one.captain, one.locks.queues())).collect()
+    /// Returns the locks on contended keys for each shard that this node still leads.
+    fn wait_queues(&self) -> Vec<(RangeId, Vec<LockEntry>)> {
+        let serving =
+            self.local_leaseholders().into_iter().filter(|leaseholder| !leaseholder.has_lost_lease());
+        serving.map(|leaseholder| (leaseholder.shard_id, leaseholder.locks.wait_queues())).collect()
     }
 
-    /// Holders and queues of this node's lock table, a line per key, and commits over several crews that are under way: for tests and
-    /// debugging.
+    /// Describes this node's lock tables, one line per key, and the multi-shard commits in
+    /// progress. For tests and debugging.
     pub fn describe_locks(&self) -> String {
-        let describe = |one: &Arc<Leaseholder>| one.locks.describe() + &one.prepared.describe();
-        self.leaseholders().iter().map(describe).collect()
+        let describe =
+            |leaseholder: &Arc<Leaseholder>| leaseholder.locks.describe() + &leaseholder.prepared.describe();
+        self.local_leaseholders().iter().map(describe).collect()
     }
 
-    /// The same, and whether there are latches or transactions with intents: empty where nothing is under way.
+    /// Like [`Db::describe_locks`], but also reports latches and transactions with intents. The
+    /// result is empty if nothing is in progress.
     pub fn describe_unfinished(&self) -> String {
         let mut text = self.describe_locks();
-        for one in self.leaseholders() {
-            let kinds = [(one.latches.is_empty(), "latches"), (one.holders.is_empty(), "holders of intents")];
+        for leaseholder in self.local_leaseholders() {
+            let kinds = [
+                (leaseholder.latches.is_empty(), "latches"),
+                (leaseholder.intent_holders.is_empty(), "transactions with intents"),
+            ];
             for (_, kind) in kinds.into_iter().filter(|(is_empty, _)| !is_empty) {
-                text += &format!("{kind} in the crew of {}\n", one.captain);
+                text += &format!("{kind} in shard {}\n", leaseholder.shard_id);
             }
         }
         text

@@ -1,38 +1,44 @@
-//! Transactions.
+//! The transaction layer: serializable key-value transactions over the replicated store. It knows
+//! nothing of SQL.
 //!
-//! At the leaseholder ([`leaseholder`]): latches, the lock table, the timestamp cache and the
-//! evaluation of requests into effects. At the gateway ([`db`], [`txn`], [`gateway`]): the handle that
-//! SQL works with, its write buffer, refresh, commit and recovery. It knows nothing of SQL.
+//! The code has two halves:
 //!
-//! Reading order: [`txn`] (the life of a transaction), [`leaseholder::latch`] (why no read is missed),
-//! [`leaseholder::commit`], then [`gateway::intents`] (large transactions) and [`garbage`]. Where ranges are led apart: [`crews`],
-//! [`gateway::sides`], and commits over several crews, [`leaseholder::prepared`].
+//! - The *gateway* ([`db`], [`txn`], [`gateway`]) runs on the node that the client is connected to.
+//!   It provides the transaction handle, buffers writes, tracks reads and coordinates the commit.
+//! - The *leaseholder* ([`leaseholder`]) runs on the node that holds a shard's lease. It owns the
+//!   latches, the lock table and the timestamp cache, and evaluates requests into effects that Raft
+//!   replicates.
+//!
+//! Suggested reading order: [`txn`] (the life of a transaction), [`leaseholder::latch`] (how reads
+//! and writes are ordered), [`leaseholder::commit`], [`gateway::intents`] (large transactions) and
+//! [`gc`]. For clusters with several shards, continue with [`shards`], [`gateway::multi_shard`] and
+//! [`leaseholder::two_phase_commit`] (two-phase commit).
 
-mod apart;
-pub mod closed;
-mod crews;
+pub mod closed_timestamp;
 pub mod db;
-mod errands;
-pub mod garbage;
 pub mod gateway;
+pub mod gc;
+mod inline_tasks;
 pub mod leaseholder;
 mod merge;
+mod range_gossip;
 pub mod sequence;
+mod shard_admin;
+mod shards;
 mod sizing;
-mod survey;
 pub mod txn;
 pub mod wire;
 
 pub use cairn_txn_types::{
-    CONCURRENT_UPDATE, Cycle, FOLLOWER_READ_LAG, LockEntry, LockStrength, TxnError, strength,
+    CONCURRENT_UPDATE, DeadlockCycle, FOLLOWER_READ_LAG, LockEntry, LockStrength, TxnError, strength,
 };
-pub use db::{Db, DbConfig, Faults};
-pub use gateway::progress::Progress;
-pub use gateway::remote::LOCK_CHECK_INTERVAL;
-pub use gateway::rest::Rest;
+pub use db::{Db, DbConfig, TestingKnobs};
+pub use gateway::client::LOCK_CHECK_INTERVAL;
+pub use gateway::commit_hook::CommitPhase;
+pub use gateway::contention_queue::WritePredictor;
+pub use gateway::post_commit::PostCommit;
 pub use gateway::span_reader::SpanReader;
-pub use gateway::turns::Habit;
 pub use leaseholder::admit::unless_canceled;
-pub use leaseholder::watched::Watch;
-pub use sizing::Sizing;
-pub use txn::{Around, CancelToken, Isolation, Savepoint, Scan, Txn, TxnOptions, Value, View};
+pub use leaseholder::catalog_version::CatalogVersion;
+pub use sizing::SplitPolicy;
+pub use txn::{CancelToken, Isolation, OuterStatement, ReadView, Savepoint, Scan, Txn, TxnOptions, Value};

@@ -1,5 +1,7 @@
-//! Merging ranges, on request. What a leaseholder has in memory belongs to keys and knows of no ranges, so nothing is to be done for it here
-//! ([`cairn_raft::Store::merge`]).
+//! Manual range merges (`MERGE AT`).
+//!
+//! A leaseholder's in-memory state is organized by key, not by range, so a merge within a shard
+//! does not affect it. The store does the work ([`cairn_raft::Store::merge`]).
 
 use std::time::Duration;
 
@@ -7,47 +9,47 @@ use bytes::Bytes;
 
 use crate::db::Target;
 use crate::leaseholder::Leaseholder;
-use crate::leaseholder::propose::no_timestamp;
-use crate::wire::{Body, SplitAt};
+use crate::leaseholder::propose::store_unavailable;
+use crate::wire::{RequestBody, SplitAt};
 use crate::{CancelToken, Db, TxnError};
 
-/// How long a range that is written to, or has a replica that is behind, is waited for.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// How long to retry while a range has writes in flight or a lagging replica.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Between two attempts.
-const TRY_AGAIN: Duration = Duration::from_millis(5);
+const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
 impl Db {
-    /// Has no range begin with the key `at`: one that does becomes a part of the one before. If these are of two crews, those become one.
+    /// Merges the range that starts at `at`, if any, into its left neighbor. If they belong to
+    /// different shards, merges the shards first.
     pub async fn merge(&self, at: &Bytes) -> Result<(), TxnError> {
-        self.merge_until(at, &CancelToken::default()).await
+        self.merge_cancelable(at, &CancelToken::default()).await
     }
 
-    /// The same for who may `cancel` it while crews are waited for.
-    pub async fn merge_until(&self, at: &Bytes, cancel: &CancelToken) -> Result<(), TxnError> {
-        self.survey().await;
-        self.join_crews_at(at, cancel).await?;
-        match &self.crew(self.captain_of(at)).target() {
+    /// Like [`Db::merge`], but `cancel` interrupts the wait for the shards to merge.
+    pub async fn merge_cancelable(&self, at: &Bytes, cancel: &CancelToken) -> Result<(), TxnError> {
+        self.refresh_range_cache().await;
+        self.merge_shards_at(at, cancel).await?;
+        match &self.shard(self.shard_id_of(at)).target() {
             Target::Local(leaseholder) => leaseholder.merge(at).await,
-            Target::Remote(link) => {
-                let body = Body::Merge(SplitAt { key: at.clone() });
-                link.look(None, body, None, &CancelToken::default()).await.map(|_| ())
+            Target::Remote(client) => {
+                let body = RequestBody::Merge(SplitAt { key: at.clone() });
+                client.send_idempotent(None, body, None, &CancelToken::default()).await.map(|_| ())
             }
         }
     }
 }
 
 impl Leaseholder {
-    /// [`Db::merge`].
+    /// The leaseholder's part of [`Db::merge`].
     pub(crate) async fn merge(&self, at: &Bytes) -> Result<(), TxnError> {
-        let mut patience = self.store.env().runtime.sleep(PATIENCE);
+        let mut timeout = self.store.env().runtime.sleep(RETRY_TIMEOUT);
         loop {
             let lease = self.lease()?;
-            let Err(refused) = self.store.merge(at, lease).await else { return Ok(()) };
+            let Err(error) = self.store.merge(at, lease).await else { return Ok(()) };
             tokio::select! {
                 biased;
-                () = &mut patience => return Err(no_timestamp(refused)),
-                () = self.store.env().runtime.sleep(TRY_AGAIN) => {}
+                () = &mut timeout => return Err(store_unavailable(error)),
+                () = self.store.env().runtime.sleep(RETRY_INTERVAL) => {}
             }
         }
     }

@@ -14,14 +14,15 @@ use bytes::Bytes;
 
 use crate::db::Target;
 use crate::wire::convert::malformed;
-use crate::wire::{Body, Outcome};
+use crate::wire::{RequestBody, ResponseBody};
 use crate::{CancelToken, Db, LockStrength, TxnError, TxnOptions};
 
 /// Stored in place of a state that ALTER SEQUENCE has replaced with one under another key.
 pub const MOVED: &[u8] = &[2];
 
 /// How long after sending a request a gateway may use cached values without asking again.
-/// [`Operation::Discard`] outwaits it, so `setval` also invalidates unreachable nodes' caches (R32).
+/// [`Operation::Discard`] outwaits it, so `setval` also invalidates unreachable nodes' caches
+/// (invariant `setval-invalidates-caches`).
 pub const CACHE_LEASE: Duration = Duration::from_millis(200);
 
 /// Attempts at a request that fails because the lease is moving.
@@ -95,10 +96,8 @@ pub struct Version {
 /// A request about one sequence.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SequenceRequest {
-    /// The sequence.
     #[prost(message, required, tag = "1")]
     pub sequence: Sequence,
-    /// What to do with it.
     #[prost(oneof = "Operation", tags = "2, 3, 4, 5, 6, 7, 8")]
     pub operation: Option<Operation>,
 }
@@ -136,7 +135,8 @@ pub struct SequenceResponse {
     /// memory; for `Take` and `LogAhead`, if a transaction has locked the key.
     #[prost(message, optional, tag = "1")]
     pub block: Option<Block>,
-    /// When `block` was logged. Users of the values must not commit below this timestamp (R51).
+    /// When `block` was logged. Users of the values must not commit below this timestamp (invariant
+    /// `commit-after-allocation`).
     #[prost(fixed64, tag = "2")]
     pub logged_at: u64,
 }
@@ -144,15 +144,13 @@ pub struct SequenceResponse {
 /// Requests that are executed in order.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SequenceRequests {
-    /// The requests.
     #[prost(message, repeated, tag = "1")]
     pub requests: Vec<SequenceRequest>,
 }
 
-/// One response for each of some [`SequenceRequests`].
+/// One response per request, in the same order.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SequenceResponses {
-    /// The responses.
     #[prost(message, repeated, tag = "1")]
     pub responses: Vec<SequenceResponse>,
 }
@@ -160,13 +158,14 @@ pub struct SequenceResponses {
 impl Db {
     /// Whether [`Db::try_next_value`] can currently supply `count` values of the sequence `id`.
     pub fn has_next_values(&self, id: u64, count: u64) -> bool {
-        self.first.with_target(|target| matches!(target, Target::Local(local) if local.has_values(id, count)))
+        self.first_shard
+            .with_target(|target| matches!(target, Target::Local(local) if local.has_values(id, count)))
     }
 
     /// Takes the next value without waiting, if this node holds the lease and the value is logged.
     /// Also returns [`SequenceResponse::logged_at`].
     pub fn try_next_value(&self, id: u64) -> Option<(i64, u64)> {
-        self.first.with_target(|target| match target {
+        self.first_shard.with_target(|target| match target {
             Target::Local(leaseholder) => leaseholder.next_value(id),
             Target::Remote(_) => None,
         })
@@ -183,7 +182,8 @@ impl Db {
     }
 
     /// Executes `requests` at the leaseholder in one round trip and returns a response for each.
-    /// Fails with [`TxnError::Stale`] if values are requested from a state that is [`MOVED`].
+    /// Fails with [`TxnError::StaleCatalog`] if values are requested from a state that is
+    /// [`MOVED`].
     pub async fn sequence_batch(
         &self,
         requests: &[SequenceRequest],
@@ -198,9 +198,15 @@ impl Db {
         let mut attempt = 0;
         loop {
             attempt += 1;
-            let body = Body::Sequences(SequenceRequests { requests: requests.to_vec() });
-            match self.first.link.look(None, body, None, cancel).await.map(|reply| reply.outcome) {
-                Ok(Outcome::Sequences(batch)) if batch.responses.len() == requests.len() => {
+            let body = RequestBody::Sequences(SequenceRequests { requests: requests.to_vec() });
+            match self
+                .first_shard
+                .client
+                .send_idempotent(None, body, None, cancel)
+                .await
+                .map(|reply| reply.body)
+            {
+                Ok(ResponseBody::Sequences(batch)) if batch.responses.len() == requests.len() => {
                     return Ok(batch.responses);
                 }
                 Ok(_) => return Err(malformed()),
@@ -222,7 +228,8 @@ impl Db {
         // This strength does not conflict with the lock that the leaseholder takes to log ahead.
         let locked = txn.lock_row(&sequence.key, LockStrength::KEY_SHARE).await;
         txn.rollback().await;
-        // For the same reason it does not wait for such a lock of a former leaseholder: avoid spinning.
+        // For the same reason it does not wait for such a lock of a former leaseholder: avoid
+        // spinning.
         self.store().env().runtime.sleep(Duration::from_millis(1)).await;
         match locked {
             Err(TxnError::Retry { .. }) => Ok(()),
@@ -258,14 +265,15 @@ impl Sequence {
         count as u64
     }
 
-    /// Decodes the value of the sequence's key. Fails with [`TxnError::Stale`] if it is [`MOVED`].
+    /// Decodes the value of the sequence's key. Fails with [`TxnError::StaleCatalog`] if it is
+    /// [`MOVED`].
     pub fn decode(&self, stored: Option<&[u8]>) -> Result<SequenceState, TxnError> {
         let Some(stored) = stored else { return Ok(SequenceState::next_is(self.start)) };
         match stored.split_first_chunk() {
             Some((value, [called @ (0 | 1)])) => {
                 Ok(SequenceState { value: i64::from_le_bytes(*value), called: *called == 1 })
             }
-            _ if stored == MOVED => Err(TxnError::Stale),
+            _ if stored == MOVED => Err(TxnError::StaleCatalog),
             _ => {
                 let message = format!("stored state {} of a sequence is malformed", self.id);
                 Err(TxnError::Storage(cairn_kv::Error::Corruption(message)))

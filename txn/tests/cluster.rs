@@ -1,8 +1,14 @@
-//! Three nodes of which one has the lease, or each the lease of some keys: transactions through every gateway while leases move,
-//! nodes die and the network is at its worst.
+//! Simulation tests of transactions on three nodes, with one shard or several. Transactions run
+//! through every gateway while leases move, nodes crash and the network fails.
 //!
-//! `CAIRN_SEEDS=500` searches longer than the suite does, `CAIRN_FIRST_SEED` elsewhere.
+//! This file has the failover tests and the randomized serializability test. The modules in
+//! `cluster/` cover specific scenarios.
+//!
+//! Set `CAIRN_SEEDS=500` to search more seeds than the default, and `CAIRN_FIRST_SEED` to start at
+//! another seed.
 
+#[path = "cluster/auto_split_merge.rs"]
+mod auto_split_merge;
 #[path = "cluster/catalog.rs"]
 mod catalog;
 #[path = "support/client.rs"]
@@ -11,20 +17,18 @@ mod client;
 mod cluster;
 #[path = "cluster/costs.rs"]
 mod costs;
-#[path = "cluster/crews.rs"]
-mod crews;
+#[path = "cluster/failover.rs"]
+mod failover;
 #[path = "support/history.rs"]
 mod history;
-#[path = "cluster/places.rs"]
-mod places;
+#[path = "cluster/partial_replication.rs"]
+mod partial_replication;
 #[path = "cluster/ranges.rs"]
 mod ranges;
-#[path = "cluster/regroup.rs"]
-mod regroup;
-#[path = "cluster/scenes.rs"]
-mod scenes;
-#[path = "cluster/sizing.rs"]
-mod sizing;
+#[path = "cluster/shard_changes.rs"]
+mod shard_changes;
+#[path = "cluster/shards.rs"]
+mod shards;
 mod support;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -32,14 +36,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_kv::seam::{Clock, Rng};
+use cairn_kv::env::{Clock, Rng};
 use cairn_kv::sim::{Link, SimRng};
-use cairn_txn::{CancelToken, Db, DbConfig, Faults, TxnError, TxnOptions};
-use client::{Client, Log, Weather, assert_nothing_is_left, judge, seeds};
-use cluster::{Cluster, MOST_OFF_MICROS, NODES, id, is_retried};
+use cairn_txn::{CancelToken, Db, DbConfig, TestingKnobs, TxnError, TxnOptions};
+use client::{Client, HistoryLog, WorkloadConfig, assert_nothing_is_left, check_history, seeds};
+use cluster::{Cluster, MAX_CLOCK_SKEW_MICROS, NODES, id, is_retryable};
 use history::Violation;
 use parking_lot::Mutex;
-use support::Seeded;
+use support::SeededRng;
 
 fn bytes(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
@@ -56,87 +60,97 @@ async fn put(db: &Arc<Db>, key: &str, value: &str) -> Result<(), TxnError> {
     txn.commit().await.map(|_| ())
 }
 
-async fn put_again(db: &Arc<Db>, key: &str, value: &str) -> Result<(), TxnError> {
+async fn put_with_retry(db: &Arc<Db>, key: &str, value: &str) -> Result<(), TxnError> {
     loop {
         let outcome = put(db, key, value).await;
-        if !is_retried(&outcome) {
+        if !is_retryable(&outcome) {
             return outcome;
         }
     }
 }
 
 #[test]
-fn every_gateway_reads_what_every_other_has_written() {
+fn every_gateway_sees_writes_of_every_other() {
     for seed in 0..10 {
         let cluster = Cluster::new(seed, DbConfig::default());
         cluster.run(async {
             for node in 0..NODES {
-                cluster.set_ahead(node, SimRng::stream(seed, &format!("off {node}")).below(MOST_OFF_MICROS));
+                cluster.set_clock_offset(
+                    node,
+                    SimRng::stream(seed, &format!("off {node}")).below(MAX_CLOCK_SKEW_MICROS),
+                );
             }
-            cluster.up().await;
-            for turn in 0..30 {
-                let (writer, reader) = (turn % NODES, (turn / NODES + turn) % NODES);
-                let (db, value) = (cluster.db(writer).expect("it runs"), turn.to_string());
-                let written = cluster.on(writer, async move { put(&db, "a", &value).await }).await;
-                written.expect("it runs").expect("written");
-                let db = cluster.db(reader).expect("it runs");
-                let found = cluster.on(reader, async move { get(&db, "a").await }).await;
-                let expected = Some(bytes(&turn.to_string()));
-                assert_eq!(found.expect("it runs").expect("read"), expected, "seed {seed}");
+            cluster.start_all().await;
+            for round in 0..30 {
+                let (writer, reader) = (round % NODES, (round / NODES + round) % NODES);
+                let (db, value) = (cluster.db(writer).expect("node is running"), round.to_string());
+                let written = cluster.run_on(writer, async move { put(&db, "a", &value).await }).await;
+                written.expect("node is running").expect("written");
+                let db = cluster.db(reader).expect("node is running");
+                let found = cluster.run_on(reader, async move { get(&db, "a").await }).await;
+                let expected = Some(bytes(&round.to_string()));
+                assert_eq!(found.expect("node is running").expect("read"), expected, "seed {seed}");
             }
         });
     }
 }
 
-/// What clients that do not wait for one another have met with.
+/// The results of an open-loop workload.
 #[derive(Default)]
-struct Met {
-    /// When commits were acknowledged, milliseconds.
+struct WorkloadResults {
+    /// The acknowledgement time of each commit, in milliseconds.
     commits: Vec<u64>,
     failures: Vec<TxnError>,
 }
 
-/// A client at `node` begins a transaction every few milliseconds, whatever has become of the others, for `ms`;
-/// meanwhile `happens`.
-async fn open_loop(cluster: &Cluster, node: usize, ms: u64, happens: impl Future<Output = ()>) -> Met {
-    let met = Arc::new(Mutex::new(Met::default()));
+/// Starts a transaction on `node` every 4 ms for `ms`, without waiting for earlier ones. Runs
+/// `event` concurrently.
+async fn open_loop(
+    cluster: &Cluster,
+    node: usize,
+    ms: u64,
+    event: impl Future<Output = ()>,
+) -> WorkloadResults {
+    let results = Arc::new(Mutex::new(WorkloadResults::default()));
     let clients = async {
         let end = cluster.now_ms() + ms;
         let mut number = 0;
         while cluster.now_ms() < end {
             cluster.sleep_ms(4).await;
             number += 1;
-            let (db, met, key) = (cluster.db(node).expect("it runs"), Arc::clone(&met), number % 5);
+            let (db, results, key) =
+                (cluster.db(node).expect("node is running"), Arc::clone(&results), number % 5);
             let clock = Arc::clone(&cluster.outside.clock);
             cluster.spawn(node, async move {
-                let outcome = put_again(&db, &format!("k{key}"), "1").await;
-                let mut met = met.lock();
+                let outcome = put_with_retry(&db, &format!("k{key}"), "1").await;
+                let mut results = results.lock();
                 match outcome {
-                    Ok(()) => met.commits.push(clock.monotonic_nanos() / 1_000_000),
-                    Err(error) => met.failures.push(error),
+                    Ok(()) => results.commits.push(clock.monotonic_nanos() / 1_000_000),
+                    Err(error) => results.failures.push(error),
                 }
             });
         }
-        // Enough for all of them.
+        // Let all transactions finish.
         cluster.sleep_ms(2_000).await;
     };
-    futures_util::join!(clients, happens);
-    std::mem::take(&mut met.lock())
+    futures_util::join!(clients, event);
+    std::mem::take(&mut results.lock())
 }
 
-/// The longest time without a commit.
-fn gap(met: &Met) -> u64 {
-    met.commits.windows(2).map(|pair| pair[1] - pair[0]).max().expect("there are commits")
+/// Returns the longest interval between two commits, in milliseconds.
+fn longest_commit_gap(results: &WorkloadResults) -> u64 {
+    results.commits.windows(2).map(|pair| pair[1] - pair[0]).max().expect("there are commits")
 }
 
-/// The longest time without a commit at another node when the leaseholder is killed, or cut off.
-fn outage(is_killed: bool) -> u64 {
+/// Kills or isolates the leaseholder. Returns the longest interval without a commit on another
+/// node, over all seeds.
+fn measure_outage(is_killed: bool) -> u64 {
     let mut longest = 0;
     for seed in seeds(15) {
         let cluster = Cluster::new(seed, DbConfig::default());
         cluster.run(async {
-            let leader = cluster.up().await;
-            // At any point of its heartbeats.
+            let leader = cluster.start_all().await;
+            // Vary the time relative to the heartbeat interval.
             cluster.sleep_ms(300 + seed * 37 % 100).await;
             let kill = async {
                 cluster.sleep_ms(500).await;
@@ -146,58 +160,58 @@ fn outage(is_killed: bool) -> u64 {
                     cluster.isolate(leader);
                 }
             };
-            let met = open_loop(&cluster, (leader + 1) % NODES, 2_000, kill).await;
-            assert!(met.failures.is_empty(), "seed {seed}: {:?}", met.failures);
-            println!("seed {seed}: {} ms", gap(&met));
-            longest = longest.max(gap(&met));
+            let results = open_loop(&cluster, (leader + 1) % NODES, 2_000, kill).await;
+            assert!(results.failures.is_empty(), "seed {seed}: {:?}", results.failures);
+            println!("seed {seed}: {} ms", longest_commit_gap(&results));
+            longest = longest.max(longest_commit_gap(&results));
         });
     }
     longest
 }
 
 #[test]
-fn who_has_waited_long_for_a_leaseholder_is_answered_as_soon_as_there_is_one() {
+fn waiting_request_completes_as_soon_as_there_is_a_leaseholder() {
     for seed in 0..6 {
         let cluster = Cluster::new(seed, DbConfig::default());
         cluster.run(async {
-            let leader = cluster.up().await;
+            let leader = cluster.start_all().await;
             let (node, other) = ((leader + 1) % NODES, (leader + 2) % NODES);
             cluster.sleep_ms(300).await;
             cluster.crash(leader);
             cluster.crash(other);
             let served = async {
-                // Until the pauses between its attempts are as long as they get.
+                // Wait until the gateway's retry backoff has reached its maximum.
                 cluster.sleep_ms(4_000).await;
                 cluster.start(other).await;
-                cluster.leader(3_000).await;
+                cluster.wait_for_leader(3_000).await;
                 cluster.now_ms()
             };
-            let answered = async {
-                let db = cluster.db(node).expect("it runs");
-                let written = cluster.on(node, async move { put_again(&db, "a", "1").await }).await;
-                written.expect("it runs").expect("written");
+            let responded = async {
+                let db = cluster.db(node).expect("node is running");
+                let written = cluster.run_on(node, async move { put_with_retry(&db, "a", "1").await }).await;
+                written.expect("node is running").expect("written");
                 cluster.now_ms()
             };
-            let (served, answered) = futures_util::join!(served, answered);
-            assert!(answered < served + 35, "seed {seed}: served at {served} ms, answered at {answered}");
+            let (served, responded) = futures_util::join!(served, responded);
+            assert!(responded < served + 35, "seed {seed}: served at {served} ms, answered at {responded}");
         });
     }
 }
 
 #[test]
 fn a_killed_leaseholder_is_replaced_within_a_second() {
-    let longest = outage(true);
+    let longest = measure_outage(true);
     assert!(longest < 1_000, "for {longest} ms nothing was committed");
 }
 
 #[test]
-fn a_request_that_begins_right_behind_an_election_does_not_wait_for_the_dead() {
+fn request_right_after_an_election_does_not_wait_for_the_dead_node() {
     for seed in 0..4 {
         let cluster = Cluster::new(seed, DbConfig::default());
         cluster.run(async {
-            let leader = cluster.up().await;
+            let leader = cluster.start_all().await;
             let (one, other) = ((leader + 1) % NODES, (leader + 2) % NODES);
-            // So the lease comes some time after the election.
+            // Slow the link so that the lease is acquired some time after the election.
             let slow = Link { delay_nanos: (5_000_000, 6_000_000), ..Link::default() };
             cluster.network.set_link(id(one), id(other), slow);
             cluster.network.set_link(id(other), id(one), slow);
@@ -205,108 +219,112 @@ fn a_request_that_begins_right_behind_an_election_does_not_wait_for_the_dead() {
             cluster.crash(leader);
             let killed = cluster.now_ms();
             let follows = |(node, next): &(usize, usize)| {
-                let db = cluster.db(*node).expect("it runs");
+                let db = cluster.db(*node).expect("node is running");
                 db.store().leaseholder_hint(cairn_raft::store::FIRST_RANGE) == Some(id(*next))
             };
             let node = loop {
                 if let Some((node, _)) = [(one, other), (other, one)].into_iter().find(follows) {
                     break node;
                 }
-                assert!(cluster.now_ms() < killed + 3_000, "seed {seed}: nobody is elected");
+                assert!(cluster.now_ms() < killed + 3_000, "seed {seed}: no leader was elected");
                 cluster.sleep_ms(1).await;
             };
-            let (db, begun) = (cluster.db(node).expect("it runs"), cluster.now_ms());
-            let written = cluster.on(node, async move { put_again(&db, "a", "1").await }).await;
-            written.expect("it runs").expect("written");
-            let took = cluster.now_ms() - begun;
-            assert!(took < 300, "seed {seed}: {took} ms");
+            let (db, start_ms) = (cluster.db(node).expect("node is running"), cluster.now_ms());
+            let written = cluster.run_on(node, async move { put_with_retry(&db, "a", "1").await }).await;
+            written.expect("node is running").expect("written");
+            let elapsed = cluster.now_ms() - start_ms;
+            assert!(elapsed < 300, "seed {seed}: {elapsed} ms");
         });
     }
 }
 
 #[test]
-fn a_leaseholder_that_is_cut_off_is_replaced_within_a_second() {
-    let longest = outage(false);
+fn isolated_leaseholder_is_replaced_within_a_second() {
+    let longest = measure_outage(false);
     assert!(longest < 1_000, "for {longest} ms nothing was committed");
 }
 
 #[test]
-fn a_node_that_is_about_to_serve_keeps_requests_until_it_does() {
+fn incoming_leaseholder_holds_requests_until_it_serves() {
     use cairn_raft::store::FIRST_RANGE;
     use cairn_txn::wire::Request;
     use prost::Message;
 
     let cluster = Cluster::new(0, DbConfig::default());
     cluster.run(async {
-        let leader = cluster.up().await;
+        let leader = cluster.start_all().await;
         let next = (leader + 1) % NODES;
         cluster.sleep_ms(1_000).await;
-        // Its gateway is waited for.
+        // The new leaseholder will wait for this node's gateway during lock recovery.
         cluster.crash((leader + 2) % NODES);
-        assert!(cluster.cede(leader, next).await);
-        let (db, ceded) = (cluster.db(next).expect("it runs"), cluster.now_ms());
+        assert!(cluster.transfer_lease(leader, next).await);
+        let (db, transferred_ms) = (cluster.db(next).expect("node is running"), cluster.now_ms());
         while db.store().leaseholder_hint(FIRST_RANGE) != Some(id(next)) {
-            assert!(cluster.now_ms() < ceded + 1_000, "it is not elected");
+            assert!(cluster.now_ms() < transferred_ms + 1_000, "the transfer target was not elected");
             cluster.sleep_ms(1).await;
         }
         assert!(!db.has_lease());
-        let request = Bytes::from(Request { range: FIRST_RANGE, ..Request::default() }.encode_to_vec());
-        let asked = async move {
+        let request = Bytes::from(Request { shard_id: FIRST_RANGE, ..Request::default() }.encode_to_vec());
+        let serve_request = async move {
             db.serve(request).await;
             db.has_lease()
         };
-        assert_eq!(cluster.on(next, asked).await, Some(true));
-        let took = cluster.now_ms() - ceded;
-        assert!(took < 150, "{took} ms");
+        assert_eq!(cluster.run_on(next, serve_request).await, Some(true));
+        let elapsed = cluster.now_ms() - transferred_ms;
+        assert!(elapsed < 150, "{elapsed} ms");
     });
 }
 
 #[test]
-fn a_lease_that_is_ceded_moves_within_a_tenth_of_a_second() {
+fn lease_transfer_takes_at_most_100_ms() {
     let mut longest = 0;
     for seed in seeds(20) {
         let cluster = Cluster::new(seed, DbConfig::default());
         cluster.run(async {
-            let leader = cluster.up().await;
+            let leader = cluster.start_all().await;
             cluster.sleep_ms(1_000).await;
-            // The client is at the old leaseholder, the new one or neither.
+            // Depending on the seed, the client is on the old leaseholder, the new one or the third
+            // node.
             let (node, to) = (seed as usize % NODES, (leader + 1) % NODES);
-            let cede = async {
+            let transfer = async {
                 cluster.sleep_ms(200).await;
-                assert!(cluster.cede(leader, to).await);
+                assert!(cluster.transfer_lease(leader, to).await);
             };
-            let met = open_loop(&cluster, node, 600, cede).await;
-            assert!(met.failures.is_empty(), "seed {seed}: {:?}", met.failures);
-            println!("seed {seed}: {} ms", gap(&met));
-            longest = longest.max(gap(&met));
-            assert_eq!(cluster.leader(1).await, to);
+            let results = open_loop(&cluster, node, 600, transfer).await;
+            assert!(results.failures.is_empty(), "seed {seed}: {:?}", results.failures);
+            println!("seed {seed}: {} ms", longest_commit_gap(&results));
+            longest = longest.max(longest_commit_gap(&results));
+            assert_eq!(cluster.wait_for_leader(1).await, to);
         });
     }
     assert!(longest <= 100, "for {longest} ms nothing was committed");
 }
 
-/// Clients at every node, and everything that can happen to them, for some virtual seconds. Returns transactions that have committed, and how many have
-/// outlived a lease, as far as the nodes know that have not died since. `apart`: rows are led by different nodes.
-fn misfortune(seed: u64, faults: Faults, apart: bool) -> Result<(usize, u64), Violation> {
-    misfortune_with(seed, faults, apart, async |_| {})
+/// Runs clients on every node under random faults for 4 s of simulated time, then checks the
+/// history. With `multi_shard`, the rows are spread over several shards.
+///
+/// Returns the number of committed transactions and the number resumed after a lease change. The
+/// latter omits those counted by nodes that crashed afterwards.
+fn run_nemesis(seed: u64, faults: TestingKnobs, multi_shard: bool) -> Result<(usize, u64), Violation> {
+    run_nemesis_with(seed, faults, multi_shard, async |_| {})
 }
 
-/// The same, with something else that happens `between` two misfortunes.
-fn misfortune_with(
+/// Like [`run_nemesis`], but also runs `between` before each fault.
+fn run_nemesis_with(
     seed: u64,
-    faults: Faults,
-    apart: bool,
+    faults: TestingKnobs,
+    multi_shard: bool,
     between: impl AsyncFn(&Cluster),
 ) -> Result<(usize, u64), Violation> {
-    let rng = Seeded::new(seed ^ 0x5eed);
-    let mut weather = Weather::of(&rng);
+    let rng = SeededRng::new(seed ^ 0x5eed);
+    let mut workload = WorkloadConfig::random(&rng);
     if rng.below(2) == 0 {
-        weather.thinks_micros = 40_000;
+        workload.max_think_micros = 40_000;
     }
-    let weather = Arc::new(weather);
-    let Weather { max_buffer_bytes, max_locks, .. } = *weather;
+    let workload = Arc::new(workload);
+    let WorkloadConfig { max_buffer_bytes, max_locks, .. } = *workload;
     let parallel_commit = seed % 4 != 3;
-    let resolve_lag_micros = if apart && seed.is_multiple_of(3) { 20_000 } else { 0 };
+    let resolve_lag_micros = if multi_shard && seed.is_multiple_of(3) { 20_000 } else { 0 };
     let config = DbConfig {
         max_buffer_bytes,
         max_locks,
@@ -316,44 +334,44 @@ fn misfortune_with(
         ..DbConfig::default()
     };
     let cluster = Cluster::new(seed, config);
-    let log = Arc::new(if apart { Log::apart() } else { Log::default() });
-    let parts = if apart { vec![client::key(2), client::key(5)] } else { Vec::new() };
+    let log = Arc::new(if multi_shard { HistoryLog::multi_shard() } else { HistoryLog::default() });
+    let split_keys = if multi_shard { vec![client::key(2), client::key(5)] } else { Vec::new() };
     cluster.run(async {
-        let first = cluster.up().await;
-        for (number, at) in parts.iter().enumerate() {
-            cluster.split_apart(at, (first + 1 + number) % NODES).await;
+        let first = cluster.start_all().await;
+        for (number, at) in split_keys.iter().enumerate() {
+            cluster.split_new_shard(at, (first + 1 + number) % NODES).await;
         }
         let end = cluster.now_ms() + 4_000;
         let nanos = end * 1_000_000;
-        let clients_of = |node: usize| {
+        let start_clients = |node: usize| {
             for _ in 0..2 {
                 let client = Client {
-                    db: cluster.db(node).expect("it has just started"),
-                    rng: Arc::new(Seeded::new(rng.next_u64())),
+                    db: cluster.db(node).expect("node is running"),
+                    rng: Arc::new(SeededRng::new(rng.next_u64())),
                     runtime: Arc::new(cluster.machines[node].env.executor.runtime()),
                     log: Arc::clone(&log),
-                    weather: Arc::clone(&weather),
-                    endures: true,
+                    workload: Arc::clone(&workload),
+                    tolerates_failures: true,
                 };
                 let clock = Arc::clone(&cluster.outside.clock);
                 cluster.spawn(node, async move {
                     while clock.monotonic_nanos() < nanos {
                         let pause = Duration::from_micros(client.rng.below(40_000));
                         client.runtime.sleep(pause).await;
-                        client.one().await;
+                        client.run_one().await;
                     }
                 });
             }
         };
-        (0..NODES).for_each(clients_of);
+        (0..NODES).for_each(start_clients);
         while cluster.now_ms() < end {
             between(&cluster).await;
             cluster.sleep_ms(1 + rng.below(150)).await;
             let (one, other) = (rng.below(NODES as u64) as usize, rng.below(NODES as u64) as usize);
             match rng.below(11) {
-                10 if weather.collects => {
+                10 if workload.runs_gc => {
                     if let Some(db) = cluster.db(one) {
-                        // It is done, or not.
+                        // Garbage collection may fail, which is fine.
                         let collect =
                             async move { drop(db.collect_all_garbage(&CancelToken::default()).await) };
                         cluster.spawn(one, collect);
@@ -372,26 +390,28 @@ fn misfortune_with(
                     let link = Link { repeated_per_mille: 300, delay_nanos, ..Link::default() };
                     cluster.network.set_link(id(one), id(other), link);
                 }
-                5 => cluster.set_ahead(one, rng.below(MOST_OFF_MICROS)),
+                5 => cluster.set_clock_offset(one, rng.below(MAX_CLOCK_SKEW_MICROS)),
                 6 | 7 => cluster.network.heal(),
-                _ if apart && rng.below(3) > 0 => {
-                    let part = &parts[rng.below(parts.len() as u64) as usize];
-                    cluster.cede_key(part, other).await;
+                _ if multi_shard && rng.below(3) > 0 => {
+                    let split_key = &split_keys[rng.below(split_keys.len() as u64) as usize];
+                    cluster.transfer_lease_of(split_key, other).await;
                 }
                 _ => {
                     let leads = |node: &usize| cluster.db(*node).is_some_and(|db| db.has_lease());
                     match (0..NODES).find(leads) {
-                        // Who is cut off goes on; who gives way knows that its tenure is over.
+                        // This injected bug needs an isolated leaseholder, which keeps serving. One
+                        // that transfers its lease knows that the lease has ended.
                         Some(leader) if faults.serve_after_tenure => {
                             cluster.isolate(leader);
-                            // Its clients soon wait for commits: new ones come when another node leads.
+                            // Its clients soon block in commits, so start new ones once another
+                            // node leads.
                             cluster.sleep_ms(800).await;
                             if cluster.db(leader).is_some() {
-                                clients_of(leader);
+                                start_clients(leader);
                             }
                         }
                         Some(leader) => {
-                            cluster.cede(leader, other).await;
+                            cluster.transfer_lease(leader, other).await;
                         }
                         None => {}
                     }
@@ -401,7 +421,7 @@ fn misfortune_with(
                 if cluster.db(node).is_none() && rng.below(2) == 0 {
                     cluster.start(node).await;
                     if cluster.db(node).is_some() {
-                        clients_of(node);
+                        start_clients(node);
                     }
                 }
             }
@@ -413,30 +433,31 @@ fn misfortune_with(
                 cluster.start(node).await;
             }
         }
-        // Enough for whoever waits, and for what abandoned transactions left to do.
+        // Let all waiters time out and the cleanup of abandoned transactions finish.
         cluster.sleep_ms(16_000).await;
         for node in 0..NODES {
             let failure = cluster.db(node).and_then(|db| db.store().failure());
             assert_eq!(failure, None, "the store of node {node} has stopped");
         }
-        let leader = cluster.leader(3_000).await;
+        let leader = cluster.wait_for_leader(3_000).await;
         let engine = &*cluster.machines[leader].engine;
-        for node in (0..NODES).filter(|node| apart || *node == leader) {
-            assert_nothing_is_left(engine, &cluster.db(node).expect("it runs"));
+        for node in (0..NODES).filter(|node| multi_shard || *node == leader) {
+            assert_nothing_is_left(engine, &cluster.db(node).expect("node is running"));
         }
-        let resumed = (0..NODES).filter_map(|node| cluster.db(node)).map(|db| db.resumed_sessions()).sum();
-        judge(&log, engine, weather.collects).map(|committed| (committed, resumed))
+        let resumed = (0..NODES).filter_map(|node| cluster.db(node)).map(|db| db.resumed_txn_count()).sum();
+        check_history(&log, engine, workload.runs_gc).map(|committed| (committed, resumed))
     })
 }
 
-/// Committed transactions of some seeds, and how many have outlived a lease, of each seed as much as is wanted on average.
-fn search(suite: u64, apart: bool) -> (u64, u64) {
-    let (mut committed, mut resumed, seeds) = (0, 0, seeds(suite));
+/// Runs the nemesis test over many seeds. Returns the average number of committed transactions per
+/// seed, and of resumed transactions per five seeds.
+fn run_seeds(default_seeds: u64, multi_shard: bool) -> (u64, u64) {
+    let (mut committed, mut resumed, seeds) = (0, 0, seeds(default_seeds));
     for seed in seeds.clone() {
-        match catch_unwind(AssertUnwindSafe(|| misfortune(seed, Faults::default(), apart))) {
-            Ok(Ok((count, went_on))) => {
+        match catch_unwind(AssertUnwindSafe(|| run_nemesis(seed, TestingKnobs::default(), multi_shard))) {
+            Ok(Ok((count, resumed_count))) => {
                 committed += count as u64;
-                resumed += went_on;
+                resumed += resumed_count;
             }
             Ok(Err(violation)) => panic!("seed {seed}: {violation}"),
             Err(_) => panic!("seed {seed} panicked"),
@@ -448,49 +469,49 @@ fn search(suite: u64, apart: bool) -> (u64, u64) {
 }
 
 #[test]
-fn transactions_are_strictly_serializable_whatever_happens() {
-    let (committed, resumed) = search(30, false);
+fn transactions_are_strictly_serializable_under_faults() {
+    let (committed, resumed) = run_seeds(30, false);
     assert!(
         committed >= 50 && resumed >= 1,
-        "only {committed} committed a seed, and {resumed} in five outlived a lease"
+        "only {committed} commits per seed and {resumed} resumed transactions per five seeds"
     );
 }
 
 #[test]
-fn transactions_over_crews_are_serializable_whatever_happens() {
-    let (committed, _) = search(30, true);
-    assert!(committed >= 30, "only {committed} committed a seed");
+fn multi_shard_transactions_are_serializable_under_faults() {
+    let (committed, _) = run_seeds(30, true);
+    assert!(committed >= 30, "only {committed} commits per seed");
 }
 
-/// Whether a planted fault shows.
-fn is_found(faults: Faults, apart: bool) -> bool {
+/// Returns true if some seed exposes the injected bug.
+fn is_detected(faults: TestingKnobs, multi_shard: bool) -> bool {
     let fails = |seed: &u64| {
-        !matches!(catch_unwind(AssertUnwindSafe(|| misfortune(*seed, faults, apart))), Ok(Ok(_)))
+        !matches!(catch_unwind(AssertUnwindSafe(|| run_nemesis(*seed, faults, multi_shard))), Ok(Ok(_)))
     };
-    // Mostly one in ten does.
+    // Typically about one seed in ten does.
     let found = (0..150).find(fails);
     println!("{faults:?}: found in {found:?}");
     found.is_some()
 }
 
 #[test]
-fn finds_what_is_planted() {
+fn detects_injected_bugs() {
     for faults in [
-        Faults { serve_after_tenure: true, ..Faults::default() },
-        Faults { own_snapshots: true, ..Faults::default() },
-        Faults { no_validation: true, ..Faults::default() },
+        TestingKnobs { serve_after_tenure: true, ..TestingKnobs::default() },
+        TestingKnobs { own_snapshots: true, ..TestingKnobs::default() },
+        TestingKnobs { no_validation: true, ..TestingKnobs::default() },
     ] {
-        assert!(is_found(faults, false), "{faults:?} was not noticed");
+        assert!(is_detected(faults, false), "{faults:?} was not detected");
     }
 }
 
 #[test]
-fn finds_what_is_planted_between_crews() {
+fn detects_injected_multi_shard_bugs() {
     for faults in [
-        Faults { no_refresh: true, ..Faults::default() },
-        Faults { abort_unasked: true, ..Faults::default() },
-        Faults { commit_unasked: true, ..Faults::default() },
+        TestingKnobs { no_refresh: true, ..TestingKnobs::default() },
+        TestingKnobs { abort_unasked: true, ..TestingKnobs::default() },
+        TestingKnobs { commit_unasked: true, ..TestingKnobs::default() },
     ] {
-        assert!(is_found(faults, true), "{faults:?} was not noticed");
+        assert!(is_detected(faults, true), "{faults:?} was not detected");
     }
 }

@@ -1,5 +1,5 @@
-//! A commit over several ranges is there as a whole or not at all, wherever the node crashes, and is there if it was
-//! acknowledged.
+//! Crash tests of multi-range commits on a single node. Wherever the node crashes, a commit is
+//! atomic, and it is durable if it was acknowledged.
 
 use std::cell::Cell;
 
@@ -8,21 +8,22 @@ use cairn_kv::sim::Machine;
 use cairn_raft::{Store, StoreConfig};
 use cairn_txn::{Db, DbConfig, TxnOptions};
 
-/// Keys of three ranges.
+/// Keys that span three ranges.
 const KEYS: [&[u8]; 4] = [b"a", b"b", b"m", b"z"];
 
 async fn open(machine: &Machine) -> std::sync::Arc<Db> {
-    let store = Store::open(machine.env.seams(), machine.traced_engine(), StoreConfig::default());
+    let store = Store::open(machine.env.env(), machine.traced_engine(), StoreConfig::default());
     Db::open(store.await.expect("the store opens"), DbConfig::default()).await.expect("the database opens")
 }
 
-/// Crashes at an operation of the disk or engine after the ranges were split.
+/// Splits the ranges, runs commits, crashes at the given disk or engine operation, and checks the
+/// recovered state.
 fn crash_at(operation: u32) {
     let machine = Machine::new(u64::from(operation) + 1);
     machine.env.block_on(async {
         let db = open(&machine).await;
         for at in [&b"g"[..], b"p"] {
-            db.split(&Bytes::from_static(at)).await.expect("it is alone");
+            db.split(&Bytes::from_static(at)).await.expect("split succeeds");
         }
         db.store().flush().await.expect("flushed");
     });
@@ -35,8 +36,8 @@ fn crash_at(operation: u32) {
             for key in KEYS {
                 txn.put(Bytes::from_static(key), Bytes::from(vec![number])).await.expect("buffered");
             }
-            txn.commit().await.expect("committed, or nobody hears of it");
-            // Whoever was answered after the power had failed was not.
+            txn.commit().await.expect("the commit succeeds unless the node crashes");
+            // A response produced after the power failure does not count as acknowledged.
             if machine.env.executor.is_powered() {
                 acknowledged.set(number);
             }
@@ -56,7 +57,7 @@ fn crash_at(operation: u32) {
 }
 
 #[test]
-fn a_commit_over_ranges_is_whole_wherever_a_crash_comes() {
+fn multi_range_commit_is_atomic_across_crashes() {
     for operation in 0..80 {
         crash_at(operation);
     }

@@ -1,12 +1,13 @@
-//! The tests of behaviour once more, with a gateway on a node that does not have the lease
-//! (`support/mod.rs` looks at this file's name), and those that only such a gateway needs.
+//! Reruns the transaction tests and golden scripts through a gateway on a node that does not hold
+//! the lease, and adds tests specific to remote gateways. `support/mod.rs` selects this mode by the
+//! name of this test crate.
 
-// Those files are tests of their own, too, each with its own `support`.
+// These files are also test crates of their own, so each includes its own `support` module.
 #![allow(clippy::duplicate_mod)]
 
+#[path = "remote/rpc_faults.rs"]
+mod rpc_faults;
 #[path = "scripts.rs"]
 mod scripts;
-#[path = "remote/sessions.rs"]
-mod sessions;
 #[path = "transactions.rs"]
 mod transactions;

@@ -1,5 +1,8 @@
-//! Runs `tests/scripts`: transactions step by step over a store in memory. A transaction that waits
-//! says so, and its answer is printed by `await`. `UPDATE_GOLDENFILES=1` rewrites the scripts.
+//! Runs the golden scripts in `tests/scripts`, which interleave transactions step by step on an
+//! in-memory store.
+//!
+//! A command that blocks prints `waits`, and a later `await` prints its result. Set
+//! `UPDATE_GOLDENFILES=1` to rewrite the expected output.
 
 #[path = "support/mod.rs"]
 mod support;
@@ -12,18 +15,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::engine::Cf;
-use cairn_kv::seam::Runtime;
+use cairn_kv::env::Runtime;
 use cairn_kv::version::escape;
 use cairn_kv::{Timestamp, local_keys, mvcc};
 use cairn_txn::{
     CancelToken, Db, DbConfig, Isolation, LockStrength, Savepoint, Scan, Txn, TxnError, TxnOptions,
 };
 use goldenscript::{Command, Context, Runner};
-use support::{Tasks, World};
+use support::{TestRuntime, World};
 use tokio::sync::mpsc;
 
-/// What a transaction is told to do.
-enum Order {
+/// A script operation for one transaction.
+enum TxnOp {
     Statement,
     Restart,
     Get(String),
@@ -38,35 +41,35 @@ enum Order {
     RollBack,
 }
 
-/// A transaction with a task of its own, so that it can wait while the script goes on.
+/// A transaction that runs in its own task, so that it can block while the script continues.
 struct Actor {
-    orders: mpsc::UnboundedSender<Order>,
-    answer: Arc<Mutex<Option<String>>>,
+    ops: mpsc::UnboundedSender<TxnOp>,
+    output: Arc<Mutex<Option<String>>>,
     cancel: cairn_txn::CancelToken,
 }
 
-async fn obey(
+async fn execute(
     txn: &mut Txn,
     savepoints: &mut BTreeMap<String, Savepoint>,
-    order: Order,
+    op: TxnOp,
 ) -> Result<String, TxnError> {
     let text = |value: Option<Bytes>| value.map_or("none".into(), |value| escape(&value));
-    Ok(match order {
-        Order::Statement => {
+    Ok(match op {
+        TxnOp::Statement => {
             txn.begin_statement().await?;
             String::new()
         }
-        Order::Restart => {
+        TxnOp::Restart => {
             txn.restart_statement().await?;
             "restarted".into()
         }
-        Order::Get(key) => text(txn.get(key.as_bytes()).await?),
-        Order::GetForUpdate(key) => text(txn.get_for_update(key.as_bytes()).await?),
-        Order::LockShared(key) => {
+        TxnOp::Get(key) => text(txn.get(key.as_bytes()).await?),
+        TxnOp::GetForUpdate(key) => text(txn.get_for_update(key.as_bytes()).await?),
+        TxnOp::LockShared(key) => {
             txn.lock_row(key.as_bytes(), LockStrength::Share).await?;
             "locked".into()
         }
-        Order::Scan(start, end, reverse) => {
+        TxnOp::Scan(start, end, reverse) => {
             let mut span = Scan { start: start.into(), end: end.into(), reverse };
             let mut rows = Vec::new();
             loop {
@@ -82,36 +85,36 @@ async fn obey(
             }
             rows.join(" ")
         }
-        Order::Put(key, value) => {
+        TxnOp::Put(key, value) => {
             txn.put(key.into(), value.into()).await?;
-            txn.step();
+            txn.advance_command();
             String::new()
         }
-        Order::Delete(key) => {
+        TxnOp::Delete(key) => {
             txn.delete(key.into()).await?;
-            txn.step();
+            txn.advance_command();
             String::new()
         }
-        Order::Savepoint(name) => {
+        TxnOp::Savepoint(name) => {
             savepoints.insert(name, txn.savepoint());
             String::new()
         }
-        Order::RollBackTo(name) => {
+        TxnOp::RollBackTo(name) => {
             txn.rollback_to(savepoints[&name]).await?;
             String::new()
         }
-        Order::Commit => {
+        TxnOp::Commit => {
             txn.commit().await?;
             "committed".into()
         }
-        Order::RollBack => {
+        TxnOp::RollBack => {
             txn.rollback().await;
             "rolled back".into()
         }
     })
 }
 
-fn tell(result: Result<String, TxnError>) -> String {
+fn format_result(result: Result<String, TxnError>) -> String {
     match result {
         Ok(text) => text,
         Err(TxnError::Retry { reason, key, .. }) => {
@@ -136,9 +139,9 @@ impl Script {
         Arc::clone(self.db.as_ref().expect("open until the script ends"))
     }
 
-    /// Runs everything until it has ended or waits.
-    fn settle(&self) {
-        let runtime = Tasks(Arc::clone(&self.world.executor));
+    /// Runs all tasks until they finish or block.
+    fn run_until_idle(&self) {
+        let runtime = TestRuntime(Arc::clone(&self.world.executor));
         self.world.executor.run(async move {
             for _ in 0..300 {
                 runtime.yield_now().await;
@@ -146,44 +149,44 @@ impl Script {
         });
     }
 
-    fn order(&mut self, name: &str, order: Order) -> Result<String, Box<dyn Error>> {
+    fn send_op(&mut self, name: &str, op: TxnOp) -> Result<String, Box<dyn Error>> {
         let actor = self.actors.get(name).ok_or("no such transaction")?;
-        actor.orders.send(order).map_err(|_| "it has ended")?;
-        self.settle();
-        self.answer(name)
+        actor.ops.send(op).map_err(|_| "it has ended")?;
+        self.run_until_idle();
+        self.take_output(name)
     }
 
-    fn answer(&mut self, name: &str) -> Result<String, Box<dyn Error>> {
+    fn take_output(&mut self, name: &str) -> Result<String, Box<dyn Error>> {
         let actor = self.actors.get(name).ok_or("no such transaction")?;
-        let answer = actor.answer.lock().expect("not poisoned").take();
-        Ok(answer.unwrap_or_else(|| "waits".into()))
+        let output = actor.output.lock().expect("not poisoned").take();
+        Ok(output.unwrap_or_else(|| "waits".into()))
     }
 
     fn begin(&mut self, name: String, options: TxnOptions) {
-        let (orders, mut received) = mpsc::unbounded_channel();
-        let answer = Arc::new(Mutex::new(None));
-        let (slot, db) = (Arc::clone(&answer), self.db());
+        let (ops, mut received) = mpsc::unbounded_channel();
+        let output = Arc::new(Mutex::new(None));
+        let (slot, db) = (Arc::clone(&output), self.db());
         let cancel = options.cancel.clone();
         let task = async move {
             let mut txn = db.begin(options);
             let mut savepoints = BTreeMap::new();
-            while let Some(order) = received.recv().await {
-                let ends = matches!(order, Order::Commit | Order::RollBack);
-                let text = tell(obey(&mut txn, &mut savepoints, order).await);
+            while let Some(op) = received.recv().await {
+                let ends = matches!(op, TxnOp::Commit | TxnOp::RollBack);
+                let text = format_result(execute(&mut txn, &mut savepoints, op).await);
                 *slot.lock().expect("not poisoned") = Some(text);
                 if ends {
                     return;
                 }
             }
         };
-        Tasks(Arc::clone(&self.world.executor)).spawn("transaction", Box::pin(task));
-        self.actors.insert(name, Actor { orders, answer, cancel });
+        TestRuntime(Arc::clone(&self.world.executor)).spawn("transaction", Box::pin(task));
+        self.actors.insert(name, Actor { ops, output, cancel });
     }
 
-    /// Locks in memory, intents, records.
+    /// Formats the in-memory locks, the intents and the transaction records.
     fn dump(&self) -> Result<String, Box<dyn Error>> {
         let mut out = String::new();
-        for line in self.world.line.server().describe_locks().lines() {
+        for line in self.world.rpc.leaseholder().describe_locks().lines() {
             writeln!(out, "lock {line}")?;
         }
         let mut iter = self.world.engine.iter(Cf::Lock, b"", b"")?;
@@ -203,7 +206,7 @@ impl Script {
             out.push('\n');
             iter.next();
         }
-        let prefix = local_keys::txn_records();
+        let prefix = local_keys::txn_record_prefix();
         let mut iter =
             self.world.engine.iter(Cf::Local, &prefix, &cairn_kv::encoding::prefix_end(&prefix))?;
         iter.seek_to_first();
@@ -226,7 +229,7 @@ impl Runner for Script {
         let lock_timeout = args.take_key("lock_timeout");
         let mut next = || args.next_pos().map(str::to_owned);
         let out = match command.name.as_str() {
-            // open [bytes of the buffer]: a restart, too
+            // open [BUFFER_BYTES]: opens or restarts the database.
             "open" => {
                 self.actors.clear();
                 self.db = None;
@@ -238,7 +241,7 @@ impl Runner for Script {
             }
             // begin NAME [isolation=L] [as_of=TIME] [lock_timeout=MS]
             "begin" => {
-                let name = next().ok_or("a name")?;
+                let name = next().ok_or("missing name")?;
                 let isolation = match isolation {
                     Some("read_committed") => Isolation::ReadCommitted,
                     Some("repeatable_read") => Isolation::RepeatableRead,
@@ -259,7 +262,7 @@ impl Runner for Script {
             "now" => {
                 let db = self.db();
                 let now = self.world.executor.run(async move { db.now().await })?;
-                self.times.insert(next().ok_or("a name")?, now);
+                self.times.insert(next().ok_or("missing name")?, now);
                 String::new()
             }
             "gc" => {
@@ -271,50 +274,50 @@ impl Runner for Script {
             }
             "sleep" => {
                 let ms: u64 = next().ok_or("milliseconds")?.parse()?;
-                let runtime = Tasks(Arc::clone(&self.world.executor));
+                let runtime = TestRuntime(Arc::clone(&self.world.executor));
                 self.world.executor.run(async move { runtime.sleep(Duration::from_millis(ms)).await });
-                self.settle();
+                self.run_until_idle();
                 String::new()
             }
-            // split KEY...: ranges begin with these keys from now on.
+            // split KEY...: splits ranges at these keys.
             "split" => {
                 while let Some(key) = next() {
-                    let db = self.world.line.server();
+                    let db = self.world.rpc.leaseholder();
                     self.world.executor.run(async move { db.split(&Bytes::from(key)).await })?;
                 }
                 String::new()
             }
             "dump" => self.dump()?,
-            // t1 ORDER …
+            // t1 OPERATION ...
             name => {
                 let name = name.to_owned();
-                let mut need = || next().ok_or("an argument is missing");
-                let order = match need()?.as_str() {
+                let mut required_arg = || next().ok_or("an argument is missing");
+                let op = match required_arg()?.as_str() {
                     "await" => {
-                        self.settle();
-                        return self.answer(&name);
+                        self.run_until_idle();
+                        return self.take_output(&name);
                     }
                     "cancel" => {
                         self.actors[&name].cancel.cancel();
-                        self.settle();
-                        return self.answer(&name);
+                        self.run_until_idle();
+                        return self.take_output(&name);
                     }
-                    "statement" => Order::Statement,
-                    "restart" => Order::Restart,
-                    "get" => Order::Get(need()?),
-                    "get_for_update" => Order::GetForUpdate(need()?),
-                    "lock_shared" => Order::LockShared(need()?),
-                    "scan" => Order::Scan(need()?, need()?, false),
-                    "scan_reverse" => Order::Scan(need()?, need()?, true),
-                    "put" => Order::Put(need()?, need()?),
-                    "delete" => Order::Delete(need()?),
-                    "savepoint" => Order::Savepoint(need()?),
-                    "rollback_to" => Order::RollBackTo(need()?),
-                    "commit" => Order::Commit,
-                    "rollback" => Order::RollBack,
-                    other => return Err(format!("unknown order {other}").into()),
+                    "statement" => TxnOp::Statement,
+                    "restart" => TxnOp::Restart,
+                    "get" => TxnOp::Get(required_arg()?),
+                    "get_for_update" => TxnOp::GetForUpdate(required_arg()?),
+                    "lock_shared" => TxnOp::LockShared(required_arg()?),
+                    "scan" => TxnOp::Scan(required_arg()?, required_arg()?, false),
+                    "scan_reverse" => TxnOp::Scan(required_arg()?, required_arg()?, true),
+                    "put" => TxnOp::Put(required_arg()?, required_arg()?),
+                    "delete" => TxnOp::Delete(required_arg()?),
+                    "savepoint" => TxnOp::Savepoint(required_arg()?),
+                    "rollback_to" => TxnOp::RollBackTo(required_arg()?),
+                    "commit" => TxnOp::Commit,
+                    "rollback" => TxnOp::RollBack,
+                    other => return Err(format!("unknown operation {other}").into()),
                 };
-                self.order(&name, order)?
+                self.send_op(&name, op)?
             }
         };
         Ok(out)
@@ -365,6 +368,6 @@ fn ranges() {
 }
 
 #[test]
-fn past() {
+fn historical_reads() {
     run("past");
 }

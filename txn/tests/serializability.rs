@@ -1,11 +1,13 @@
-//! Concurrent transactions drawn from a seed are strictly serializable: a random search for
-//! anomalies, over points, ranges, inserts, deletes, locking reads, savepoints, intents, canceled
-//! and abandoned transactions, reads in the past and garbage collection.
+//! A randomized search for violations of strict serializability. The workload covers point reads,
+//! scans, inserts, deletes, locking reads, savepoints, intents, canceled and abandoned
+//! transactions, historical reads and garbage collection.
 //!
-//! The clients' gateway is on the leaseholder's node, on another one, or on both; on the way between
-//! them requests and answers are lost, late and doubled. That it can find an anomaly is shown by switching
-//! off refresh, timestamp cache and validation.
-//! `CAIRN_SEEDS=5000` searches longer than the suite does, `CAIRN_FIRST_SEED` elsewhere.
+//! Clients use a gateway on the leaseholder's node, on another node, or both. Messages between the
+//! nodes are lost, delayed and duplicated. Injected bugs, such as disabling refresh, the timestamp
+//! cache or validation, show that the search can find anomalies.
+//!
+//! Set `CAIRN_SEEDS=5000` to search more seeds than the default, and `CAIRN_FIRST_SEED` to start at
+//! another seed.
 
 #[path = "support/client.rs"]
 mod client;
@@ -17,90 +19,91 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_kv::seam::{Rng, Runtime};
-use cairn_txn::{CancelToken, Db, DbConfig, Faults};
-use client::{Client, Log, Weather, assert_nothing_is_left, judge, seeds};
+use cairn_kv::env::{Rng, Runtime};
+use cairn_txn::{CancelToken, Db, DbConfig, TestingKnobs};
+use client::{Client, HistoryLog, WorkloadConfig, assert_nothing_is_left, check_history, seeds};
 use history::Violation;
-use support::{Executor, Seeded, Tasks, World};
+use support::{Executor, SeededRng, TestRuntime, World};
 
 const CLIENTS: u64 = 5;
 
-/// Where the clients are.
+/// The location of the clients' gateways.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Place {
-    /// At the leaseholder's node.
+enum Placement {
+    /// On the leaseholder's node.
     Local,
-    /// At another node.
+    /// On another node.
     Remote,
-    /// Some here, some there.
+    /// On both nodes.
     Mixed,
 }
 
-/// Runs one seed; returns how many transactions committed.
-fn run(seed: u64, place: Place, faults: Faults) -> Result<usize, Violation> {
+/// Runs one seed and returns the number of committed transactions.
+fn run(seed: u64, placement: Placement, faults: TestingKnobs) -> Result<usize, Violation> {
     let world = World::new(seed);
-    let rng = Seeded::new(seed ^ 0x5eed);
-    let weather = Arc::new(Weather::of(&rng));
-    let Weather { max_buffer_bytes, max_locks, .. } = *weather;
-    // Others, above all those of another node, seldom come between a commit and the end of its resolution by themselves.
+    let rng = SeededRng::new(seed ^ 0x5eed);
+    let workload = Arc::new(WorkloadConfig::random(&rng));
+    let WorkloadConfig { max_buffer_bytes, max_locks, .. } = *workload;
+    // Without a lag, other transactions, especially remote ones, rarely run between a commit and
+    // the end of its intent resolution.
     let resolve_lag_micros = if seed.is_multiple_of(4) { 2_000 } else { 0 };
     let config = DbConfig {
         max_buffer_bytes,
         max_locks,
         resolve_lag_micros,
-        // There are few keys.
-        gap_keys: 1,
-        gap_lag_micros: 0,
+        // The workload has few keys, so cache even the shortest tombstone spans.
+        tombstone_span_min_keys: 1,
+        tombstone_span_lag_micros: 0,
         faults,
         ..DbConfig::default()
     };
     let db = world.open(config.clone());
-    let remote = (place != Place::Local).then(|| {
+    let remote = (placement != Placement::Local).then(|| {
         let world = world.clone();
         let executor = Arc::clone(&world.executor);
         executor.run(async move { world.open_gateway(2, config).await })
     });
-    world.line.set_bad(weather.bad_messages);
-    let log = Arc::new(Log::default());
-    let runtime = Arc::new(Tasks(Arc::clone(&world.executor)));
+    world.rpc.set_fault_percent(workload.rpc_fault_percent);
+    let log = Arc::new(HistoryLog::default());
+    let runtime = Arc::new(TestRuntime(Arc::clone(&world.executor)));
     let clients: Vec<Client> = (0..CLIENTS)
         .map(|number| Client {
             db: match &remote {
-                Some(remote) if place == Place::Remote || number % 2 == 0 => Arc::clone(remote),
+                Some(remote) if placement == Placement::Remote || number % 2 == 0 => Arc::clone(remote),
                 _ => Arc::clone(&db),
             },
-            rng: Arc::new(Seeded::new(rng.next_u64())),
+            rng: Arc::new(SeededRng::new(rng.next_u64())),
             runtime: Arc::clone(&runtime) as Arc<dyn Runtime>,
             log: Arc::clone(&log),
-            weather: Arc::clone(&weather),
-            endures: false,
+            workload: Arc::clone(&workload),
+            tolerates_failures: false,
         })
         .collect();
     let splits = rng.below(2) == 0;
     if splits {
         let (db, middle) = (Arc::clone(&db), client::key(client::ROWS / 2));
-        world.executor.run(async move { db.split(&middle).await }).expect("it is alone");
+        world.executor.run(async move { db.split(&middle).await }).expect("split succeeds");
     }
     if splits {
         let (db, runtime) = (Arc::clone(&db), Arc::clone(&runtime));
-        let rng = Seeded::new(rng.next_u64());
+        let rng = SeededRng::new(rng.next_u64());
         let split = async move {
             for _ in 0..4 {
                 runtime.sleep(Duration::from_micros(rng.below(3_000))).await;
-                db.split(&client::key(rng.below(client::ROWS.into()) as u32)).await.expect("it is alone");
+                db.split(&client::key(rng.below(client::ROWS.into()) as u32)).await.expect("split succeeds");
             }
         };
-        Tasks(Arc::clone(&world.executor)).spawn("splits", Box::pin(split));
+        TestRuntime(Arc::clone(&world.executor)).spawn("splits", Box::pin(split));
     }
-    // Whoever collects garbage is on either node.
+    // Run garbage collection from either node.
     let collector = remote.as_ref().filter(|_| rng.below(2) == 0).unwrap_or(&db);
-    world.executor.run(drive(clients, Arc::clone(&world.executor), Arc::clone(collector), weather.collects));
+    world.executor.run(drive(clients, Arc::clone(&world.executor), Arc::clone(collector), workload.runs_gc));
     assert_nothing_is_left(&*world.engine, &db);
-    judge(&log, &*world.engine, weather.collects)
+    check_history(&log, &*world.engine, workload.runs_gc)
 }
 
 async fn drive(clients: Vec<Client>, executor: Arc<Executor>, db: Arc<Db>, collects: bool) {
-    let runtime = Tasks(executor);
+    let runtime = TestRuntime(executor);
     let waiting: Vec<_> = clients
         .into_iter()
         .map(|client| {
@@ -119,15 +122,15 @@ async fn drive(clients: Vec<Client>, executor: Arc<Executor>, db: Arc<Db>, colle
         }
         done.await.expect("a client ends");
     }
-    // Enough for what abandoned transactions left to do.
+    // Let the cleanup of abandoned transactions finish.
     runtime.sleep(Duration::from_secs(5)).await;
 }
 
-fn search(place: Place, suite: u64) {
+fn run_seeds(placement: Placement, default_seeds: u64) {
     let mut committed = 0;
-    let seeds = seeds(suite);
+    let seeds = seeds(default_seeds);
     for seed in seeds.clone() {
-        let result = catch_unwind(AssertUnwindSafe(|| run(seed, place, Faults::default())));
+        let result = catch_unwind(AssertUnwindSafe(|| run(seed, placement, TestingKnobs::default())));
         match result {
             Ok(Ok(count)) => committed += count,
             Ok(Err(violation)) => panic!("seed {seed}: {violation}"),
@@ -140,105 +143,146 @@ fn search(place: Place, suite: u64) {
 
 #[test]
 fn random_transactions_are_strictly_serializable() {
-    search(Place::Local, 400);
+    run_seeds(Placement::Local, 400);
 }
 
 #[test]
-fn random_transactions_of_another_node_are_strictly_serializable() {
-    search(Place::Remote, 300);
+fn remote_transactions_are_strictly_serializable() {
+    run_seeds(Placement::Remote, 300);
 }
 
 #[test]
-fn random_transactions_of_two_nodes_are_strictly_serializable() {
-    search(Place::Mixed, 300);
+fn mixed_local_and_remote_transactions_are_strictly_serializable() {
+    run_seeds(Placement::Mixed, 300);
 }
 
-/// Seeds in which a planted fault has to show.
-const SEEDS_TO_FIND: u64 = 1_000;
+/// The number of seeds within which an injected bug must be detected.
+const MAX_DETECTION_SEEDS: u64 = 1_000;
 
-/// What a planted fault has to show.
+/// The kind of failure that counts as detecting an injected bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Sign {
-    /// A circle of dependencies.
-    Circle,
-    /// That, or rows that no order of the transactions explains, or an assertion.
+enum Symptom {
+    /// A dependency cycle or a stale read.
+    Cycle,
+    /// Additionally, a read that no serial order explains, or a panic.
     Any,
 }
 
-/// Searches until a planted fault has shown three times. The rarest does so in one seed of a hundred.
-fn finds(places: &[Place], sign: Sign, faults: Faults) {
-    for place in places {
-        let mut shown = 0;
-        let took = (1..=SEEDS_TO_FIND).find(|seed| {
-            let shows = match catch_unwind(AssertUnwindSafe(|| run(*seed, *place, faults))) {
+/// Asserts that three seeds expose the injected bug. The rarest bug shows in about 1% of seeds.
+fn assert_detected(placements: &[Placement], symptom: Symptom, faults: TestingKnobs) {
+    for placement in placements {
+        let mut detections = 0;
+        let last_seed = (1..=MAX_DETECTION_SEEDS).find(|seed| {
+            let detected = match catch_unwind(AssertUnwindSafe(|| run(*seed, *placement, faults))) {
                 Ok(Ok(_)) => false,
                 Ok(Err(Violation::Cycle(_) | Violation::Stale(_))) => true,
-                Ok(Err(Violation::Read(_))) | Err(_) => sign == Sign::Any,
+                Ok(Err(Violation::Read(_))) | Err(_) => symptom == Symptom::Any,
             };
-            shown += u32::from(shows);
-            shown == 3
+            detections += u32::from(detected);
+            detections == 3
         });
-        println!("{place:?}: shown {shown} times, the last in seed {took:?}");
-        assert!(took.is_some(), "{place:?}: shown {shown} times in {SEEDS_TO_FIND} seeds");
+        println!("{placement:?}: detected {detections} times, the last in seed {last_seed:?}");
+        assert!(
+            last_seed.is_some(),
+            "{placement:?}: detected {detections} times in {MAX_DETECTION_SEEDS} seeds"
+        );
     }
 }
 
-const EVERYWHERE: &[Place] = &[Place::Local, Place::Remote, Place::Mixed];
+const ALL_PLACEMENTS: &[Placement] = &[Placement::Local, Placement::Remote, Placement::Mixed];
 
 #[test]
-fn finds_that_reads_are_not_refreshed() {
-    finds(EVERYWHERE, Sign::Circle, Faults { no_refresh: true, ..Faults::default() });
+fn detects_missing_refresh() {
+    assert_detected(
+        ALL_PLACEMENTS,
+        Symptom::Cycle,
+        TestingKnobs { no_refresh: true, ..TestingKnobs::default() },
+    );
 }
 
 #[test]
-fn finds_that_last_writes_are_forgotten() {
-    finds(EVERYWHERE, Sign::Circle, Faults { forget_writes: true, ..Faults::default() });
+fn detects_forgotten_last_writes() {
+    assert_detected(
+        ALL_PLACEMENTS,
+        Symptom::Cycle,
+        TestingKnobs { forget_writes: true, ..TestingKnobs::default() },
+    );
 }
 
 #[test]
-fn finds_that_reads_are_not_recorded() {
-    finds(EVERYWHERE, Sign::Circle, Faults { no_timestamp_cache: true, ..Faults::default() });
+fn detects_missing_timestamp_cache() {
+    assert_detected(
+        ALL_PLACEMENTS,
+        Symptom::Cycle,
+        TestingKnobs { no_timestamp_cache: true, ..TestingKnobs::default() },
+    );
 }
 
 #[test]
-fn finds_that_writes_are_not_validated() {
-    finds(EVERYWHERE, Sign::Circle, Faults { no_validation: true, ..Faults::default() });
+fn detects_missing_write_validation() {
+    assert_detected(
+        ALL_PLACEMENTS,
+        Symptom::Cycle,
+        TestingKnobs { no_validation: true, ..TestingKnobs::default() },
+    );
 }
 
 #[test]
-fn finds_that_what_is_not_resolved_is_not_read() {
-    finds(EVERYWHERE, Sign::Any, Faults { blind_to_unresolved: true, ..Faults::default() });
+fn detects_ignored_unresolved_intents() {
+    assert_detected(
+        ALL_PLACEMENTS,
+        Symptom::Any,
+        TestingKnobs { blind_to_unresolved: true, ..TestingKnobs::default() },
+    );
 }
 
 #[test]
-fn finds_that_gaps_are_not_told_of_writes() {
-    finds(EVERYWHERE, Sign::Any, Faults { deaf_gaps: true, ..Faults::default() });
+fn detects_stale_tombstone_span_cache() {
+    assert_detected(
+        ALL_PLACEMENTS,
+        Symptom::Any,
+        TestingKnobs { deaf_gaps: true, ..TestingKnobs::default() },
+    );
 }
 
 #[test]
-fn finds_that_commits_over_ranges_are_halves() {
-    finds(&[Place::Local], Sign::Any, Faults { half_commits: true, ..Faults::default() });
+fn detects_partial_multi_range_commits() {
+    assert_detected(
+        &[Placement::Local],
+        Symptom::Any,
+        TestingKnobs { half_commits: true, ..TestingKnobs::default() },
+    );
 }
 
 #[test]
-fn finds_that_a_split_forgets_reads() {
-    finds(&[Place::Local], Sign::Circle, Faults { forget_reads_at_split: true, ..Faults::default() });
+fn detects_reads_forgotten_at_a_split() {
+    assert_detected(
+        &[Placement::Local],
+        Symptom::Cycle,
+        TestingKnobs { forget_reads_at_split: true, ..TestingKnobs::default() },
+    );
 }
 
 #[test]
-fn finds_that_released_reads_are_forgotten() {
-    finds(EVERYWHERE, Sign::Circle, Faults { forget_released: true, ..Faults::default() });
+fn detects_reads_forgotten_at_lock_release() {
+    assert_detected(
+        ALL_PLACEMENTS,
+        Symptom::Cycle,
+        TestingKnobs { forget_released: true, ..TestingKnobs::default() },
+    );
 }
 
-/// The writer's node has died before it could answer, so that it stands last in the history.
+/// Tests the history checker. The writer's node died before it could respond, so the writer comes
+/// last in the history.
 #[test]
-fn who_has_read_a_version_may_commit_at_its_timestamp_and_not_before() {
-    use history::{Committed, Contents, Event, Predicate};
+fn reader_may_commit_at_but_not_before_the_version_it_read() {
+    use history::{CommittedTxn, Contents, Event, Predicate};
     let write = |row, version| Event::Write { row, contents: Some(Contents { version, attribute: 0 }) };
-    let at = |commit_ts, events| Committed { name: String::new(), began: 0, ended: None, commit_ts, events };
+    let at =
+        |commit_ts, events| CommittedTxn { name: String::new(), began: 0, ended: None, commit_ts, events };
     let read = Event::Read { row: 1, predicate: Predicate::Exists, found: Some(1) };
-    for (commit_ts, is_right) in [(7, true), (6, false)] {
+    for (commit_ts, is_valid) in [(7, true), (6, false)] {
         let both = [at(commit_ts, vec![read.clone(), write(2, 2)]), at(7, vec![write(1, 1)])];
-        assert_eq!(history::check(&Default::default(), &both).is_ok(), is_right, "at {commit_ts}");
+        assert_eq!(history::check(&Default::default(), &both).is_ok(), is_valid, "at {commit_ts}");
     }
 }

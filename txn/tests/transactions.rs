@@ -1,4 +1,8 @@
-//! Behaviour of transactions over a real store in memory.
+//! Tests of the transaction API on a real store with an in-memory engine: visibility, isolation
+//! levels, locks, savepoints, large transactions, historical reads, garbage collection and foreign
+//! key checks.
+//!
+//! `remote.rs` runs the same tests through a remote gateway.
 
 #[path = "transactions/queue.rs"]
 mod queue;
@@ -9,11 +13,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_kv::effects::Load;
+use cairn_kv::effects::BulkLoad;
 use cairn_kv::engine::Cf;
 use cairn_kv::{mvcc, thresholds};
 use cairn_txn::{
-    CancelToken, Db, DbConfig, Faults, Isolation, LockStrength, Scan, Txn, TxnError, TxnOptions,
+    CancelToken, Db, DbConfig, Isolation, LockStrength, Scan, TestingKnobs, Txn, TxnError, TxnOptions,
 };
 use support::World;
 
@@ -38,7 +42,7 @@ async fn get(txn: &mut Txn, key: &str) -> Option<String> {
     value.map(|value| String::from_utf8(value.to_vec()).expect("text"))
 }
 
-/// All of a span, chunk by chunk of at most `limit` rows.
+/// Scans a whole span in chunks of at most `limit` rows, and formats the result.
 async fn scan(txn: &mut Txn, start: &str, end: &str, reverse: bool, limit: usize) -> String {
     let mut span = Scan { start: bytes(start), end: bytes(end), reverse };
     let mut text = String::new();
@@ -65,7 +69,7 @@ async fn set(db: &Arc<Db>, rows: &[(&str, &str)]) {
     txn.commit().await.expect("commit");
 }
 
-fn small() -> DbConfig {
+fn small_buffer_config() -> DbConfig {
     DbConfig { max_buffer_bytes: 256, ..DbConfig::default() }
 }
 
@@ -95,9 +99,10 @@ fn writes_are_seen_after_the_commit_and_survive_a_restart() {
     });
 }
 
-/// The client that commits has its answer before that: who reads or writes the same keys next waits.
+/// The committing client is acknowledged before the post-commit work is done. Later readers and
+/// writers of the same keys wait for that work.
 #[test]
-fn what_is_certain_is_seen_once_the_rest_of_the_commit_is_done() {
+fn acknowledged_commit_is_visible_after_post_commit_work() {
     let world = World::new(2);
     let db = world.open(DbConfig::default());
     world.executor.run(async move {
@@ -105,9 +110,9 @@ fn what_is_certain_is_seen_once_the_rest_of_the_commit_is_done() {
             let mut writer = begin(&db);
             writer.lock(&bytes("k"), LockStrength::Exclusive).await.expect("free");
             put(&mut writer, "k", value).await;
-            let rest = writer.commit_first().await.expect("commit");
-            // A leaseholder elsewhere has seen to all before it answers.
-            assert_eq!(rest.is_none(), support::IS_REMOTE);
+            let post_commit = writer.commit_with_early_ack().await.expect("commit");
+            // A remote leaseholder finishes the whole commit before it responds.
+            assert_eq!(post_commit.is_none(), support::IS_REMOTE);
             drop(writer);
             let (mut reader, mut next) = (begin(&db), begin(&db));
             let read = get(&mut reader, "k");
@@ -115,15 +120,15 @@ fn what_is_certain_is_seen_once_the_rest_of_the_commit_is_done() {
                 let key = bytes("k");
                 next.get_for_update(&key).await.expect("granted")
             };
-            let rest = async {
-                match (value, rest) {
-                    // Whoever has it may be gone: then it is done all the same.
-                    ("2", rest) => drop(rest),
-                    (_, Some(rest)) => rest.await,
+            let post_commit = async {
+                match (value, post_commit) {
+                    // The work must complete even if its owner drops it.
+                    ("2", post_commit) => drop(post_commit),
+                    (_, Some(post_commit)) => post_commit.await,
                     (_, None) => {}
                 }
             };
-            let (read, locked, ()) = futures_util::future::join3(read, locked, rest).await;
+            let (read, locked, ()) = futures_util::future::join3(read, locked, post_commit).await;
             assert_eq!(read.as_deref(), Some(value));
             assert_eq!(locked, Some(bytes(value)));
         }
@@ -131,7 +136,7 @@ fn what_is_certain_is_seen_once_the_rest_of_the_commit_is_done() {
 }
 
 #[test]
-fn statements_see_what_came_before_them_and_savepoints_take_back() {
+fn statements_see_earlier_writes_and_savepoints_undo_them() {
     for config in [DbConfig::default(), DbConfig { max_buffer_bytes: 1, ..DbConfig::default() }] {
         let world = World::new(2);
         let db = world.open(config);
@@ -149,13 +154,13 @@ fn statements_see_what_came_before_them_and_savepoints_take_back() {
             txn.delete(bytes("b")).await.expect("delete");
             put(&mut txn, "a", "2").await;
             put(&mut txn, "e", "2").await;
-            txn.step();
+            txn.advance_command();
             for limit in [1, 2, 100] {
                 assert_eq!(scan(&mut txn, "a", "z", false, limit).await, "a=2 c=1 d=0 e=2 f=0 ");
                 assert_eq!(scan(&mut txn, "a", "z", true, limit).await, "f=0 e=2 d=0 c=1 a=2 ");
                 assert_eq!(scan(&mut txn, "b", "e", true, limit).await, "d=0 c=1 ");
             }
-            txn.rollback_to(savepoint).await.expect("goes back");
+            txn.rollback_to(savepoint).await.expect("rollback to savepoint");
             txn.begin_statement().await.expect("begin");
             assert_eq!(scan(&mut txn, "a", "z", false, 100).await, "a=1 b=0 c=1 d=0 f=0 ");
             put(&mut txn, "f", "3").await;
@@ -166,7 +171,7 @@ fn statements_see_what_came_before_them_and_savepoints_take_back() {
 }
 
 #[test]
-fn a_view_stays_where_its_statement_read() {
+fn read_view_keeps_the_snapshot_of_its_statement() {
     for max_buffer_bytes in [DbConfig::default().max_buffer_bytes, 1] {
         for isolation in [Isolation::Serializable, Isolation::RepeatableRead, Isolation::ReadCommitted] {
             let world = World::new(3);
@@ -188,11 +193,11 @@ fn a_view_stays_where_its_statement_read() {
                     db.collect_all_garbage(&CancelToken::default()).await.expect("collect");
                 }
                 for _ in 0..2 {
-                    let left = txn.enter(view);
+                    let left = txn.enter_view(view);
                     assert_eq!(scan(&mut txn, "a", "d", false, 1).await, "a=1 b=0 c=0 ");
                     assert_eq!(scan(&mut txn, "a", "d", true, 2).await, "c=0 b=0 a=1 ");
                     assert_eq!(get(&mut txn, "b").await.as_deref(), Some("0"));
-                    txn.leave(left);
+                    txn.leave_view(left);
                     txn.begin_statement().await.expect("begin");
                     let now = scan(&mut txn, "a", "d", false, 100).await;
                     let c = if isolation == Isolation::ReadCommitted { "other" } else { "0" };
@@ -200,7 +205,7 @@ fn a_view_stays_where_its_statement_read() {
                     let savepoint = txn.savepoint();
                     txn.begin_statement().await.expect("begin");
                     put(&mut txn, "a", "3").await;
-                    txn.rollback_to(savepoint).await.expect("goes back");
+                    txn.rollback_to(savepoint).await.expect("rollback to savepoint");
                 }
                 txn.commit().await.expect("commit");
                 let after = scan(&mut begin(&db), "a", "d", false, 100).await;
@@ -211,7 +216,7 @@ fn a_view_stays_where_its_statement_read() {
 }
 
 #[test]
-fn a_lost_update_is_refused_at_every_level_but_read_committed() {
+fn lost_update_is_rejected_above_read_committed() {
     for isolation in [Isolation::Serializable, Isolation::RepeatableRead] {
         let world = World::new(3);
         let db = world.open(DbConfig::default());
@@ -231,7 +236,7 @@ fn a_lost_update_is_refused_at_every_level_but_read_committed() {
 }
 
 #[test]
-fn write_skew_is_refused() {
+fn write_skew_is_rejected() {
     let world = World::new(4);
     let db = world.open(DbConfig::default());
     world.executor.run(async move {
@@ -247,21 +252,22 @@ fn write_skew_is_refused() {
     });
 }
 
-/// A read that finds the past of a key that was written since its snapshot: no later timestamp can
-/// make it true, however quiet the key has been since the read itself.
+/// A read that returns an old version of a key written since the snapshot is not valid at any later
+/// timestamp, even if the key has not changed since the read.
 #[test]
 fn a_read_below_a_newer_version_cannot_be_refreshed() {
     let world = World::new(4);
     let db = world.open(DbConfig::default());
     world.executor.run(async move {
-        for way in 0..3 {
+        for variant in 0..3 {
             set(&db, &[("a", "0"), ("b", "0"), ("c", "0")]).await;
             let mut txn = begin(&db);
             assert_eq!(get(&mut txn, "a").await.as_deref(), Some("0"));
             set(&db, &[("b", "1")]).await;
             assert_eq!(get(&mut txn, "b").await.as_deref(), Some("0"), "its snapshot is older");
-            let result = match way {
-                // Lost update, under the lock and blind; write skew, with somebody who has seen the one and not the other.
+            let result = match variant {
+                // Case 0: lost update with a locking read. Case 1: lost update with a blind write.
+                // Case 2: write skew, where another reader sees one write but not the other.
                 0 => txn.get_for_update(b"b").await.map(|_| ()),
                 1 => {
                     put(&mut txn, "b", "lost").await;
@@ -273,7 +279,7 @@ fn a_read_below_a_newer_version_cannot_be_refreshed() {
                     txn.commit().await.map(|_| ())
                 }
             };
-            assert!(matches!(result, Err(TxnError::Retry { .. })), "way {way}: {result:?}");
+            assert!(matches!(result, Err(TxnError::Retry { .. })), "way {variant}: {result:?}");
         }
     });
 }
@@ -288,18 +294,19 @@ fn a_locking_read_moves_the_snapshot_or_asks_for_a_retry() {
         txn.begin_statement().await.expect("begin");
         get(&mut txn, "b").await;
         set(&db, &[("a", "1")]).await;
-        // Nothing that it read has changed: the snapshot moves.
+        // Nothing that the transaction read has changed, so the snapshot advances.
         assert_eq!(txn.get_for_update(b"a").await.expect("moves").as_deref(), Some(&b"1"[..]));
         txn.begin_statement().await.expect("begin");
         get(&mut txn, "c").await;
         set(&db, &[("c", "1"), ("d", "1")]).await;
-        // The statement read c, which has changed: it restarts and then sees it.
+        // This statement read `c`, which has changed. After a statement restart it sees the new
+        // value.
         assert!(matches!(txn.get_for_update(b"d").await, Err(TxnError::Retry { .. })));
         txn.restart_statement().await.expect("earlier statements still hold");
         assert_eq!(get(&mut txn, "c").await.as_deref(), Some("1"));
         assert!(txn.get_for_update(b"d").await.expect("now").is_some());
         set(&db, &[("b", "1"), ("e", "1")]).await;
-        // An earlier statement read b: only a replay of the transaction helps.
+        // An earlier statement read `b`, so only a retry of the whole transaction helps.
         assert!(matches!(txn.get_for_update(b"e").await, Err(TxnError::Retry { .. })));
         assert!(txn.restart_statement().await.is_err());
         txn.rollback().await;
@@ -326,37 +333,37 @@ fn a_locking_read_moves_the_snapshot_or_asks_for_a_retry() {
 fn locks_queue_time_out_and_break_deadlocks() {
     let world = World::new(6);
     let db = world.open(DbConfig::default());
-    let line = Arc::clone(&world.line);
+    let rpc = Arc::clone(&world.rpc);
     let executor = Arc::clone(&world.executor);
     world.executor.run(async move {
         let mut first = db.begin(options(Isolation::Serializable, 1));
         first.get_for_update(b"a").await.expect("free");
-        let mut hasty = db.begin(TxnOptions {
+        let mut impatient = db.begin(TxnOptions {
             lock_timeout: Some(Duration::from_millis(5)),
             session: 2,
             ..TxnOptions::default()
         });
-        assert!(matches!(hasty.get_for_update(b"a").await, Err(TxnError::LockTimeout)));
-        hasty.rollback().await;
+        assert!(matches!(impatient.get_for_update(b"a").await, Err(TxnError::LockTimeout)));
+        impatient.rollback().await;
 
         let (sender, receiver) = tokio::sync::oneshot::channel();
         let other = Arc::clone(&db);
-        let runtime = support::Tasks(executor);
+        let runtime = support::TestRuntime(executor);
         let task = async move {
             let mut second = other.begin(options(Isolation::Serializable, 3));
             second.get_for_update(b"b").await.expect("free");
-            // Waits for the first.
+            // Waits for `first`.
             let result = second.get_for_update(b"a").await;
             assert_eq!(result.expect("granted").as_deref(), Some(&b"1"[..]));
             second.rollback().await;
             sender.send(()).expect("awaited");
         };
-        use cairn_kv::seam::Runtime;
+        use cairn_kv::env::Runtime;
         runtime.spawn("second", Box::pin(task));
-        while !line.server().describe_locks().contains("<-") {
+        while !rpc.leaseholder().describe_locks().contains("<-") {
             runtime.yield_now().await;
         }
-        assert_eq!(line.server().describe_locks(), "a: 1=X <- 3=X\nb: 3=X\n");
+        assert_eq!(rpc.leaseholder().describe_locks(), "a: 1=X <- 3=X\nb: 3=X\n");
         let Err(TxnError::Deadlock { cycle }) = first.get_for_update(b"b").await else {
             panic!("a deadlock")
         };
@@ -367,42 +374,43 @@ fn locks_queue_time_out_and_break_deadlocks() {
         );
         put(&mut first, "a", "1").await;
         first.commit().await.expect("commit");
-        receiver.await.expect("the second goes on");
-        assert_eq!(line.server().describe_locks(), "");
+        receiver.await.expect("the second transaction continues");
+        assert_eq!(rpc.leaseholder().describe_locks(), "");
     });
 }
 
-/// A session's transaction waits for a lock that another session holds beside its own transaction, which waits in turn.
+/// Each of two sessions holds a lock in one transaction and waits for the other session's lock in a
+/// second transaction.
 #[test]
-fn transactions_of_one_session_are_one_in_a_circle() {
+fn deadlock_detection_treats_a_session_as_one_waiter() {
     let world = World::new(11);
     let db = world.open(DbConfig::default());
-    let line = Arc::clone(&world.line);
+    let rpc = Arc::clone(&world.rpc);
     let executor = Arc::clone(&world.executor);
     world.executor.run(async move {
         let begin = |db: &Arc<Db>, session| db.begin(options(Isolation::Serializable, session));
-        let mut beside_first = begin(&db, 1);
-        beside_first.lock(b"a", LockStrength::Exclusive).await.expect("free");
-        let (other, runtime) = (Arc::clone(&db), support::Tasks(executor));
+        let mut first_holder = begin(&db, 1);
+        first_holder.lock(b"a", LockStrength::Exclusive).await.expect("free");
+        let (other, runtime) = (Arc::clone(&db), support::TestRuntime(executor));
         let (sender, receiver) = tokio::sync::oneshot::channel();
         let task = async move {
-            let mut beside_second = begin(&other, 2);
-            beside_second.lock(b"b", LockStrength::Exclusive).await.expect("free");
+            let mut second_holder = begin(&other, 2);
+            second_holder.lock(b"b", LockStrength::Exclusive).await.expect("free");
             begin(&other, 2).lock(b"a", LockStrength::Share).await.expect("granted in the end");
             sender.send(()).expect("awaited");
         };
-        use cairn_kv::seam::Runtime;
+        use cairn_kv::env::Runtime;
         runtime.spawn("second", Box::pin(task));
-        while !line.server().describe_locks().contains("a: 1=X <-") {
+        while !rpc.leaseholder().describe_locks().contains("a: 1=X <-") {
             runtime.yield_now().await;
         }
         let mut first = begin(&db, 1);
         let outcome = first.lock(b"b", LockStrength::Exclusive).await;
         assert!(matches!(outcome, Err(TxnError::Deadlock { .. })), "{outcome:?}");
-        assert!(!begin(&db, 3).try_lock(b"b", LockStrength::Share).await.expect("an answer"));
-        assert!(!beside_first.has_lost_locks());
-        beside_first.unlock(b"a", Some(LockStrength::Share)).await.expect("let go");
-        receiver.await.expect("the second goes on");
+        assert!(!begin(&db, 3).try_lock(b"b", LockStrength::Share).await.expect("request succeeds"));
+        assert!(!first_holder.has_lost_locks());
+        first_holder.unlock(b"a", Some(LockStrength::Share)).await.expect("unlock");
+        receiver.await.expect("the second transaction continues");
     });
 }
 
@@ -410,8 +418,8 @@ fn transactions_of_one_session_are_one_in_a_circle() {
 fn a_commit_that_is_canceled_rolls_back() {
     for flushed in [false, true] {
         let world = World::new(9);
-        let db = world.open(if flushed { small() } else { DbConfig::default() });
-        let line = Arc::clone(&world.line);
+        let db = world.open(if flushed { small_buffer_config() } else { DbConfig::default() });
+        let rpc = Arc::clone(&world.rpc);
         world.executor.run(async move {
             let options = TxnOptions::default();
             let cancel = options.cancel.clone();
@@ -422,7 +430,11 @@ fn a_commit_that_is_canceled_rolls_back() {
             }
             cancel.cancel();
             assert!(matches!(txn.commit().await, Err(TxnError::Canceled)));
-            assert_eq!(line.server().describe_locks(), "", "the locks are released while the handle lives");
+            assert_eq!(
+                rpc.leaseholder().describe_locks(),
+                "",
+                "the locks are released while the handle lives"
+            );
             let mut other = begin(&db);
             assert_eq!(other.get_for_update(b"k000").await.expect("free"), None);
             other.rollback().await;
@@ -435,19 +447,19 @@ fn a_commit_that_is_canceled_rolls_back() {
 fn shared_locks_coexist_and_dropping_releases() {
     let world = World::new(7);
     let db = world.open(DbConfig::default());
-    let line = Arc::clone(&world.line);
+    let rpc = Arc::clone(&world.rpc);
     world.executor.run(async move {
         let mut first = db.begin(options(Isolation::Serializable, 1));
         let mut second = db.begin(options(Isolation::Serializable, 2));
         first.lock(b"t", LockStrength::Share).await.expect("shared");
         second.lock(b"t", LockStrength::Share).await.expect("shared");
-        assert_eq!(line.server().describe_locks(), "t: 1=S 2=S\n");
+        assert_eq!(rpc.leaseholder().describe_locks(), "t: 1=S 2=S\n");
         drop(first);
         second.lock(b"t", LockStrength::Exclusive).await.expect("upgrade");
-        assert_eq!(line.server().describe_locks(), "t: 2=X\n");
+        assert_eq!(rpc.leaseholder().describe_locks(), "t: 2=X\n");
         drop(second);
-        // From another node it takes a moment.
-        while !line.server().describe_locks().is_empty() {
+        // With a remote gateway, the release is asynchronous.
+        while !rpc.leaseholder().describe_locks().is_empty() {
             db.store().env().runtime.yield_now().await;
         }
     });
@@ -456,8 +468,8 @@ fn shared_locks_coexist_and_dropping_releases() {
 #[test]
 fn large_transactions_commit_abort_and_are_recovered() {
     let world = World::new(8);
-    let db = world.open(small());
-    let line = Arc::clone(&world.line);
+    let db = world.open(small_buffer_config());
+    let rpc = Arc::clone(&world.rpc);
     let executor = Arc::clone(&world.executor);
     let value = "v".repeat(100);
     let expected: String = (0..50).map(|number| format!("k{number:03}={value} ")).collect();
@@ -469,16 +481,19 @@ fn large_transactions_commit_abort_and_are_recovered() {
             assert!(txn.get_for_update(key.as_bytes()).await.expect("free").is_none());
             put(&mut txn, &key, &large).await;
         }
-        txn.step();
-        assert!(line.server().describe_locks().lines().count() < 10, "flushed keys need no lock in memory");
+        txn.advance_command();
+        assert!(
+            rpc.leaseholder().describe_locks().lines().count() < 10,
+            "flushed keys need no lock in memory"
+        );
         assert_eq!(scan(&mut txn, "k", "l", false, 7).await, all);
         let mut reader = begin(&db);
-        assert_eq!(scan(&mut reader, "k", "l", false, 100).await, "", "readers pass");
+        assert_eq!(scan(&mut reader, "k", "l", false, 100).await, "", "intents do not block readers");
         // A writer of a flushed key waits.
         let (other, value) = (Arc::clone(&db), large.clone());
         let (sender, receiver) = tokio::sync::oneshot::channel();
-        use cairn_kv::seam::Runtime;
-        let runtime = support::Tasks(executor);
+        use cairn_kv::env::Runtime;
+        let runtime = support::TestRuntime(executor);
         runtime.spawn(
             "writer",
             Box::pin(async move {
@@ -492,12 +507,12 @@ fn large_transactions_commit_abort_and_are_recovered() {
             runtime.yield_now().await;
         }
         assert!(
-            line.server().describe_locks().contains("k000: 0=X <- 0=X"),
+            rpc.leaseholder().describe_locks().contains("k000: 0=X <- 0=X"),
             "{}",
-            line.server().describe_locks()
+            rpc.leaseholder().describe_locks()
         );
         txn.commit().await.expect("commit");
-        receiver.await.expect("the writer goes on");
+        receiver.await.expect("the writer continues");
         assert_eq!(scan(&mut begin(&db), "k", "l", true, 100).await.len(), all.len());
         assert_eq!(scan(&mut reader, "k", "l", false, 100).await, "", "its snapshot is older");
         let mut aborted = begin(&db);
@@ -505,22 +520,22 @@ fn large_transactions_commit_abort_and_are_recovered() {
             aborted.delete(bytes(&format!("k{number:03}"))).await.expect("delete");
         }
         aborted.rollback().await;
-        assert_eq!(line.server().describe_locks(), "");
-        // Left behind: the node stops before it ends.
+        assert_eq!(rpc.leaseholder().describe_locks(), "");
+        // Abandon a transaction, as if the node stopped before it ended.
         let mut left = begin(&db);
         for number in 0..20 {
             left.delete(bytes(&format!("k{number:03}"))).await.expect("delete");
         }
         std::mem::forget(left);
     });
-    let db = world.open(small());
+    let db = world.open(small_buffer_config());
     world.executor.run(async move {
         assert_eq!(scan(&mut begin(&db), "k", "l", false, 100).await, expected);
     });
 }
 
 #[test]
-fn reads_in_the_past_are_stable_until_they_are_collected() {
+fn historical_reads_are_stable_until_gc() {
     let world = World::new(9);
     let db = world.open(DbConfig::default());
     world.executor.run(async move {
@@ -545,7 +560,7 @@ fn reads_in_the_past_are_stable_until_they_are_collected() {
 }
 
 #[test]
-fn a_statement_that_begins_anew_stays_in_the_past() {
+fn restarted_historical_statement_keeps_its_timestamp() {
     for isolation in [Isolation::Serializable, Isolation::RepeatableRead, Isolation::ReadCommitted] {
         let world = World::new(9);
         let db = world.open(DbConfig::default());
@@ -555,7 +570,7 @@ fn a_statement_that_begins_anew_stays_in_the_past() {
             set(&db, &[("a", "2")]).await;
             let mut txn = db.begin(TxnOptions { as_of: Some(past), ..options(isolation, 1) });
             assert_eq!(scan(&mut txn, "a", "z", false, 10).await, "a=1 ");
-            txn.restart_statement().await.expect("the past does not change");
+            txn.restart_statement().await.expect("a historical read cannot conflict");
             assert_eq!(scan(&mut txn, "a", "z", false, 10).await, "a=1 ", "{isolation:?}");
             drop(txn);
             db.collect_all_garbage(&CancelToken::default()).await.expect("collect");
@@ -565,7 +580,7 @@ fn a_statement_that_begins_anew_stays_in_the_past() {
 }
 
 #[test]
-fn a_cursor_in_the_past_whose_function_has_statements_leaves_nothing_pinned() {
+fn historical_cursor_with_nested_statements_unpins_its_snapshot() {
     let world = World::new(9);
     let db = world.open(DbConfig::default());
     world.executor.run(async move {
@@ -574,11 +589,11 @@ fn a_cursor_in_the_past_whose_function_has_statements_leaves_nothing_pinned() {
         set(&db, &[("a", "2")]).await;
         let mut txn = db.begin(TxnOptions { as_of: Some(past), ..options(Isolation::ReadCommitted, 1) });
         let view = txn.view().await.expect("view");
-        let left = txn.enter(view);
+        let left = txn.enter_view(view);
         assert_eq!(scan(&mut txn, "a", "z", false, 10).await, "a=1 ");
-        let around = txn.enter_statement(false);
-        txn.leave_statement(around);
-        txn.leave(left);
+        let outer = txn.enter_statement(false);
+        txn.leave_statement(outer);
+        txn.leave_view(left);
         assert_eq!(scan(&mut txn, "a", "z", false, 10).await, "a=1 ");
         drop(txn);
         db.collect_all_garbage(&CancelToken::default()).await.expect("collect");
@@ -587,16 +602,16 @@ fn a_cursor_in_the_past_whose_function_has_statements_leaves_nothing_pinned() {
 }
 
 #[test]
-fn what_was_seen_under_a_lock_is_not_collected_when_the_snapshot_moves() {
+fn value_read_under_a_lock_survives_gc_when_the_snapshot_advances() {
     for isolation in [Isolation::Serializable, Isolation::ReadCommitted] {
         let world = World::new(10);
-        let db = world.open(small());
+        let db = world.open(small_buffer_config());
         world.executor.run(async move {
             let mut txn = db.begin(options(isolation, 1));
             txn.begin_statement().await.expect("begin");
             assert_eq!(txn.get_for_update(b"b").await.expect("free"), None);
             put(&mut txn, "b", "1").await;
-            // Large enough to leave no stamp as it was.
+            // This commit is large enough to change every slot version.
             let value = "v".repeat(200);
             set(&db, &[("c", &value), ("d", &value), ("e", &value)]).await;
             txn.begin_statement().await.expect("begin");
@@ -608,7 +623,7 @@ fn what_was_seen_under_a_lock_is_not_collected_when_the_snapshot_moves() {
 }
 
 #[test]
-fn a_locking_read_knows_of_a_deletion_whose_tombstone_is_collected() {
+fn locking_read_detects_a_deletion_after_tombstone_gc() {
     let world = World::new(11);
     let db = world.open(DbConfig::default());
     world.executor.run(async move {
@@ -619,7 +634,10 @@ fn a_locking_read_knows_of_a_deletion_whose_tombstone_is_collected() {
         other.delete(bytes("a")).await.expect("delete");
         other.commit().await.expect("commit");
         db.collect_all_garbage(&CancelToken::default()).await.expect("collect");
-        assert!(matches!(txn.get_for_update(b"a").await, Err(TxnError::Retry { .. })), "it has read it");
+        assert!(
+            matches!(txn.get_for_update(b"a").await, Err(TxnError::Retry { .. })),
+            "the transaction read the deleted key"
+        );
     });
 }
 
@@ -636,12 +654,12 @@ fn a_locking_read_whose_intent_is_rolled_back_still_counts_as_read() {
         let savepoint = reader.savepoint();
         assert_eq!(reader.get_for_update(b"a").await.expect("free").as_deref(), Some(&b"0"[..]));
         put(&mut reader, "a", "1").await;
-        // Flushes a, whose lock in memory goes.
+        // This flushes `a` as an intent and releases its in-memory lock.
         put(&mut reader, "c", "1").await;
-        reader.rollback_to(savepoint).await.expect("goes back");
+        reader.rollback_to(savepoint).await.expect("rollback to savepoint");
         put(&mut reader, "b", "1").await;
         reader.commit().await.expect("commit");
-        // Each has read what the other writes.
+        // Each transaction has read a key that the other writes.
         assert!(writer.get_for_update(b"a").await.expect("free").is_some());
         put(&mut writer, "a", "2").await;
         assert_eq!(get(&mut writer, "b").await.as_deref(), Some("0"), "its snapshot is older");
@@ -650,11 +668,11 @@ fn a_locking_read_whose_intent_is_rolled_back_still_counts_as_read() {
 }
 
 #[test]
-fn going_back_to_a_savepoint_lets_go_of_what_was_locked_since() {
+fn rollback_to_savepoint_releases_later_row_locks() {
     for isolation in [Isolation::ReadCommitted, Isolation::RepeatableRead, Isolation::Serializable] {
         let world = World::new(16);
         let db = world.open(DbConfig::default());
-        let line = Arc::clone(&world.line);
+        let rpc = Arc::clone(&world.rpc);
         let executor = Arc::clone(&world.executor);
         world.executor.run(async move {
             set(&db, &[("a", "0"), ("b", "0"), ("c", "0")]).await;
@@ -665,7 +683,7 @@ fn going_back_to_a_savepoint_lets_go_of_what_was_locked_since() {
             txn.lock_row(b"b", LockStrength::Share).await.expect("free");
             let savepoint = txn.savepoint();
             txn.begin_statement().await.expect("begin");
-            txn.lock(b"t", LockStrength::Exclusive).await.expect("an object, which stays locked");
+            txn.lock(b"t", LockStrength::Exclusive).await.expect("an object lock, which is kept");
             for key in ["a", "b", "c"] {
                 txn.get_for_update(key.as_bytes()).await.expect("free");
                 put(&mut txn, key, "taken back").await;
@@ -679,24 +697,24 @@ fn going_back_to_a_savepoint_lets_go_of_what_was_locked_since() {
                 second.commit().await.expect("commit");
                 sender.send(()).expect("awaited");
             };
-            use cairn_kv::seam::Runtime;
-            let runtime = support::Tasks(executor);
+            use cairn_kv::env::Runtime;
+            let runtime = support::TestRuntime(executor);
             runtime.spawn("second", Box::pin(task));
-            while !line.server().describe_locks().contains("c: 1=X <- 2=X") {
+            while !rpc.leaseholder().describe_locks().contains("c: 1=X <- 2=X") {
                 runtime.yield_now().await;
             }
-            txn.rollback_to(savepoint).await.expect("goes back");
-            done.await.expect("the second goes on");
-            assert_eq!(line.server().describe_locks(), "a: 1=X\nb: 1=S\nt: 1=X\n");
+            txn.rollback_to(savepoint).await.expect("rollback to savepoint");
+            done.await.expect("the second transaction continues");
+            assert_eq!(rpc.leaseholder().describe_locks(), "a: 1=X\nb: 1=S\nt: 1=X\n");
             txn.commit().await.expect("it has written nothing that others have seen");
-            assert_eq!(line.server().describe_locks(), "");
+            assert_eq!(rpc.leaseholder().describe_locks(), "");
             assert_eq!(scan(&mut begin(&db), "a", "z", false, 10).await, "a=1 b=0 c=2 ");
         });
     }
 }
 
 #[test]
-fn a_snapshot_that_moves_inside_of_a_statement_does_not_go_back() {
+fn snapshot_advanced_in_a_nested_statement_does_not_move_back() {
     let world = World::new(31);
     let db = world.open(DbConfig::default());
     world.executor.run(async move {
@@ -705,24 +723,25 @@ fn a_snapshot_that_moves_inside_of_a_statement_does_not_go_back() {
         txn.begin_statement().await.expect("begin");
         txn.read_ts().await.expect("a snapshot");
         set(&db, &[("a", "1"), ("b", "1")]).await;
-        let around = txn.enter_statement(false);
+        let outer = txn.enter_statement(false);
         txn.begin_statement().await.expect("begin");
         let view = txn.view().await.expect("a view");
-        let left = txn.enter(view);
+        let left = txn.enter_view(view);
         assert_eq!(txn.get_for_update(b"a").await.expect("free").as_deref(), Some(&b"1"[..]));
-        txn.leave(left);
-        assert_eq!(get(&mut txn, "b").await.as_deref(), Some("1"), "it was written with the other");
-        txn.leave_statement(around);
+        txn.leave_view(left);
+        assert_eq!(get(&mut txn, "b").await.as_deref(), Some("1"), "b was committed together with a");
+        txn.leave_statement(outer);
         txn.commit().await.expect("commit");
     });
 }
 
-/// Two transactions see, each under a lock that it gives back, what the other one changes.
+/// Two transactions each read, under a lock that they then release, a key that the other one
+/// writes.
 #[test]
-fn what_was_seen_under_a_lock_that_went_counts_as_read() {
+fn read_under_a_released_lock_still_counts_as_read() {
     for forget_released in [false, true] {
         let world = World::new(17);
-        let faults = Faults { forget_released, ..Faults::default() };
+        let faults = TestingKnobs { forget_released, ..TestingKnobs::default() };
         let db = world.open(DbConfig { faults, ..DbConfig::default() });
         world.executor.run(async move {
             set(&db, &[("a", "0"), ("b", "0")]).await;
@@ -734,7 +753,7 @@ fn what_was_seen_under_a_lock_that_went_counts_as_read() {
                     txn.get_for_update(sees.as_bytes()).await.expect("free").as_deref(),
                     Some(&b"0"[..])
                 );
-                txn.rollback_to(savepoint).await.expect("goes back");
+                txn.rollback_to(savepoint).await.expect("rollback to savepoint");
             }
             let [first, second] = &mut both;
             put(first, "b", "1").await;
@@ -746,30 +765,30 @@ fn what_was_seen_under_a_lock_that_went_counts_as_read() {
     }
 }
 
-/// What a transaction has written as intents it writes again, all in one statement that still sees the old values: with
-/// these they do not fit the commands that the new ones would.
+/// A transaction overwrites its own intents in one statement that still sees the old values. The
+/// intents must keep both values, so they no longer fit in commands sized for the new values alone.
 #[test]
-fn what_is_large_can_be_written_again_and_again() {
+fn large_intents_can_be_rewritten_repeatedly() {
     let world = World::new(18);
     let db = world.open(DbConfig::default());
     world.executor.run(async move {
-        let value = |turn: u32, row: u32| format!("{turn} {row} {}", "v".repeat(100 << 10));
+        let value = |round: u32, row: u32| format!("{round} {row} {}", "v".repeat(100 << 10));
         let mut txn = begin(&db);
         let savepoint = txn.savepoint();
-        for turn in 0..5 {
+        for round in 0..5 {
             txn.begin_statement().await.expect("begin");
             for row in 0..60 {
                 let key = format!("k{row:02}");
-                let before = (turn > 0).then(|| value(turn - 1, row));
+                let before = (round > 0).then(|| value(round - 1, row));
                 assert_eq!(txn.get_for_update(key.as_bytes()).await.expect("free"), before.map(Bytes::from));
-                put(&mut txn, &key, &value(turn, row)).await;
+                put(&mut txn, &key, &value(round, row)).await;
             }
-            if turn == 2 {
-                txn.rollback_to(savepoint).await.expect("goes back");
+            if round == 2 {
+                txn.rollback_to(savepoint).await.expect("rollback to savepoint");
                 txn.begin_statement().await.expect("begin");
                 assert_eq!(get(&mut txn, "k07").await, None);
                 for row in 0..60 {
-                    put(&mut txn, &format!("k{row:02}"), &value(turn, row)).await;
+                    put(&mut txn, &format!("k{row:02}"), &value(round, row)).await;
                 }
             }
         }
@@ -778,14 +797,14 @@ fn what_is_large_can_be_written_again_and_again() {
     });
 }
 
-/// A transaction that locks very many rows keeps few of the locks in memory. They exclude others all the same, and what was
-/// seen under them stays true.
+/// A transaction that locks many rows keeps only a few locks in memory. The other locks must still
+/// exclude other transactions and protect the values read under them.
 #[test]
-fn locks_that_are_too_many_for_memory_hold() {
+fn locks_beyond_the_memory_limit_still_hold() {
     for isolation in [Isolation::ReadCommitted, Isolation::RepeatableRead, Isolation::Serializable] {
         let world = World::new(19);
         let db = world.open(DbConfig { max_locks: 10, ..DbConfig::default() });
-        let line = Arc::clone(&world.line);
+        let rpc = Arc::clone(&world.rpc);
         let executor = Arc::clone(&world.executor);
         world.executor.run(async move {
             set(&db, &[("k003", "0"), ("k077", "0")]).await;
@@ -793,7 +812,7 @@ fn locks_that_are_too_many_for_memory_hold() {
             txn.begin_statement().await.expect("begin");
             for row in 0..100 {
                 txn.get_for_update(format!("k{row:03}").as_bytes()).await.expect("free");
-                assert!(line.server().describe_locks().lines().count() <= 10);
+                assert!(rpc.leaseholder().describe_locks().lines().count() <= 10);
             }
             assert_eq!(txn.get_for_update(b"k003").await.expect("still").as_deref(), Some(&b"0"[..]));
             let (sender, done) = tokio::sync::oneshot::channel();
@@ -804,18 +823,18 @@ fn locks_that_are_too_many_for_memory_hold() {
                 second.rollback().await;
                 sender.send(found).expect("awaited");
             };
-            use cairn_kv::seam::Runtime;
-            let runtime = support::Tasks(executor);
+            use cairn_kv::env::Runtime;
+            let runtime = support::TestRuntime(executor);
             runtime.spawn("second", Box::pin(task));
-            while !line.server().describe_locks().contains("k077: 1=X <- 2=X") {
+            while !rpc.leaseholder().describe_locks().contains("k077: 1=X <- 2=X") {
                 runtime.yield_now().await;
             }
             put(&mut txn, "k077", "1").await;
             txn.commit().await.expect("commit");
-            assert_eq!(done.await.expect("the second goes on").as_deref(), Some(&b"1"[..]));
+            assert_eq!(done.await.expect("the second transaction continues").as_deref(), Some(&b"1"[..]));
             runtime.sleep(Duration::from_secs(1)).await;
             assert_eq!(scan(&mut begin(&db), "k", "l", false, 200).await, "k003=0 k077=1 ");
-            assert_eq!(line.server().describe_locks(), "");
+            assert_eq!(rpc.leaseholder().describe_locks(), "");
         });
     }
 }
@@ -825,7 +844,7 @@ fn a_blind_write_that_waited_keeps_no_lock() {
     for config in [DbConfig::default(), DbConfig { max_buffer_bytes: 1, ..DbConfig::default() }] {
         let world = World::new(13);
         let db = world.open(config);
-        let line = Arc::clone(&world.line);
+        let rpc = Arc::clone(&world.rpc);
         let executor = Arc::clone(&world.executor);
         world.executor.run(async move {
             let mut first = db.begin(options(Isolation::Serializable, 1));
@@ -839,31 +858,31 @@ fn a_blind_write_that_waited_keeps_no_lock() {
                 second.commit().await.expect("granted in the end");
                 sender.send(()).expect("awaited");
             };
-            use cairn_kv::seam::Runtime;
-            let runtime = support::Tasks(executor);
+            use cairn_kv::env::Runtime;
+            let runtime = support::TestRuntime(executor);
             runtime.spawn("second", Box::pin(task));
-            while !line.server().describe_locks().contains("<- 2=") {
+            while !rpc.leaseholder().describe_locks().contains("<- 2=") {
                 runtime.yield_now().await;
             }
             first.rollback().await;
             done.await.expect("the second ends");
-            assert_eq!(line.server().describe_locks(), "");
+            assert_eq!(rpc.leaseholder().describe_locks(), "");
         });
     }
 }
 
-/// Whoever runs a statement may vanish at any of its awaits: what it had begun is taken back, or
-/// carried on behind its back, and others go on.
+/// The future of a statement can be dropped at any await point. A flush that it started must be
+/// undone or completed in the background, and must not block others.
 #[test]
 fn a_flush_may_be_dropped_at_any_await() {
     for polls in 0..12 {
         let world = World::new(14);
         let db = world.open(DbConfig { max_buffer_bytes: 1, ..DbConfig::default() });
-        let line = Arc::clone(&world.line);
+        let rpc = Arc::clone(&world.rpc);
         let executor = Arc::clone(&world.executor);
         world.executor.run(async move {
-            use cairn_kv::seam::Runtime;
-            let runtime = support::Tasks(executor);
+            use cairn_kv::env::Runtime;
+            let runtime = support::TestRuntime(executor);
             let mut txn = begin(&db);
             txn.get_for_update(b"a").await.expect("free");
             put(&mut txn, "a", "1").await;
@@ -884,7 +903,7 @@ fn a_flush_may_be_dropped_at_any_await() {
             assert_eq!(other.get_for_update(b"a").await.expect("free in the end"), None, "{polls} polls");
             other.rollback().await;
             runtime.sleep(Duration::from_millis(10)).await;
-            assert_eq!(line.server().describe_locks(), "", "{polls} polls");
+            assert_eq!(rpc.leaseholder().describe_locks(), "", "{polls} polls");
         });
         let mut iter = world.engine.iter(Cf::Lock, b"", b"").expect("an iterator");
         iter.seek_to_first();
@@ -893,13 +912,13 @@ fn a_flush_may_be_dropped_at_any_await() {
 }
 
 #[test]
-fn a_commit_knows_of_what_a_large_one_has_resolved_so_far() {
+fn commit_detects_conflict_with_a_partly_resolved_transaction() {
     let world = World::new(15);
     let db = world.open(DbConfig::default());
     let (executor, engine) = (Arc::clone(&world.executor), Arc::clone(&world.engine));
     world.executor.run(async move {
-        use cairn_kv::seam::Runtime;
-        let runtime = support::Tasks(executor);
+        use cairn_kv::env::Runtime;
+        let runtime = support::TestRuntime(executor);
         let large = Arc::clone(&db);
         let (sender, done) = tokio::sync::oneshot::channel();
         let task = async move {
@@ -912,7 +931,8 @@ fn a_commit_knows_of_what_a_large_one_has_resolved_so_far() {
             sender.send(()).expect("awaited");
         };
         runtime.spawn("large", Box::pin(task));
-        // Read when the intent is there (laying it changes the stamp), written when it is resolved.
+        // Read the key after its intent is written, because that write changes the slot version.
+        // Write the key after the intent is resolved.
         while mvcc::locks(&*engine, b"k000", b"k001", 1).expect("reads").is_empty() {
             runtime.yield_now().await;
         }
@@ -928,15 +948,16 @@ fn a_commit_knows_of_what_a_large_one_has_resolved_so_far() {
     });
 }
 
-/// Also who has begun to wait before the commit, and who refreshes what he has read across it.
+/// This includes a transaction that started waiting before the commit, and one that refreshes its
+/// reads across the commit.
 #[test]
-fn who_needs_one_key_of_a_large_transaction_waits_for_no_others_to_be_resolved() {
+fn access_to_one_key_does_not_wait_for_full_intent_resolution() {
     let world = World::new(15);
     let db = world.open(DbConfig::default());
     let (executor, engine) = (Arc::clone(&world.executor), Arc::clone(&world.engine));
     world.executor.run(async move {
-        use cairn_kv::seam::Runtime;
-        let runtime = support::Tasks(executor);
+        use cairn_kv::env::Runtime;
+        let runtime = support::TestRuntime(executor);
         let left = || mvcc::locks(&*engine, b"k", b"l", 1000).expect("reads").len();
         let (mut large, value) = (begin(&db), "v".repeat(70 << 10));
         for number in 0..300 {
@@ -957,7 +978,7 @@ fn who_needs_one_key_of_a_large_transaction_waits_for_no_others_to_be_resolved()
         };
         tokio::join!(biased; writes_early, commits);
         set(&db, &[("k290", "late")]).await;
-        // Both have to commit behind this read.
+        // This read pushes the commit timestamps of both transactions.
         assert_eq!(scan(&mut begin(&db), "x", "z", false, 9).await, "");
         put(&mut right, "x", "right").await;
         right.commit().await.expect("commit");
@@ -975,16 +996,16 @@ fn who_needs_one_key_of_a_large_transaction_waits_for_no_others_to_be_resolved()
 }
 
 #[test]
-fn of_two_large_transactions_on_one_key_no_more_is_resolved_for_it_than_of_one() {
+fn write_over_two_large_transactions_resolves_only_nearby_intents() {
     let world = World::new(15);
     let db = world.open(DbConfig::default());
     let (executor, engine) = (Arc::clone(&world.executor), Arc::clone(&world.engine));
     world.executor.run(async move {
-        use cairn_kv::seam::Runtime;
-        let runtime = support::Tasks(executor);
+        use cairn_kv::env::Runtime;
+        let runtime = support::TestRuntime(executor);
         let key = |number: u32| format!("table{number:04}");
         let [old, new] = ["o", "n"].map(|letter| letter.repeat(2 << 10));
-        // Beside it nothing is hurried.
+        // An open reader keeps background intent resolution slow.
         let mut reader = begin(&db);
         assert_eq!(get(&mut reader, "a").await, None);
         let mut first = begin(&db);
@@ -993,7 +1014,7 @@ fn of_two_large_transactions_on_one_key_no_more_is_resolved_for_it_than_of_one()
         let mut second = begin(&db);
         assert!(get(&mut second, &key(7000)).await == Some(old.clone()));
         let rows = (7000..8000).map(|at| (key(at).into(), Some(bytes(&new))));
-        second.change_seen(rows.collect()).await.expect("change");
+        second.update_unchanged(rows.collect()).await.expect("change");
         let second_ts = second.commit().await.expect("commit");
         set(&db, &[(&key(7900), "third")]).await;
         for at in [6000, 7100] {
@@ -1002,7 +1023,7 @@ fn of_two_large_transactions_on_one_key_no_more_is_resolved_for_it_than_of_one()
                 "{at} is resolved"
             );
         }
-        while db.intent_holders() > 0 {
+        while db.intent_holder_count() > 0 {
             runtime.sleep(Duration::from_millis(1)).await;
         }
         let (mut value, now) = (Vec::new(), db.now().await.expect("now"));
@@ -1014,15 +1035,19 @@ fn of_two_large_transactions_on_one_key_no_more_is_resolved_for_it_than_of_one()
     });
 }
 
-/// Where all was deleted, too, which scans remember and go over.
+/// Also covers a span in which all keys were deleted, which scans cache and skip.
 #[test]
-fn what_has_committed_is_all_there_while_it_is_resolved() {
+fn committed_writes_stay_visible_during_intent_resolution() {
     let world = World::new(33);
-    let db = world.open(DbConfig { gap_keys: 1, gap_lag_micros: 0, ..DbConfig::default() });
+    let db = world.open(DbConfig {
+        tombstone_span_min_keys: 1,
+        tombstone_span_lag_micros: 0,
+        ..DbConfig::default()
+    });
     let (executor, engine) = (Arc::clone(&world.executor), Arc::clone(&world.engine));
     world.executor.run(async move {
-        use cairn_kv::seam::Runtime;
-        let runtime = support::Tasks(executor);
+        use cairn_kv::env::Runtime;
+        let runtime = support::TestRuntime(executor);
         let keys: Vec<String> = (0..70).map(|number| format!("k{number:03}")).collect();
         for is_there in [true, false] {
             let mut txn = begin(&db);
@@ -1034,7 +1059,7 @@ fn what_has_committed_is_all_there_while_it_is_resolved() {
             }
             txn.commit().await.expect("commit");
         }
-        // Beside others the resolution takes its time.
+        // An open transaction keeps background intent resolution slow.
         let mut other = begin(&db);
         assert_eq!(get(&mut other, "a").await, None);
         let large = Arc::clone(&db);
@@ -1060,7 +1085,8 @@ fn what_has_committed_is_all_there_while_it_is_resolved() {
             let is_there = first.as_deref() == Some(&b"k000"[..]);
             assert!(is_there || first.is_none() && !was_there, "{first:?} comes first");
             was_there = is_there;
-            // The resolution goes on while nobody else has anything to do; before it this looks at every step.
+            // Resolution proceeds only while other tasks are idle, so sleep once the commit is
+            // visible. Until then, scan at every step.
             if is_there {
                 runtime.sleep(Duration::from_micros(10)).await;
             } else {
@@ -1073,12 +1099,12 @@ fn what_has_committed_is_all_there_while_it_is_resolved() {
 }
 
 #[test]
-fn a_scan_that_passes_many_dead_entries_has_them_compacted() {
+fn scan_over_many_tombstones_triggers_compaction() {
     const ROWS: u32 = 12_000;
     let world = World::new(15);
     let db = world.open(DbConfig::default());
     let engine = Arc::clone(&world.engine);
-    let passed = move || {
+    let stored_entries = move || {
         let mut iter = engine.iter(Cf::Data, b"k", b"l").expect("an iterator");
         let mut entries = 0;
         iter.seek_to_first();
@@ -1103,22 +1129,22 @@ fn a_scan_that_passes_many_dead_entries_has_them_compacted() {
         }
         assert_eq!(scan(&mut begin(&db), "k", "l", false, 100).await, "");
         runtime.sleep(Duration::from_secs(1)).await;
-        assert_eq!(passed(), ROWS, "tombstones are kept for a while");
-        // Thresholds rise beside a node that works.
+        assert_eq!(stored_entries(), ROWS, "tombstones are kept for a while");
+        // GC thresholds advance only while the node is active.
         for _ in 0..20 {
             runtime.sleep(Duration::from_secs(1)).await;
             set(&db, &[("a", "1")]).await;
         }
-        assert_eq!(passed(), ROWS, "nobody has looked");
+        assert_eq!(stored_entries(), ROWS, "no scan has triggered a compaction");
         assert_eq!(scan(&mut begin(&db), "k", "l", false, 100).await, "");
         runtime.sleep(Duration::from_secs(1)).await;
-        assert_eq!(passed(), 0);
+        assert_eq!(stored_entries(), 0);
     });
 }
 
-/// VACUUM of a large table takes long: whoever asked for it may give up.
+/// VACUUM of a large table takes a long time, so it must be cancelable.
 #[test]
-fn a_canceled_collection_of_garbage_ends() {
+fn garbage_collection_can_be_canceled() {
     let world = World::new(31);
     let db = world.open(DbConfig::default());
     world.executor.run(async move {
@@ -1132,51 +1158,54 @@ fn a_canceled_collection_of_garbage_ends() {
     });
 }
 
-/// Replicas of one range may be behind those of another.
+/// Each range needs its own threshold, because its replicas may lag behind those of other ranges.
 #[test]
-fn a_range_of_which_a_part_was_cleared_says_that_the_past_is_gone() {
+fn clearing_part_of_a_range_raises_its_gc_threshold() {
     let world = World::new(34);
     let db = world.open(DbConfig::default());
     let engine = Arc::clone(&world.engine);
     world.executor.run(async move {
         set(&db, &[("a", "1"), ("m", "1")]).await;
-        db.split(&bytes("m")).await.expect("it is alone");
+        db.split(&bytes("m")).await.expect("split succeeds");
         db.collect_garbage(&[(bytes("a"), bytes("b"))], &CancelToken::default()).await.expect("collects");
-        let gone = |first: &[u8]| thresholds::of_range(&*engine, first).expect("readable").gc;
-        assert!(gone(b"m").is_zero() && !gone(b"").is_zero());
+        let gc_threshold = |first: &[u8]| thresholds::read_for_range(&*engine, first).expect("readable").gc;
+        assert!(gc_threshold(b"m").is_zero() && !gc_threshold(b"").is_zero());
         db.clear_spans(&[(bytes("m"), bytes("n"))]).await.expect("clears");
-        assert_eq!(gone(b"m"), gone(b""));
+        assert_eq!(gc_threshold(b"m"), gc_threshold(b""));
     });
 }
 
-/// One of them begins far before the key, and others lie in between.
 #[test]
-fn who_writes_in_bulk_is_held_back_where_compactions_fall_behind() {
+fn bulk_writes_are_throttled_when_compaction_lags() {
     let (mut world, engine) = (World::new(15), Arc::new(cairn_kv::engine::MemEngine::new()));
     world.engine = engine.clone();
     let db = world.open(DbConfig::default());
     let executor = Arc::clone(&world.executor);
     world.executor.run(async move {
-        let millis = || cairn_kv::seam::Clock::monotonic_nanos(&*executor) / 1_000_000;
-        let mut took = Vec::new();
+        let millis = || cairn_kv::env::Clock::monotonic_nanos(&*executor) / 1_000_000;
+        let mut elapsed = Vec::new();
         for tables in [20, 70, 120] {
-            engine.fall_behind(tables);
-            let (mut txn, began) = (begin(&db), millis());
+            engine.set_l0_files(tables);
+            let (mut txn, start_ms) = (begin(&db), millis());
             let row = |at: u32| (format!("table{tables}.{at:04}").into(), Bytes::from(vec![b'v'; 2 << 10]));
             txn.insert_new((0..1000).map(row).collect()).await.expect("insert");
             txn.commit().await.expect("commit");
-            took.push(millis() - began);
-            let began = millis();
+            elapsed.push(millis() - start_ms);
+            let start_ms = millis();
             set(&db, &[("small", "write")]).await;
-            assert!(millis() - began < 50, "others are not, with {tables} tables");
+            assert!(millis() - start_ms < 50, "a small write was throttled with {tables} L0 files");
         }
-        // A millisecond for each table beyond twenty, and each command.
-        assert!(took[0] < 50 && took[1] >= took[0] + 50 && took[2] >= took[1] + 50, "{took:?}");
+        // Each command is delayed by 1 ms per L0 file beyond 20.
+        assert!(
+            elapsed[0] < 50 && elapsed[1] >= elapsed[0] + 50 && elapsed[2] >= elapsed[1] + 50,
+            "{elapsed:?}"
+        );
     });
 }
 
+/// One of the intent blocks starts far before the split key, with other blocks in between.
 #[test]
-fn a_split_cuts_the_blocks_of_all_transactions() {
+fn split_divides_the_intent_blocks_of_all_transactions() {
     let world = World::new(15);
     let db = world.open(DbConfig { resolve_lag_micros: 1_000_000, ..DbConfig::default() });
     let engine = Arc::clone(&world.engine);
@@ -1187,9 +1216,9 @@ fn a_split_cuts_the_blocks_of_all_transactions() {
         dense.commit().await.expect("commit");
         let mut sparse = begin(&db);
         assert_eq!(get(&mut sparse, "table0000").await.as_deref(), Some("dense"));
-        sparse.change_seen((1..50).map(|at| (key(100 * at), None)).collect()).await.expect("change");
+        sparse.update_unchanged((1..50).map(|at| (key(100 * at), None)).collect()).await.expect("change");
         let at = key(4321);
-        let over = || {
+        let spanning_blocks = || {
             let (mut found, mut blocks) = (0, engine.iter(Cf::Lock, b"table", &at).expect("an iterator"));
             blocks.seek_to_first();
             while let Some((stored, value)) = blocks.entry() {
@@ -1199,21 +1228,22 @@ fn a_split_cuts_the_blocks_of_all_transactions() {
             }
             found
         };
-        assert_eq!(over(), 2);
-        db.split(&at).await.expect("it is alone");
-        assert_eq!(over(), 0);
+        assert_eq!(spanning_blocks(), 2);
+        db.split(&at).await.expect("split succeeds");
+        assert_eq!(spanning_blocks(), 0);
         sparse.rollback().await;
     });
 }
 
-/// Who waits for a key of a block makes its transaction the holder of the lock, without that having waited for anything.
+/// A waiter on a key in an intent block registers the block's transaction as the lock holder. That
+/// transaction then holds the lock without ever having waited for the intents below it.
 #[test]
-fn a_row_that_is_locked_by_a_block_is_read_with_what_is_committed_below() {
+fn row_locked_by_an_intent_block_sees_unresolved_commits_below() {
     let world = World::new(15);
     let db = world.open(DbConfig { resolve_lag_micros: 1_000_000, ..DbConfig::default() });
-    let runtime = support::Tasks(Arc::clone(&world.executor));
+    let runtime = support::TestRuntime(Arc::clone(&world.executor));
     world.executor.run(async move {
-        use cairn_kv::seam::Runtime;
+        use cairn_kv::env::Runtime;
         let mut below = begin(&db);
         let rows = vec![(bytes("table0"), bytes("1")), (bytes("table1"), bytes("1"))];
         below.insert_new(rows).await.expect("insert");
@@ -1221,21 +1251,24 @@ fn a_row_that_is_locked_by_a_block_is_read_with_what_is_committed_below() {
         let mut above = db.begin(options(Isolation::ReadCommitted, 1));
         assert_eq!(get(&mut above, "table1").await.as_deref(), Some("1"));
         let savepoint = above.savepoint();
-        above.change_seen(vec![(bytes("table1"), None)]).await.expect("change");
+        above.update_unchanged(vec![(bytes("table1"), None)]).await.expect("change");
         above.rollback_to(savepoint).await.expect("nothing was locked");
         let mut waiter = db.begin(options(Isolation::ReadCommitted, 2));
-        let goes_on = async {
+        let continue_txn = async {
             runtime.sleep(Duration::from_millis(100)).await;
             above.begin_statement().await.expect("begins");
-            assert_eq!(above.get_for_update(b"table1").await.expect("its own"), Some(bytes("1")));
+            assert_eq!(
+                above.get_for_update(b"table1").await.expect("held by this transaction"),
+                Some(bytes("1"))
+            );
             above.rollback().await;
         };
-        let (found, ()) = futures_util::join!(waiter.get_for_update(b"table1"), goes_on);
+        let (found, ()) = futures_util::join!(waiter.get_for_update(b"table1"), continue_txn);
         assert_eq!(found.expect("granted"), Some(bytes("1")));
     });
 }
 
-/// What was superseded before a split is garbage of the new range.
+/// Versions superseded before a split are garbage of the new range.
 #[test]
 fn a_range_that_was_split_off_has_its_garbage_collected() {
     let world = World::new(35);
@@ -1246,15 +1279,15 @@ fn a_range_that_was_split_off_has_its_garbage_collected() {
         db.collect_all_garbage(&CancelToken::default()).await.expect("collects");
         set(&db, &[("m", "2")]).await;
         let now = db.now().await.expect("now");
-        db.split(&bytes("m")).await.expect("it is alone");
+        db.split(&bytes("m")).await.expect("split succeeds");
         db.collect_all_garbage(&CancelToken::default()).await.expect("collects");
-        assert!(thresholds::of_range(&*engine, b"m").expect("readable").gc > now);
+        assert!(thresholds::read_for_range(&*engine, b"m").expect("readable").gc > now);
     });
 }
 
-/// Where there is nothing to collect the ranges do not hear of it.
+/// If there is nothing to collect, the ranges' own thresholds are not raised.
 #[test]
-fn the_oldest_past_can_be_read_however_often_garbage_is_collected() {
+fn read_at_the_gc_threshold_succeeds_after_repeated_gc() {
     let world = World::new(36);
     let db = world.open(DbConfig::default());
     world.executor.run(async move {
@@ -1267,9 +1300,9 @@ fn the_oldest_past_can_be_read_however_often_garbage_is_collected() {
     });
 }
 
-/// Old versions, deletions and markers of commits are kept for a second at most here.
+/// This test retains old versions, tombstones and commit markers for at most 1 s.
 #[test]
-fn a_transaction_outlives_whatever_is_collected_meanwhile() {
+fn long_transaction_survives_concurrent_gc() {
     let lags = DbConfig {
         gc_ttl_micros: 1_000_000,
         tombstone_lag_micros: 500_000,
@@ -1279,9 +1312,9 @@ fn a_transaction_outlives_whatever_is_collected_meanwhile() {
     for config in [lags.clone(), DbConfig { max_buffer_bytes: 1, ..lags }] {
         let world = World::new(41);
         let db = world.open(config);
-        let runtime = support::Tasks(Arc::clone(&world.executor));
+        let runtime = support::TestRuntime(Arc::clone(&world.executor));
         world.executor.run(async move {
-            use cairn_kv::seam::Runtime;
+            use cairn_kv::env::Runtime;
             set(&db, &[("a", "1"), ("b", "1")]).await;
             let (mut long, mut reader) = (begin(&db), begin(&db));
             assert_eq!(get(&mut long, "a").await.as_deref(), Some("1"));
@@ -1311,7 +1344,7 @@ fn garbage_among_loaded_entries_is_collected() {
     let engine = Arc::clone(&world.engine);
     world.executor.run(async move {
         let mut entries = Vec::new();
-        (0..100).for_each(|n| Load::pack(&mut entries, format!("table{n:03}").as_bytes(), b"1"));
+        (0..100).for_each(|n| BulkLoad::pack(&mut entries, format!("table{n:03}").as_bytes(), b"1"));
         db.load(entries.into(), false, None).await.expect("loads");
         let span = [(bytes("table"), bytes("tablf"))];
         let never = CancelToken::default();
@@ -1337,17 +1370,17 @@ fn garbage_among_loaded_entries_is_collected() {
     });
 }
 
-/// Whether keys exist that `txn` refers to from now on.
-async fn refer(txn: &mut Txn, keys: &[&str]) -> Vec<bool> {
+/// Checks `keys` as foreign key references of `txn`, and returns whether each one exists.
+async fn check_references(txn: &mut Txn, keys: &[&str]) -> Vec<bool> {
     let locks = keys.iter().map(|key| bytes(&format!("exists {key}"))).collect();
     let keys: Vec<Bytes> = keys.iter().map(|key| bytes(key)).collect();
-    txn.refer_to(&keys, locks).await.expect("looked up")
+    txn.check_references(&keys, locks).await.expect("looked up")
 }
 
 #[test]
-fn a_key_that_is_referred_to_may_change_and_not_go() {
+fn referenced_key_may_be_updated_but_not_deleted() {
     for (isolation, config) in
-        LEVELS.into_iter().flat_map(|level| [(level, DbConfig::default()), (level, small())])
+        LEVELS.into_iter().flat_map(|level| [(level, DbConfig::default()), (level, small_buffer_config())])
     {
         let world = World::new(19);
         let db = world.open(config);
@@ -1359,12 +1392,12 @@ fn a_key_that_is_referred_to_may_change_and_not_go() {
                 get(&mut txn, "z").await;
                 // Newer than the snapshot.
                 set(&db, &[("b", "0")]).await;
-                assert_eq!(refer(&mut txn, &["a", "b", "c"]).await, [true, true, deletes]);
+                assert_eq!(check_references(&mut txn, &["a", "b", "c"]).await, [true, true, deletes]);
                 put(&mut txn, "c", "own").await;
-                txn.step();
-                assert_eq!(refer(&mut txn, &["c"]).await, [true]);
+                txn.advance_command();
+                assert_eq!(check_references(&mut txn, &["c"]).await, [true]);
                 put(&mut txn, "row", &"refers ".repeat(50)).await;
-                // As if the lock had been lost.
+                // Write without locking, which simulates a lost lock.
                 let mut other = begin(&db);
                 if deletes {
                     other.delete(bytes("a")).await.expect("deleted");
@@ -1380,9 +1413,9 @@ fn a_key_that_is_referred_to_may_change_and_not_go() {
     }
 }
 
-/// As INSERT … ON CONFLICT DO NOTHING finds it when it runs again, with the lock that it had.
+/// Mimics a restarted `INSERT ... ON CONFLICT DO NOTHING`, which still holds its earlier lock.
 #[test]
-fn the_value_of_a_key_that_only_has_to_stay_may_change() {
+fn value_of_a_key_that_must_only_exist_may_change() {
     let world = World::new(7);
     let db = world.open(DbConfig::default());
     world.executor.run(async move {
@@ -1392,9 +1425,9 @@ fn the_value_of_a_key_that_only_has_to_stay_may_change() {
             txn.begin_statement().await.expect("begin");
             txn.lock_row(b"key", LockStrength::KEY_SHARE).await.expect("free");
             let mut other = db.begin(options(Isolation::ReadCommitted, 2));
-            other.get_newest(b"key").await.expect("its value is free");
+            other.get_newest(b"key").await.expect("KEY SHARE does not block an update");
             put(&mut other, "key", "2").await;
-            assert!(txn.get_to_insert(b"key").await.expect("nobody is waited for").is_some());
+            assert!(txn.get_to_insert(b"key").await.expect("does not wait").is_some());
             other.commit().await.expect("commit");
             put(&mut txn, "beside", "1").await;
             txn.commit().await.expect("the key is still there");
@@ -1402,11 +1435,13 @@ fn the_value_of_a_key_that_only_has_to_stay_may_change() {
     });
 }
 
-/// Nothing is seen under the lock that it shares with who changes the value, and that lock may go early.
+/// The insert shares its lock with a transaction that changes the value, so it records no value
+/// under that lock, and the lock may be released early. The commit must still detect that the key
+/// was deleted.
 #[test]
-fn a_key_that_a_large_transaction_has_not_inserted_has_to_stay() {
+fn key_that_prevented_a_large_transactions_insert_must_remain() {
     let world = World::new(7);
-    let db = world.open(small());
+    let db = world.open(small_buffer_config());
     world.executor.run(async move {
         set(&db, &[("key", "1")]).await;
         let (mut txn, mut other) = (begin(&db), begin(&db));
@@ -1415,10 +1450,10 @@ fn a_key_that_a_large_transaction_has_not_inserted_has_to_stay() {
         }
         let savepoint = txn.savepoint();
         other.get_newest(b"key").await.expect("free");
-        assert!(txn.get_to_insert(b"key").await.expect("nobody is waited for").is_some());
-        txn.rollback_to(savepoint).await.expect("went back");
+        assert!(txn.get_to_insert(b"key").await.expect("does not wait").is_some());
+        txn.rollback_to(savepoint).await.expect("rollback to savepoint");
         assert_eq!(get(&mut other, "seen").await, None);
-        other.get_for_update(b"key").await.expect("nobody shares it");
+        other.get_for_update(b"key").await.expect("the shared lock was released");
         other.delete(bytes("key")).await.expect("deleted");
         other.commit().await.expect("commit");
         put(&mut txn, "seen", "1").await;
@@ -1427,33 +1462,33 @@ fn a_key_that_a_large_transaction_has_not_inserted_has_to_stay() {
 }
 
 #[test]
-fn what_may_have_gone_since_it_was_referred_to_is_looked_for_again() {
-    for config in [DbConfig::default(), small()] {
+fn reference_is_rechecked_if_the_key_may_have_been_deleted() {
+    for config in [DbConfig::default(), small_buffer_config()] {
         let world = World::new(22);
         let db = world.open(config);
         world.executor.run(async move {
             set(&db, &[("a", "0")]).await;
             let mut txn = begin(&db);
-            assert_eq!(refer(&mut txn, &["a"]).await, [true]);
+            assert_eq!(check_references(&mut txn, &["a"]).await, [true]);
             txn.get_for_update(b"a").await.expect("free");
             txn.delete(bytes("a")).await.expect("deleted");
-            assert_eq!(refer(&mut txn, &["a"]).await, [true], "the statement sees it still");
-            txn.step();
-            assert_eq!(refer(&mut txn, &["a"]).await, [false]);
+            assert_eq!(check_references(&mut txn, &["a"]).await, [true], "the statement sees it still");
+            txn.advance_command();
+            assert_eq!(check_references(&mut txn, &["a"]).await, [false]);
             let savepoint = txn.savepoint();
             put(&mut txn, "b", "0").await;
-            txn.step();
-            assert_eq!(refer(&mut txn, &["a", "b"]).await, [false, true]);
-            txn.rollback_to(savepoint).await.expect("went back");
-            txn.step();
-            assert_eq!(refer(&mut txn, &["a", "b"]).await, [false, false]);
+            txn.advance_command();
+            assert_eq!(check_references(&mut txn, &["a", "b"]).await, [false, true]);
+            txn.rollback_to(savepoint).await.expect("rollback to savepoint");
+            txn.advance_command();
+            assert_eq!(check_references(&mut txn, &["a", "b"]).await, [false, false]);
         });
     }
 }
 
 #[test]
-fn a_span_that_was_looked_at_must_stay_as_it_was() {
-    for (isolation, comes) in LEVELS.into_iter().flat_map(|level| [(level, false), (level, true)]) {
+fn checked_span_must_not_change_before_the_commit() {
+    for (isolation, inserts_child) in LEVELS.into_iter().flat_map(|level| [(level, false), (level, true)]) {
         let world = World::new(20);
         let db = world.open(DbConfig::default());
         world.executor.run(async move {
@@ -1465,52 +1500,53 @@ fn a_span_that_was_looked_at_must_stay_as_it_was() {
             let mut other = begin(&db);
             other.delete(bytes("r")).await.expect("deleted");
             other.commit().await.expect("committed");
-            // It has gone since the snapshot.
-            let now = txn.newest().await.expect("nothing that was read has changed");
-            let left = txn.look_at(now, true);
+            // `r` was deleted after the snapshot.
+            let now = txn.latest_timestamp().await.expect("nothing that was read has changed");
+            let left = txn.begin_latest_read(now, true);
             assert_eq!(scan(&mut txn, "r", "s", false, 10).await, "");
-            txn.look_back(left);
-            if comes {
-                // As if the lock had been lost.
-                let mut refers = begin(&db);
-                assert_eq!(refer(&mut refers, &["a"]).await, [true]);
-                put(&mut refers, "r1", "refers to a").await;
-                refers.commit().await.expect("it is still there");
+            txn.end_latest_read(left);
+            if inserts_child {
+                // Simulate a lost lock.
+                let mut child = begin(&db);
+                assert_eq!(check_references(&mut child, &["a"]).await, [true]);
+                put(&mut child, "r1", "refers to a").await;
+                child.commit().await.expect("it is still there");
             }
             let committed = txn.commit().await;
-            assert_eq!(committed.is_ok(), !comes, "{committed:?}");
+            assert_eq!(committed.is_ok(), !inserts_child, "{committed:?}");
         });
     }
 }
 
 #[test]
-fn notes_are_taken_back_and_seen_to_again() {
+fn rollback_restores_deferred_items() {
     let world = World::new(21);
     let db = world.open(DbConfig::default());
     world.executor.run(async move {
         let mut txn = begin(&db);
         let notes = |txn: &Txn| -> Vec<u32> {
-            txn.notes().map(|note| *note.downcast_ref::<u32>().expect("a number")).collect()
+            txn.deferred_items().map(|note| *note.downcast_ref::<u32>().expect("a number")).collect()
         };
         txn.begin_statement().await.expect("begin");
-        txn.note(Arc::new(1_u32));
+        txn.defer(Arc::new(1_u32));
         let savepoint = txn.savepoint();
-        txn.note(Arc::new(2_u32));
-        txn.see_to(|note| note.downcast_ref() == Some(&1_u32));
+        txn.defer(Arc::new(2_u32));
+        txn.mark_deferred_done(|note| note.downcast_ref() == Some(&1_u32));
         assert_eq!(notes(&txn), [2]);
-        txn.rollback_to(savepoint).await.expect("goes back");
+        txn.rollback_to(savepoint).await.expect("rollback to savepoint");
         assert_eq!(notes(&txn), [1]);
         txn.begin_statement().await.expect("begin");
-        txn.note(Arc::new(3_u32));
+        txn.defer(Arc::new(3_u32));
         txn.restart_statement().await.expect("nothing was read");
         assert_eq!(notes(&txn), [1]);
         txn.rollback().await;
     });
 }
 
-/// At any isolation level, and also where only the commit has found the conflict.
+/// Applies to both SERIALIZABLE and REPEATABLE READ, and also if only the commit finds the
+/// conflict.
 #[test]
-fn a_transaction_starts_over_with_its_locks() {
+fn restarted_transaction_keeps_its_locks() {
     let world = World::new(22);
     let db = world.open(DbConfig::default());
     world.executor.run(async move {
@@ -1527,24 +1563,28 @@ fn a_transaction_starts_over_with_its_locks() {
             put(&mut txn, "b", "never").await;
             set(&db, &[("a", "1"), ("c", "1")]).await;
             let lost = if commits {
-                // An index entry is written so: the commit has to be above what is there.
+                // A blind write, as for an index entry. It forces the commit above the existing
+                // version.
                 put(&mut txn, "c", "never").await;
                 txn.try_commit().await.map(|_| ())
             } else {
                 txn.get_for_update(b"c").await.map(|_| ())
             };
             assert!(matches!(lost, Err(TxnError::Retry { .. })), "{lost:?}");
-            assert!(txn.start_over());
+            assert!(txn.restart());
             let mut other = db.begin(TxnOptions {
                 lock_timeout: Some(Duration::ZERO),
                 ..options(Isolation::ReadCommitted, 8)
             });
-            let refused = other.get_for_update(b"b").await;
-            assert!(matches!(refused, Err(TxnError::LockTimeout)), "{refused:?}");
+            let blocked = other.get_for_update(b"b").await;
+            assert!(matches!(blocked, Err(TxnError::LockTimeout)), "{blocked:?}");
             other.rollback().await;
             txn.begin_statement().await.expect("begin");
             assert_eq!(get(&mut txn, "a").await.as_deref(), Some("1"));
-            assert_eq!(txn.get_for_update(b"b").await.expect("its own").as_deref(), Some(&b"0"[..]));
+            assert_eq!(
+                txn.get_for_update(b"b").await.expect("held by this transaction").as_deref(),
+                Some(&b"0"[..])
+            );
             put(&mut txn, "b", "1").await;
             txn.commit().await.expect("nothing has changed since");
             assert_eq!(get(&mut begin(&db), "b").await.as_deref(), Some("1"));
@@ -1552,21 +1592,21 @@ fn a_transaction_starts_over_with_its_locks() {
     });
 }
 
-/// As where a range of integers ends at 256.
+/// Such an end key occurs, for example, when an integer range ends at 256.
 #[test]
-fn a_scan_that_ends_with_a_zero_byte_shows_nothing_behind_it() {
+fn scan_whose_end_key_ends_in_a_zero_byte_stays_in_bounds() {
     let world = World::new(1);
     let db = world.open(DbConfig::default());
     world.executor.run(async move {
         set(&db, &[("k1\0", "behind")]).await;
         let mut txn = begin(&db);
-        // The first one fills a chunk.
+        // The first row fills a whole chunk.
         let rows =
             vec![(bytes("k0z"), Bytes::from(vec![b'v'; 200 << 10])), (bytes("k1z"), bytes("far behind"))];
         for row in rows {
             txn.insert_new(vec![row]).await.expect("free");
         }
-        txn.begin_statement().await.expect("it runs");
+        txn.begin_statement().await.expect("begin");
         let shown = scan(&mut txn, "k0", "k1\0", false, 10).await;
         assert!(shown.starts_with("k0z=") && !shown.contains("behind"));
     });

@@ -1,92 +1,96 @@
-//! Serializability of transactions that learn no more of a fact than whether it holds.
+//! Checks serializability of transactions that only observe whether a *fact* is true, for example
+//! by catching a constraint violation.
 //!
-//! A fact changes once, and one transaction at a time may try that. So one bit names the version that was found, and who has
-//! written it, and [`serial`] looks for cycles. Two who look at one fact in different ways may share no key: so of real time
-//! it is only asked that a change which was acknowledged is found.
+//! A fact changes at most once, and only one transaction at a time may try to change it. One bit
+//! therefore identifies the version that was observed and its writer, and [`serializability`]
+//! searches for dependency cycles. Two transactions that test the same fact in different ways may
+//! have no key in common, so the only real-time requirement is that an acknowledged change is
+//! observed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::serial;
-use crate::history::{Course, Outcome, RealTime};
+use super::serializability;
+use crate::history::{Execution, Outcome, RealTimeOrder};
 
-/// That a table has a row with a number as its key and its value.
+/// The proposition that a table has a row whose key and value both equal a given number.
 #[derive(Clone, Copy, Debug)]
 pub struct Fact {
-    /// The number, which no other fact has.
+    /// The number, unique among all facts.
     pub key: i64,
-    /// The table.
     pub table: &'static str,
-    /// Where it does not hold the row is there all the same, without a value.
+    /// If true, the row still exists while the fact is false, but without its value.
     pub keeps_row: bool,
-    /// Whether it holds until it is changed.
-    pub holds_at_first: bool,
+    pub initially_true: bool,
 }
 
-/// What a transaction has learnt.
+/// A transaction's observation of one fact.
 #[derive(Clone, Debug)]
-pub struct Finding {
-    /// Of which fact.
+pub struct Observation {
+    /// Identifies the fact.
     pub key: i64,
-    /// It is not as it was at first.
+    /// True if the fact differed from its initial state.
     pub is_changed: bool,
-    /// By what statement.
-    pub by: String,
+    /// The statement that observed it.
+    pub statement: String,
 }
 
-/// A transaction.
+/// A transaction that observes facts and may change one.
 #[derive(Clone, Debug)]
-pub struct Transaction {
-    /// When, and what became of it.
-    pub course: Course,
-    /// What it has learnt, of nothing that it had changed itself.
-    pub findings: Vec<Finding>,
-    /// The fact that it changes.
+pub struct FactTxn {
+    pub execution: Execution,
+    /// Observations of facts that the transaction had not changed itself.
+    pub observations: Vec<Observation>,
+    /// The fact that the transaction changes, if any.
     pub changes: Option<i64>,
 }
 
-/// The facts of a run, and their history.
+/// The facts of a run and the transactions on them.
 #[derive(Default)]
-pub struct Facts {
-    /// Those that were set up together, once that was acknowledged.
+pub struct FactHistory {
+    /// Groups of facts that were set up together, added once the setup was acknowledged.
     pub groups: Vec<Vec<Fact>>,
-    /// Those that nobody is changing or may have changed: their group, and their place there.
+    /// Facts that no transaction is changing or may have changed, as (group, index in the group).
     pub free: BTreeSet<(usize, usize)>,
-    /// Who has looked at them.
-    pub transactions: Vec<Transaction>,
+    pub transactions: Vec<FactTxn>,
 }
 
-/// Checks a history in which all but one of those that change a fact are aborted.
-pub fn check(transactions: &[Transaction]) -> Result<(), String> {
+/// Checks a history in which at most one transaction that changes a given fact is not aborted.
+pub fn check(transactions: &[FactTxn]) -> Result<(), String> {
     let acknowledged: BTreeMap<i64, u64> =
-        transactions.iter().filter_map(|t| t.changes.zip(t.course.answered)).collect();
-    for Transaction { course, findings, .. } in transactions {
-        let is_stale = |finding: &&Finding| {
-            !finding.is_changed && acknowledged.get(&finding.key).is_some_and(|at| *at < course.invoked)
+        transactions.iter().filter_map(|t| t.changes.zip(t.execution.acknowledged)).collect();
+    for FactTxn { execution, observations, .. } in transactions {
+        let is_stale = |observation: &&Observation| {
+            !observation.is_changed
+                && acknowledged.get(&observation.key).is_some_and(|at| *at < execution.invoked)
         };
-        if let Some(finding) = findings.iter().find(is_stale)
-            && course.outcome == Outcome::Committed
+        if let Some(observation) = observations.iter().find(is_stale)
+            && execution.outcome == Outcome::Committed
         {
-            return Err(format!("an acknowledged change is not found: {finding:?} of {course:?}"));
+            return Err(format!("an acknowledged change was not observed: {observation:?} of {execution:?}"));
         }
     }
-    let versions: Vec<serial::Transaction> = transactions.iter().map(as_versions).collect();
-    serial::check(&versions, RealTime::Everywhere).map_err(|mut why| {
+    let versions: Vec<serializability::VersionedTxn> = transactions.iter().map(to_versioned).collect();
+    serializability::check(&versions, RealTimeOrder::Global).map_err(|mut message| {
         for (index, transaction) in transactions.iter().enumerate() {
-            if why.contains(&format!(" T{index} ")) {
-                why += &format!("\n  T{index} has found {:?}", transaction.findings);
+            if message.contains(&format!(" T{index} ")) {
+                message += &format!("\n  T{index} observed {:?}", transaction.observations);
             }
         }
-        why
+        message
     })
 }
 
-/// A fact is 0 at first, and 1 then. Without its answer a transaction comes before none in real time.
-fn as_versions(transaction: &Transaction) -> serial::Transaction {
-    let Transaction { course, findings, changes } = transaction;
-    let changed = changes.filter(|_| course.outcome != Outcome::Aborted);
-    serial::Transaction {
-        course: Course { answered: None, ..course.clone() },
-        reads: findings.iter().map(|finding| (finding.key, i64::from(finding.is_changed))).collect(),
+/// Converts a transaction to reads and writes of versions: 0 is a fact's initial state and 1 its
+/// changed state. The response time is dropped, so that there are no real-time dependencies.
+fn to_versioned(transaction: &FactTxn) -> serializability::VersionedTxn {
+    let FactTxn { execution, observations, changes } = transaction;
+    let changed = changes.filter(|_| execution.outcome != Outcome::Aborted);
+    serializability::VersionedTxn {
+        execution: Execution { acknowledged: None, ..execution.clone() },
+        reads: observations
+            .iter()
+            .map(|observation| (observation.key, i64::from(observation.is_changed)))
+            .collect(),
         writes: changed.into_iter().map(|key| (key, 0, 1)).collect(),
     }
 }
@@ -95,19 +99,20 @@ fn as_versions(transaction: &Transaction) -> serial::Transaction {
 mod tests {
     use super::*;
 
-    /// It is answered ten events after it has begun.
-    fn txn(invoked: u64, outcome: Outcome, found: &[(i64, bool)], changes: Option<i64>) -> Transaction {
-        let answered = (outcome == Outcome::Committed).then_some(invoked + 10);
-        let finding = |&(key, is_changed): &(i64, bool)| Finding { key, is_changed, by: "a look".into() };
-        Transaction {
-            course: Course { invoked, answered, outcome, gateway: 0 },
-            findings: found.iter().map(finding).collect(),
+    /// Builds a transaction that, if committed, is acknowledged 10 events after its invocation.
+    fn txn(invoked: u64, outcome: Outcome, observed: &[(i64, bool)], changes: Option<i64>) -> FactTxn {
+        let acknowledged = (outcome == Outcome::Committed).then_some(invoked + 10);
+        let observation =
+            |&(key, is_changed): &(i64, bool)| Observation { key, is_changed, statement: "a query".into() };
+        FactTxn {
+            execution: Execution { invoked, acknowledged, outcome, gateway: 0 },
+            observations: observed.iter().map(observation).collect(),
             changes,
         }
     }
 
     #[test]
-    fn write_skew_is_found_where_both_have_taken_place() {
+    fn detects_write_skew_if_both_commit() {
         let history = |outcome, is_changed| {
             [
                 txn(0, Outcome::Committed, &[(2, false)], Some(1)),
@@ -116,22 +121,22 @@ mod tests {
             ]
         };
         for outcome in [Outcome::Committed, Outcome::Unknown] {
-            let why = check(&history(outcome, true)).unwrap_err();
-            assert!(why.contains("no serial order") && why.contains("T1 has found"), "{why}");
+            let message = check(&history(outcome, true)).unwrap_err();
+            assert!(message.contains("no serial order") && message.contains("T1 observed"), "{message}");
         }
         assert_eq!(check(&history(Outcome::Unknown, false)), Ok(()));
         assert_eq!(check(&history(Outcome::Aborted, false)), Ok(()));
         assert!(check(&history(Outcome::Aborted, true)).unwrap_err().contains("never written"));
-        assert!(check(&history(Outcome::Committed, false)).unwrap_err().contains("is not found"));
+        assert!(check(&history(Outcome::Committed, false)).unwrap_err().contains("was not observed"));
     }
 
     #[test]
-    fn who_only_looks_finds_a_fact_in_one_state() {
-        let history = |found: &[(i64, bool)]| {
+    fn reader_must_observe_one_state_of_a_fact() {
+        let history = |observed: &[(i64, bool)]| {
             [
                 txn(0, Outcome::Aborted, &[], Some(1)),
                 txn(1, Outcome::Committed, &[(1, false)], Some(1)),
-                txn(2, Outcome::Committed, found, None),
+                txn(2, Outcome::Committed, observed, None),
             ]
         };
         assert_eq!(check(&history(&[(1, false)])), Ok(()));

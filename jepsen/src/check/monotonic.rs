@@ -1,34 +1,36 @@
-//! Counters of which each transaction reads all, and may set one to one more than the greatest.
+//! Checks the monotonic workload. Each transaction reads all counters, and may set one of them to
+//! the maximum plus 1.
 //!
-//! In a serial order no number is given twice, and the greatest tells what all counters are. As all transactions share keys, real time
-//! orders them: no counter is seen lower than it was known to be when the transaction began.
+//! In a serial order, no number is assigned twice, and the maximum determines the values of all
+//! counters. All transactions share keys, so real time orders them: a transaction must not see a
+//! counter lower than it was known to be when the transaction started.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The counters' values; all begin with zero.
+/// The values of all counters, which start at 0.
 pub type Counters = [i64; 4];
 
-/// What committed transactions have seen and written.
+/// The states that committed transactions have read and written.
 #[derive(Debug, Default)]
-pub struct Counts {
-    /// The counters by the greatest of them.
+pub struct CounterHistory {
+    /// The state of all counters, keyed by their maximum.
     states: BTreeMap<i64, Counters>,
-    /// Numbers that were acknowledged.
-    given: BTreeSet<i64>,
+    /// Numbers whose assignment was acknowledged.
+    assigned: BTreeSet<i64>,
 }
 
-/// The greatest of them.
-pub fn greatest(counters: Counters) -> i64 {
+pub fn max_counter(counters: Counters) -> i64 {
     counters.into_iter().fold(0, i64::max)
 }
 
-impl Counts {
-    /// What a transaction that begins now has to see at least.
+impl CounterHistory {
+    /// Returns the minimum values that a transaction starting now must see.
     pub fn floor(&self) -> Counters {
         self.states.last_key_value().map_or(Counters::default(), |(_, counters)| *counters)
     }
 
-    /// A transaction that began at `floor` has committed, having `seen` the counters and `raised` one of them.
+    /// Checks and records a committed transaction that started at `floor`, read `seen`, and raised
+    /// the counter at index `raised`, if any.
     pub fn commit(
         &mut self,
         floor: Counters,
@@ -40,20 +42,20 @@ impl Counts {
                 "counters went back: they were {floor:?} before a transaction that sees {seen:?}"
             ));
         }
-        self.were(seen)?;
+        self.record_state(seen)?;
         let Some(raised) = raised else { return Ok(()) };
-        let number = greatest(seen) + 1;
-        if !self.given.insert(number) {
+        let number = max_counter(seen) + 1;
+        if !self.assigned.insert(number) {
             return Err(format!("number {number} was given twice"));
         }
         seen[raised] = number;
-        self.were(seen)
+        self.record_state(seen)
     }
 
-    fn were(&mut self, counters: Counters) -> Result<(), String> {
-        let known = *self.states.entry(greatest(counters)).or_insert(counters);
+    fn record_state(&mut self, counters: Counters) -> Result<(), String> {
+        let known = *self.states.entry(max_counter(counters)).or_insert(counters);
         if known != counters {
-            return Err(format!("no serial order has counters be both {known:?} and {counters:?}"));
+            return Err(format!("no serial order includes both counter states {known:?} and {counters:?}"));
         }
         Ok(())
     }
@@ -65,16 +67,16 @@ mod tests {
 
     const ZERO: Counters = [0; 4];
 
-    fn raised_twice() -> Counts {
-        let mut counts = Counts::default();
+    fn raised_twice() -> CounterHistory {
+        let mut counts = CounterHistory::default();
         assert_eq!(counts.commit(ZERO, [1, 0, 0, 0], Some(2)), Ok(()));
-        assert_eq!(counts.commit(ZERO, ZERO, Some(0)), Ok(()), "it is answered late");
+        assert_eq!(counts.commit(ZERO, ZERO, Some(0)), Ok(()), "a late acknowledgement is valid");
         assert_eq!(counts.floor(), [1, 0, 2, 0]);
         counts
     }
 
     #[test]
-    fn what_is_given_twice_goes_back_or_is_torn_is_found() {
+    fn detects_duplicate_regressed_and_torn_counters() {
         let wrong = |floor, seen, raised| raised_twice().commit(floor, seen, raised).unwrap_err();
         assert!(wrong(ZERO, [1, 0, 0, 0], Some(3)).contains("given twice"));
         assert!(wrong([1, 0, 2, 0], [1, 0, 0, 0], None).contains("went back"));

@@ -1,159 +1,162 @@
-//! `cairn-jepsen cluster`.
+//! `cairn-jepsen cluster`: runs cluster simulations for a range of seeds, prints totals, and
+//! shrinks the fault schedule of a failing seed.
 
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-use cairn_jepsen::sim::cluster::ambush::Tally;
-use cairn_jepsen::sim::cluster::{self, Plan, Plant};
+use cairn_jepsen::sim::cluster::targeted::CrossShardStats;
+use cairn_jepsen::sim::cluster::{self, ClusterConfig, ClusterInjectedBug};
 use cairn_jepsen::workload::Workload;
 use cairn_kv::sim::Timeline;
-use cairn_server::cluster::placement::VOTERS;
+use cairn_server::cluster::placement::REPLICATION_FACTOR;
 use clap::ValueEnum;
 use parking_lot::Mutex;
 
 use super::{for_each_seed, verdict};
 
-/// In so many virtual seconds of misfortunes with ranges apart, each blow hits behind each step of a commit.
-const SECONDS_FOR_ALL_BLOWS: u64 = 800;
+/// A multi-shard run with at least this many virtual seconds of faults in total must have injected
+/// every kind of targeted fault after every commit step.
+const FULL_COVERAGE_SECONDS: u64 = 800;
 
-/// Arguments.
 #[derive(clap::Args)]
-pub struct Arguments {
+pub struct ClusterArgs {
     /// First seed.
     #[arg(long, default_value_t = 1)]
     seed: u64,
     /// Number of seeds.
     #[arg(long, default_value_t = 1)]
     seeds: u64,
-    /// Nodes of the cluster.
+    /// Initial number of nodes.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(2..=9))]
     nodes: u64,
-    /// Nodes that join it. With some, nodes leave and die for good, and are replaced.
+    /// Nodes that join later. If nonzero, nodes are also decommissioned or killed permanently, and
+    /// replaced.
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u64).range(0..=4))]
     spares: u64,
-    /// Ranges are split apart from one another, and led by different nodes.
+    /// Split ranges into several shards, which different nodes lead.
     #[arg(long)]
     apart: bool,
-    /// Ranges split and merge by themselves, at tiny sizes, and are merged on request.
+    /// Let ranges split and merge automatically at tiny sizes, and also merge them manually.
     #[arg(long)]
     resize: bool,
-    /// Some frames come seconds late, under other leases.
+    /// Delay some frames by seconds, so that they arrive under later leases.
     #[arg(long)]
     stragglers: bool,
-    /// What the clients do, one client each, in place of what the seed says.
+    /// Workloads to run, one client each, instead of those chosen by the seed.
     #[arg(long = "workload", value_enum, value_delimiter = ',')]
     workloads: Vec<Workload>,
-    /// Runs that shrinking a failure may take.
+    /// Maximum number of runs spent on shrinking a failure.
     #[arg(long, default_value_t = 60)]
     shrink: usize,
-    /// Virtual seconds of misfortunes for each seed.
+    /// Virtual seconds of fault injection per seed.
     #[arg(long, default_value_t = 8)]
     seconds: u64,
-    /// Plants a bug, which must be found in at least one seed.
+    /// Inject a bug, which at least one seed must detect.
     #[arg(long = "fault", value_enum)]
-    plant: Option<Plant>,
-    /// Ends with the first seed that fails.
+    injected_bug: Option<ClusterInjectedBug>,
+    /// Stop at the first seed that fails.
     #[arg(long)]
     first: bool,
-    /// Runs so many seeds twice and compares the traces.
+    /// Run this many seeds twice and compare their traces, to check determinism.
     #[arg(long, default_value_t = 0)]
     twice: u64,
-    /// Simulations at a time.
+    /// Number of parallel simulations.
     #[arg(long, default_value_t = 2)]
     jobs: u64,
-    /// Prints the timeline.
+    /// Print the timeline.
     #[arg(long)]
     trace: bool,
-    /// Prints only failures and the sum.
+    /// Print only failures and totals.
     #[arg(long)]
     quiet: bool,
 }
 
-/// Sums over seeds.
+/// Totals over all seeds.
 #[derive(Default)]
-struct Totals {
+struct ClusterTotals {
     seeds: AtomicU64,
     commits: AtomicU64,
     unknown: AtomicU64,
     crashes: AtomicU64,
     leases: AtomicU64,
     follower_reads: AtomicU64,
-    commits_while_spread: AtomicU64,
+    commits_while_sparse: AtomicU64,
     virtual_ms: AtomicU64,
     failed: AtomicU64,
-    over_crews: Mutex<Tally>,
-    cleared_ms: AtomicU64,
+    cross_shard: Mutex<CrossShardStats>,
+    max_cleanup_ms: AtomicU64,
 }
 
-/// Runs the simulations.
-pub fn run(arguments: &Arguments) -> ExitCode {
+pub fn run(args: &ClusterArgs) -> ExitCode {
     let started = Instant::now();
-    let totals = Totals::default();
-    let seeds = (arguments.seed, arguments.seeds);
-    let is_enough = || arguments.first && totals.failed.load(Ordering::SeqCst) > 0;
-    let one = |seed| one_seed(arguments, seed, &totals);
-    let jobs = for_each_seed(seeds, arguments.jobs, is_enough, one);
-    let Totals {
+    let totals = ClusterTotals::default();
+    let seeds = (args.seed, args.seeds);
+    let should_stop = || args.first && totals.failed.load(Ordering::SeqCst) > 0;
+    let one = |seed| run_seed(args, seed, &totals);
+    let jobs = for_each_seed(seeds, args.jobs, should_stop, one);
+    let ClusterTotals {
         seeds,
         commits,
         unknown,
         crashes,
         leases,
         follower_reads,
-        commits_while_spread,
+        commits_while_sparse,
         virtual_ms,
         failed,
-        over_crews,
-        cleared_ms,
+        cross_shard,
+        max_cleanup_ms,
     } = totals;
     let (seeds, failed, elapsed) = (seeds.into_inner(), failed.into_inner(), started.elapsed().as_secs_f64());
     let virtual_seconds = virtual_ms.into_inner() as f64 / 1e3;
     println!(
         "{seeds} seeds of {} nodes, {} commits, {} unknown, {} crashes, {} leases, {} reads by followers, {failed} failed, \
          {virtual_seconds:.0} virtual seconds in {elapsed:.1} s with {jobs} at a time",
-        arguments.nodes,
+        args.nodes,
         commits.into_inner(),
         unknown.into_inner(),
         crashes.into_inner(),
         leases.into_inner(),
         follower_reads.into_inner(),
     );
-    if arguments.apart && arguments.plant.is_none() {
-        let (over_crews, cleared_ms) = (over_crews.into_inner(), cleared_ms.into_inner());
-        println!("{over_crews}\nnothing was left of a dead coordinator after at most {cleared_ms} ms");
-        if arguments.nodes + arguments.spares > VOTERS as u64 {
-            let commits = commits_while_spread.into_inner();
-            println!("{commits} commits while a node lacked the replicas of a crew");
+    if args.apart && args.injected_bug.is_none() {
+        let (cross_shard, max_cleanup_ms) = (cross_shard.into_inner(), max_cleanup_ms.into_inner());
+        println!(
+            "{cross_shard}\na dead coordinator's transactions were cleaned up within {max_cleanup_ms} ms"
+        );
+        if args.nodes + args.spares > REPLICATION_FACTOR as u64 {
+            let commits = commits_while_sparse.into_inner();
+            println!("{commits} commits while a node lacked the replicas of a shard");
         }
-        let is_long = seeds * arguments.seconds >= SECONDS_FOR_ALL_BLOWS && arguments.workloads.is_empty();
-        if let Some(missing) = over_crews.missing().filter(|_| is_long) {
-            println!("FAILED: {missing:?} has never happened");
+        let is_long = seeds * args.seconds >= FULL_COVERAGE_SECONDS && args.workloads.is_empty();
+        if let Some(missing) = cross_shard.missing().filter(|_| is_long) {
+            println!("FAILED: {missing:?} was never exercised");
             return ExitCode::FAILURE;
         }
     }
-    verdict(arguments.plant, failed, seeds)
+    verdict(args.injected_bug, failed, seeds)
 }
 
-fn one_seed(arguments: &Arguments, seed: u64, totals: &Totals) {
-    let usual = if arguments.apart { Plan::apart } else { Plan::new };
-    let mut plan = Plan {
-        ms: arguments.seconds * 1_000,
-        plant: arguments.plant,
-        spares: arguments.spares as usize,
-        resizes: arguments.resize,
-        stragglers: arguments.stragglers,
-        timeline: arguments.trace.then_some(Timeline::Print),
-        ..usual(seed, arguments.nodes as usize)
+fn run_seed(args: &ClusterArgs, seed: u64, totals: &ClusterTotals) {
+    let base_plan = if args.apart { ClusterConfig::multi_shard } else { ClusterConfig::new };
+    let mut plan = ClusterConfig {
+        fault_ms: args.seconds * 1_000,
+        injected_bug: args.injected_bug,
+        spares: args.spares as usize,
+        resizes: args.resize,
+        stragglers: args.stragglers,
+        timeline: args.trace.then_some(Timeline::Print),
+        ..base_plan(seed, args.nodes as usize)
     };
-    if !arguments.workloads.is_empty() {
-        plan.clients.clone_from(&arguments.workloads);
+    if !args.workloads.is_empty() {
+        plan.clients.clone_from(&args.workloads);
     }
     let mut report = cluster::run(&plan);
-    if seed - arguments.seed < arguments.twice && report.failure.is_none() {
-        let again = cluster::run(&Plan { timeline: None, ..plan.clone() });
-        if again.digest != report.digest {
-            report.failure = Some(format!("two runs differ: {:?} and {:?}", report.digest, again.digest));
+    if seed - args.seed < args.twice && report.failure.is_none() {
+        let rerun = cluster::run(&ClusterConfig { timeline: None, ..plan.clone() });
+        if rerun.digest != report.digest {
+            report.failure = Some(format!("two runs differ: {:?} and {:?}", report.digest, rerun.digest));
         }
     }
     let sums = [
@@ -163,16 +166,16 @@ fn one_seed(arguments: &Arguments, seed: u64, totals: &Totals) {
         (&totals.crashes, report.crashes),
         (&totals.leases, report.leases),
         (&totals.follower_reads, report.follower_reads),
-        (&totals.commits_while_spread, report.commits_while_spread),
+        (&totals.commits_while_sparse, report.commits_while_sparse),
         (&totals.virtual_ms, report.virtual_time.as_millis() as u64),
         (&totals.failed, u64::from(report.failure.is_some())),
     ];
     for (total, value) in sums {
         total.fetch_add(value, Ordering::SeqCst);
     }
-    totals.over_crews.lock().add(&report.over_crews);
-    totals.cleared_ms.fetch_max(report.cleared_ms, Ordering::SeqCst);
-    if arguments.quiet && report.failure.is_none() {
+    totals.cross_shard.lock().add(&report.cross_shard);
+    totals.max_cleanup_ms.fetch_max(report.cleanup_ms, Ordering::SeqCst);
+    if args.quiet && report.failure.is_none() {
         return;
     }
     let mut text = format!(
@@ -190,25 +193,25 @@ fn one_seed(arguments: &Arguments, seed: u64, totals: &Totals) {
     );
     if let Some(failure) = &report.failure {
         text += &format!("seed {seed} FAILED: {failure}\n");
-        if arguments.plant.is_none() && !arguments.trace && arguments.shrink > 0 {
-            let events = cluster::shrink(&plan, &report.events, arguments.shrink);
-            text += &format!("of {} misfortunes these are enough:\n", report.events.len());
+        if args.injected_bug.is_none() && !args.trace && args.shrink > 0 {
+            let events = cluster::shrink(&plan, &report.events, args.shrink);
+            text += &format!("minimal subset of the {} faults:\n", report.events.len());
             events.iter().for_each(|event| text += &format!("    {event}\n"));
-            let shrunk = Plan { events: Some(events), timeline: Some(Timeline::Tail), ..plan };
-            let again = cluster::run(&shrunk);
-            text += &format!("then: {}\n", again.failure.unwrap_or_default());
-            again.tail.iter().rev().take(60).rev().for_each(|line| text += &format!("    {line}\n"));
+            let shrunk = ClusterConfig { events: Some(events), timeline: Some(Timeline::Tail), ..plan };
+            let rerun = cluster::run(&shrunk);
+            text += &format!("result: {}\n", rerun.failure.unwrap_or_default());
+            rerun.tail.iter().rev().take(60).rev().for_each(|line| text += &format!("    {line}\n"));
         }
-        let named = arguments.workloads.iter().filter_map(Workload::to_possible_value);
+        let named = args.workloads.iter().filter_map(Workload::to_possible_value);
         let workloads: String = named.map(|name| format!(" --workload {}", name.get_name())).collect();
         text += &format!(
-            "again: cairn-jepsen cluster --seed {seed} --nodes {} --spares {} --seconds {}{}{}{}{workloads} --trace\n",
-            arguments.nodes,
-            arguments.spares,
-            arguments.seconds,
-            if arguments.apart { " --apart" } else { "" },
-            if arguments.resize { " --resize" } else { "" },
-            if arguments.stragglers { " --stragglers" } else { "" },
+            "reproduce: cairn-jepsen cluster --seed {seed} --nodes {} --spares {} --seconds {}{}{}{}{workloads} --trace\n",
+            args.nodes,
+            args.spares,
+            args.seconds,
+            if args.apart { " --apart" } else { "" },
+            if args.resize { " --resize" } else { "" },
+            if args.stragglers { " --stragglers" } else { "" },
         );
     }
     print!("{text}");

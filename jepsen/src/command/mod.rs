@@ -1,4 +1,4 @@
-//! The subcommands' arguments and output.
+//! The subcommands of `cairn-jepsen`: their arguments and output.
 
 pub mod cluster;
 pub mod node;
@@ -8,12 +8,13 @@ pub mod sim;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Runs `one_seed` for `seeds` seeds from `first` on, `jobs` at a time, until `is_enough`. Says how many at a time.
+/// Runs `run_seed` for `seeds` consecutive seeds from `first`, on up to `jobs` threads. Stops early
+/// once `should_stop` returns true. Returns the number of threads used.
 fn for_each_seed(
     (first, seeds): (u64, u64),
     jobs: u64,
-    is_enough: impl Fn() -> bool + Sync,
-    one_seed: impl Fn(u64) + Sync,
+    should_stop: impl Fn() -> bool + Sync,
+    run_seed: impl Fn(u64) + Sync,
 ) -> u64 {
     let next = AtomicU64::new(first);
     let jobs = jobs.min(seeds).max(1);
@@ -22,10 +23,10 @@ fn for_each_seed(
             scope.spawn(|| {
                 loop {
                     let seed = next.fetch_add(1, Ordering::SeqCst);
-                    if seed >= first + seeds || is_enough() {
+                    if seed >= first + seeds || should_stop() {
                         break;
                     }
-                    one_seed(seed);
+                    run_seed(seed);
                 }
             });
         }
@@ -33,13 +34,13 @@ fn for_each_seed(
     jobs
 }
 
-/// What comes of `failed` of `seeds` simulations: none may fail, and some must where a bug was planted, which is
-/// printed.
-fn verdict<P: std::fmt::Debug>(plant: Option<P>, failed: u64, seeds: u64) -> ExitCode {
-    let success = match plant {
+/// Returns the exit code for `failed` failures in `seeds` simulations. With an injected bug, at
+/// least one must fail and the count is printed. Without one, none may fail.
+fn verdict<P: std::fmt::Debug>(injected_bug: Option<P>, failed: u64, seeds: u64) -> ExitCode {
+    let success = match injected_bug {
         None => failed == 0,
-        Some(plant) => {
-            println!("the planted bug {plant:?} was found in {failed} of {seeds} seeds");
+        Some(injected_bug) => {
+            println!("the injected bug {injected_bug:?} was found in {failed} of {seeds} seeds");
             failed > 0
         }
     };

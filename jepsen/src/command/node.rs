@@ -1,4 +1,5 @@
-//! `cairn-jepsen node`: what a node of `cairn-jepsen real` runs in its process.
+//! `cairn-jepsen node`: the process of one node in `cairn-jepsen real`. It runs a production node
+//! with fault injection hooks, controlled by commands on standard input.
 
 use std::io::{BufRead, Write};
 use std::path::PathBuf;
@@ -6,9 +7,9 @@ use std::process::ExitCode;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use cairn_jepsen::real::fault::Plant;
-use cairn_jepsen::real::order::{Order, Status};
-use cairn_jepsen::real::seams::Misfortune;
+use cairn_jepsen::real::control::{ControlCommand, ProcessStatus};
+use cairn_jepsen::real::fault::RealInjectedBug;
+use cairn_jepsen::real::injector::FaultInjector;
 use cairn_raft::Store;
 use cairn_raft::command::ReplicaRole;
 use cairn_raft::store::FIRST_RANGE;
@@ -17,65 +18,64 @@ use cairn_server::error::{Error, Result};
 use cairn_server::node::{Node, NodeConfig};
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Transactions may go on this long when the node is told to end.
+/// Grace period for open transactions after SIGTERM.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Arguments.
 #[derive(clap::Args)]
-pub struct Arguments {
+pub struct NodeArgs {
     /// Directory of the store.
     #[arg(long)]
     store: PathBuf,
-    /// Where SQL clients connect.
+    /// Listen address for SQL clients.
     #[arg(long)]
     sql_addr: String,
-    /// Where other nodes connect.
+    /// Listen address for other nodes.
     #[arg(long)]
     rpc_addr: String,
-    /// Where all nodes of the cluster to join listen for each other.
+    /// RPC addresses of the nodes of the cluster to join.
     #[arg(long, value_delimiter = ',')]
     join: Vec<String>,
-    /// A bug planted in it.
+    /// Inject a bug into the node.
     #[arg(long = "fault", value_enum)]
-    plant: Option<Plant>,
+    injected_bug: Option<RealInjectedBug>,
 }
 
-/// Runs the node until it fails, is told to end by SIGTERM, or nobody gives orders any more.
-pub fn run(arguments: &Arguments) -> ExitCode {
+/// Runs the node until it fails, receives SIGTERM, or its standard input closes.
+pub fn run(args: &NodeArgs) -> ExitCode {
     log_to_stderr(LogLevel::Info);
-    match run_node(serve(arguments)) {
+    match run_node(serve(args)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            tracing::error!(%error, "the node has ended");
+            tracing::error!(%error, "the node failed");
             ExitCode::FAILURE
         }
     }
 }
 
-async fn serve(arguments: &Arguments) -> Result<()> {
+async fn serve(args: &NodeArgs) -> Result<()> {
     let mut terminate = signal(SignalKind::terminate())
         .map_err(|error| Error::new(format!("cannot wait for signals: {error}")))?;
     let config = NodeConfig {
-        store: arguments.store.clone(),
-        sql_addr: arguments.sql_addr.clone(),
-        rpc_addr: arguments.rpc_addr.clone(),
-        join: arguments.join.clone(),
+        store: args.store.clone(),
+        sql_addr: args.sql_addr.clone(),
+        rpc_addr: args.rpc_addr.clone(),
+        join: args.join.clone(),
         http_addr: None,
         cache_bytes: 64 << 20,
         ..NodeConfig::default()
     };
-    let misfortune = Arc::new(Misfortune::default());
-    let mut hooks = misfortune.hooks();
-    if let Some(plant) = arguments.plant {
-        plant.put_into(&mut hooks);
+    let injector = Arc::new(FaultInjector::default());
+    let mut hooks = injector.hooks();
+    if let Some(injected_bug) = args.injected_bug {
+        injected_bug.enable(&mut hooks);
     }
     let store = Arc::new(OnceLock::new());
-    let (obedient, asked) = (Arc::clone(&misfortune), Arc::clone(&store));
-    // A thread of its own: a disk that hangs blocks the runtime's.
-    std::thread::spawn(move || take_orders(&obedient, &asked));
+    let (control_injector, control_store) = (Arc::clone(&injector), Arc::clone(&store));
+    // Use a separate thread, because a hanging disk blocks the runtime's threads.
+    std::thread::spawn(move || run_control_loop(&control_injector, &control_store));
     let node = Node::launch(&config, hooks).await?;
     let opened = async {
-        node.serving().await?;
+        node.wait_until_serving().await?;
         if let Some(opened) = node.store() {
             store.get_or_init(|| Arc::clone(opened));
         }
@@ -83,7 +83,7 @@ async fn serve(arguments: &Arguments) -> Result<()> {
     };
     tokio::select! {
         biased;
-        error = node.failed() => return Err(error),
+        error = node.wait_for_failure() => return Err(error),
         failed = opened => return failed,
         _ = terminate.recv() => {}
     }
@@ -93,32 +93,34 @@ async fn serve(arguments: &Arguments) -> Result<()> {
     Ok(())
 }
 
-/// Obeys orders, and ends the process when nobody gives any more: whoever started it is gone.
-fn take_orders(misfortune: &Misfortune, store: &OnceLock<Arc<Store>>) {
+/// Executes control commands from standard input. Exits the process when that closes, because the
+/// harness is then gone.
+fn run_control_loop(injector: &FaultInjector, store: &OnceLock<Arc<Store>>) {
     for line in std::io::stdin().lock().lines().map_while(std::io::Result::ok) {
-        let answer = match line.parse() {
-            Ok(Order::Status) => status(store.get()).to_string(),
-            Ok(order) => {
-                misfortune.obey(order);
-                tracing::info!(%order, "obeyed");
+        let response = match line.parse() {
+            Ok(ControlCommand::Status) => status(store.get()).to_string(),
+            Ok(command) => {
+                injector.apply(command);
+                tracing::info!(%command, "obeyed");
                 "ok".into()
             }
             Err(error) => error,
         };
         let mut out = std::io::stdout();
-        if writeln!(out, "{answer}").and_then(|()| out.flush()).is_err() {
+        if writeln!(out, "{response}").and_then(|()| out.flush()).is_err() {
             break;
         }
     }
     std::process::exit(2);
 }
 
-fn status(store: Option<&Arc<Store>>) -> Status {
-    let Some(store) = store else { return Status { node: 0, has_lease: false, voters: 0 } };
+fn status(store: Option<&Arc<Store>>) -> ProcessStatus {
+    let Some(store) = store else { return ProcessStatus { node: 0, has_lease: false, voters: 0 } };
     let descriptor = store.descriptor(FIRST_RANGE);
     let voters = descriptor.map_or(0, |descriptor| {
         descriptor.replicas.iter().filter(|replica| replica.role() == ReplicaRole::Voter).count()
     });
-    let has_lease = store.ranges().captains().iter().any(|captain| store.lease(*captain).is_some());
-    Status { node: store.identity().store, has_lease, voters }
+    let has_lease =
+        store.ranges().lease_ranges().iter().any(|lease_range| store.lease(*lease_range).is_some());
+    ProcessStatus { node: store.identity().store, has_lease, voters }
 }

@@ -1,70 +1,70 @@
-//! `cairn-jepsen real`.
+//! `cairn-jepsen real`: runs workloads against a cluster of real processes with injected faults.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use cairn_jepsen::real::fault::{Kind, Plant};
-use cairn_jepsen::real::run::{self, Plan};
+use cairn_jepsen::real::fault::{FaultKind, RealInjectedBug};
+use cairn_jepsen::real::run::{self, RealConfig};
 use cairn_jepsen::workload::Workload;
 
-/// Arguments.
 #[derive(clap::Args)]
-pub struct Arguments {
-    /// Nodes of the cluster.
+pub struct RealArgs {
+    /// Number of nodes.
     #[arg(long, default_value_t = 3)]
     nodes: usize,
-    /// All ranges go by one lease. Otherwise, in a cluster, tables are split apart and led by different nodes.
+    /// Keep all ranges in one shard. Otherwise, with several nodes, tables are split into shards
+    /// that different nodes lead.
     #[arg(long)]
     together: bool,
-    /// Faults, one after the other.
+    /// Number of faults, injected one at a time.
     #[arg(long, default_value_t = 20)]
     faults: usize,
     /// Kinds of faults to choose from.
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = [
-        Kind::Kill, Kind::Pause, Kind::Partition, Kind::Deaf, Kind::Mute, Kind::Hang, Kind::Skew, Kind::Stray,
-        Kind::Flap, Kind::Drain,
+        FaultKind::Kill, FaultKind::Pause, FaultKind::Partition, FaultKind::Deaf, FaultKind::Mute, FaultKind::Hang, FaultKind::Skew, FaultKind::Stray,
+        FaultKind::Flap, FaultKind::Drain,
     ])]
-    kinds: Vec<Kind>,
-    /// What the clients do.
+    kinds: Vec<FaultKind>,
+    /// Workloads to run.
     #[arg(long = "workload", value_enum, value_delimiter = ',', default_values_t = [
         Workload::Bank, Workload::Register, Workload::Set, Workload::Append, Workload::Queue, Workload::References,
         Workload::LongFork, Workload::Sequential, Workload::Monotonic, Workload::Unique, Workload::Catch,
     ])]
     workloads: Vec<Workload>,
-    /// Plants a bug in every node, which must be found.
+    /// Inject a bug into every node. The run must detect it.
     #[arg(long = "fault", value_enum)]
-    plant: Option<Plant>,
-    /// What faults and statements are chosen by.
+    injected_bug: Option<RealInjectedBug>,
+    /// Seed for choosing faults and statements.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// No clients but the probe, and every fault at a leaseholder: a measurement.
+    /// Measure availability: run only the probe, and aim every fault at a leaseholder.
     #[arg(long)]
     probe_only: bool,
-    /// Between two statements of the probe through a node.
+    /// Interval between the probe's statements on each node.
     #[arg(long, default_value_t = 5)]
     probe_ms: u64,
-    /// The longest time without an acknowledged write that is allowed.
+    /// Maximum allowed time without an acknowledged write.
     #[arg(long)]
     max_gap_ms: Option<u64>,
-    /// Where timeline, verdict, logs and stores go; stores stay only where something is wrong.
+    /// Directory for the timeline, the verdict, logs and stores. Stores are kept only after a
+    /// failure.
     #[arg(long, default_value = "jepsen-out")]
     out: PathBuf,
 }
 
-/// Runs a cluster under faults.
-pub fn run(arguments: &Arguments) -> ExitCode {
-    let plan = Plan {
-        nodes: arguments.nodes,
-        apart: !arguments.together && arguments.nodes > 1,
-        faults: arguments.faults,
-        kinds: arguments.kinds.clone(),
-        workloads: if arguments.probe_only { Vec::new() } else { arguments.workloads.clone() },
-        plant: arguments.plant,
-        seed: arguments.seed,
-        probe_period: Duration::from_millis(arguments.probe_ms),
-        longest_gap: arguments.max_gap_ms.map(Duration::from_millis),
-        out: arguments.out.clone(),
+pub fn run(args: &RealArgs) -> ExitCode {
+    let plan = RealConfig {
+        nodes: args.nodes,
+        multi_shard: !args.together && args.nodes > 1,
+        faults: args.faults,
+        kinds: args.kinds.clone(),
+        workloads: if args.probe_only { Vec::new() } else { args.workloads.clone() },
+        injected_bug: args.injected_bug,
+        seed: args.seed,
+        probe_period: Duration::from_millis(args.probe_ms),
+        max_gap: args.max_gap_ms.map(Duration::from_millis),
+        out: args.out.clone(),
     };
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
     let result = match runtime {
@@ -74,7 +74,11 @@ pub fn run(arguments: &Arguments) -> ExitCode {
     match result {
         Ok(report) => {
             println!("\n{}", report.text());
-            if report.is_good() == plan.plant.is_none() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+            if report.is_success() == plan.injected_bug.is_none() {
+                ExitCode::SUCCESS
+            } else {
+                ExitCode::FAILURE
+            }
         }
         Err(error) => {
             eprintln!("cairn-jepsen: {error}");

@@ -1,55 +1,54 @@
-//! `cairn-jepsen sim`.
+//! `cairn-jepsen sim`: runs single-node simulations for a range of seeds and prints totals.
 
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-use cairn_jepsen::sim::plan::Misfortune;
-use cairn_jepsen::sim::{Driver, Plan, Plant, Report, run_isolated};
+use cairn_jepsen::sim::config::NodeFault;
+use cairn_jepsen::sim::{Driver, InjectedBug, SimConfig, SimReport, run_isolated};
 
 use super::{for_each_seed, verdict};
 
-/// Arguments.
 #[derive(clap::Args)]
-pub struct Arguments {
+pub struct SimArgs {
     /// First seed.
     #[arg(long, default_value_t = 1)]
     seed: u64,
     /// Number of seeds.
     #[arg(long, default_value_t = 1)]
     seeds: u64,
-    /// Acknowledged writing transactions for each seed.
+    /// Number of acknowledged writing transactions per seed.
     #[arg(long, default_value_t = 1000)]
     commits: u64,
-    /// Crashes for each seed, at least.
+    /// Minimum number of crashes per seed.
     #[arg(long, default_value_t = 3)]
     crashes: u32,
-    /// How clients reach the database.
+    /// How clients access the database.
     #[arg(long, value_enum, default_value = "sql")]
     driver: Driver,
-    /// Misfortunes besides crashes.
-    #[arg(long, value_enum, value_delimiter = ',', default_values_t = Misfortune::ALL)]
-    misfortunes: Vec<Misfortune>,
-    /// Plants a bug, which must be found in at least one seed.
+    /// Faults to inject in addition to crashes.
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = NodeFault::ALL)]
+    misfortunes: Vec<NodeFault>,
+    /// Inject a bug, which at least one seed must detect.
     #[arg(long = "fault", value_enum)]
-    plant: Option<Plant>,
-    /// Runs so many seeds twice and compares the traces.
+    injected_bug: Option<InjectedBug>,
+    /// Run this many seeds twice and compare their traces, to check determinism.
     #[arg(long, default_value_t = 0)]
     twice: u64,
-    /// Simulations at a time.
+    /// Number of parallel simulations.
     #[arg(long, default_value_t = 2)]
     jobs: u64,
-    /// Prints the timeline.
+    /// Print the timeline.
     #[arg(long)]
     trace: bool,
-    /// Prints only failures and the sum.
+    /// Print only failures and totals.
     #[arg(long)]
     quiet: bool,
 }
 
-/// Sums over seeds.
+/// Totals over all seeds.
 #[derive(Default)]
-struct Totals {
+struct SimTotals {
     seeds: AtomicU64,
     commits: AtomicU64,
     crashes: AtomicU64,
@@ -57,15 +56,14 @@ struct Totals {
     failed: AtomicU64,
 }
 
-/// Runs the simulations.
-pub fn run(arguments: &Arguments) -> ExitCode {
+pub fn run(args: &SimArgs) -> ExitCode {
     let started = Instant::now();
-    let totals = Totals::default();
-    let seeds = (arguments.seed, arguments.seeds);
-    let is_enough = || false;
-    let one = |seed| one_seed(arguments, seed, &totals);
-    let jobs = for_each_seed(seeds, arguments.jobs, is_enough, one);
-    let Totals { seeds, commits, crashes, events, failed } = totals;
+    let totals = SimTotals::default();
+    let seeds = (args.seed, args.seeds);
+    let should_stop = || false;
+    let one = |seed| run_seed(args, seed, &totals);
+    let jobs = for_each_seed(seeds, args.jobs, should_stop, one);
+    let SimTotals { seeds, commits, crashes, events, failed } = totals;
     let (seeds, failed) = (seeds.into_inner(), failed.into_inner());
     println!(
         "{seeds} seeds, {} commits, {} crashes, {} events, {failed} failed, {:.1} s with {jobs} at a time",
@@ -74,32 +72,32 @@ pub fn run(arguments: &Arguments) -> ExitCode {
         events.into_inner(),
         started.elapsed().as_secs_f64(),
     );
-    verdict(arguments.plant, failed, seeds)
+    verdict(args.injected_bug, failed, seeds)
 }
 
-fn one_seed(arguments: &Arguments, seed: u64, totals: &Totals) {
-    let plan = Plan {
-        commits: arguments.commits,
-        crashes: arguments.crashes,
-        driver: arguments.driver,
-        misfortunes: arguments.misfortunes.clone(),
-        plant: arguments.plant,
-        print: arguments.trace,
-        ..Plan::new(seed)
+fn run_seed(args: &SimArgs, seed: u64, totals: &SimTotals) {
+    let plan = SimConfig {
+        commits: args.commits,
+        crashes: args.crashes,
+        driver: args.driver,
+        faults: args.misfortunes.clone(),
+        injected_bug: args.injected_bug,
+        print: args.trace,
+        ..SimConfig::new(seed)
     };
     let mut report = run_isolated(&plan);
-    if seed - arguments.seed < arguments.twice && report.failure.is_none() {
-        let again = run_isolated(&Plan { print: false, ..plan.clone() });
-        if (again.digest, again.events) != (report.digest, report.events) {
+    if seed - args.seed < args.twice && report.failure.is_none() {
+        let rerun = run_isolated(&SimConfig { print: false, ..plan.clone() });
+        if (rerun.digest, rerun.events) != (report.digest, report.events) {
             report.failure = Some(format!(
                 "two runs differ: {} after {} events, {} after {}",
-                report.digest, report.events, again.digest, again.events
+                report.digest, report.events, rerun.digest, rerun.events
             ));
         }
     }
-    if report.failure.is_some() && arguments.plant.is_none() && !arguments.trace {
-        // Once more, with the end of the timeline.
-        report.tail = run_isolated(&Plan { keep_tail: true, ..plan }).tail;
+    if report.failure.is_some() && args.injected_bug.is_none() && !args.trace {
+        // Run it again to capture the end of the timeline.
+        report.tail = run_isolated(&SimConfig { keep_tail: true, ..plan }).tail;
     }
     let sums = [
         (&totals.seeds, 1),
@@ -111,13 +109,13 @@ fn one_seed(arguments: &Arguments, seed: u64, totals: &Totals) {
     for (total, value) in sums {
         total.fetch_add(value, Ordering::SeqCst);
     }
-    if report.failure.is_some() || !arguments.quiet {
-        print(&report, arguments);
+    if report.failure.is_some() || !args.quiet {
+        print(&report, args);
     }
 }
 
-fn print(report: &Report, arguments: &Arguments) {
-    let Report { seed, commits, conflicts, crashes, digest, events, virtual_time, .. } = report;
+fn print(report: &SimReport, args: &SimArgs) {
+    let SimReport { seed, commits, conflicts, crashes, digest, events, virtual_time, .. } = report;
     let mut text = format!(
         "seed {seed}: {commits} commits, {conflicts} conflicts, {crashes} crashes, {:.3} virtual seconds, \
          {events} events, trace {digest}\n",
@@ -128,9 +126,9 @@ fn print(report: &Report, arguments: &Arguments) {
             text += &format!("    {line}\n");
         }
         text += &format!("seed {seed} FAILED: {failure}\n");
-        if arguments.plant.is_none() {
+        if args.injected_bug.is_none() {
             text +=
-                &format!("again: cairn-jepsen sim --seed {seed} --commits {} --trace\n", arguments.commits);
+                &format!("reproduce: cairn-jepsen sim --seed {seed} --commits {} --trace\n", args.commits);
         }
     }
     print!("{text}");

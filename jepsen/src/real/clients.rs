@@ -1,73 +1,72 @@
-//! The workloads' clients: each works through one node after the other, whatever becomes of them.
+//! The workload clients of a real cluster. Each moves on to the next node when its connection
+//! fails.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use cairn_kv::seam::Runtime;
+use cairn_kv::env::Runtime;
 use cairn_kv::sim::SimRng;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::history::{RealTime, Recorder};
-use crate::workload::{self, Context, Workload, register};
+use crate::history::{RealTimeOrder, Recorder};
+use crate::workload::{self, ClientContext, Workload, register};
 
-use super::connection::Connection;
+use super::connection::SocketClient;
 use super::timeline::Timeline;
 
-/// What a client does.
 #[derive(Clone, Copy)]
-enum Role {
-    /// A step of its workload after the other.
-    Works,
-    /// It reads registers.
-    Reads,
-    /// Runs the bank under READ COMMITTED, sharing accounts and history with the SERIALIZABLE clients.
+enum ClientRole {
+    /// Runs the steps of its workload.
+    Workload,
+    /// Only reads registers.
+    RegisterReader,
+    /// Runs the bank under READ COMMITTED, sharing accounts and history with the SERIALIZABLE
+    /// clients.
     ReadCommitted,
 }
 
-/// Longest pause between two steps: histories are kept in memory.
-const THINK: Duration = Duration::from_millis(30);
+/// Maximum pause between two steps. It bounds the size of the in-memory histories.
+const MAX_THINK_TIME: Duration = Duration::from_millis(30);
 
-/// Between two attempts to connect.
-const PAUSE: Duration = Duration::from_millis(20);
+const RECONNECT_DELAY: Duration = Duration::from_millis(20);
 
-/// One workload's part of a run.
-pub struct Part {
-    /// Which.
+/// One workload of a run, with its history.
+pub struct WorkloadRun {
     pub workload: Workload,
-    /// Its history.
     pub recorder: Arc<Recorder>,
 }
 
-impl Part {
-    /// One without a history.
-    pub fn new(workload: Workload, real_time: RealTime) -> Part {
+impl WorkloadRun {
+    /// Creates a run with an empty history.
+    pub fn new(workload: Workload, real_time: RealTimeOrder) -> WorkloadRun {
         let recorder = Recorder::new(|| true);
         recorder.invoke(|histories| histories.real_time = real_time);
-        Part { workload, recorder: Arc::new(recorder) }
+        WorkloadRun { workload, recorder: Arc::new(recorder) }
     }
 
-    /// What its clients were told.
-    pub fn told(&self) -> String {
+    /// Formats the numbers of commits, conflicts and unknown outcomes.
+    pub fn summary(&self) -> String {
         let recorder = &self.recorder;
         let (commits, conflicts) = (recorder.commits(), recorder.conflicts());
         format!("{commits} commits, {conflicts} conflicts, {} unknown", recorder.unknowns())
     }
 }
 
-/// Clients at work.
+/// The running client tasks.
 pub struct Clients {
     stop: Arc<AtomicBool>,
     tasks: JoinSet<()>,
 }
 
 impl Clients {
-    /// Starts a client of each part at each node, where there are registers one that only reads them, and where there are
-    /// foreign keys some more, which meet.
+    /// Starts one client per workload and node. The bank also gets READ COMMITTED clients, the
+    /// register workload gets read-only clients, and the references workload gets extra clients so
+    /// that they conflict.
     pub fn start(
-        parts: &[Part],
+        runs: &[WorkloadRun],
         nodes: &[SocketAddr],
         rng: &SimRng,
         runtime: &Arc<dyn Runtime>,
@@ -75,19 +74,19 @@ impl Clients {
     ) -> Clients {
         let stop = Arc::new(AtomicBool::new(false));
         let mut tasks = JoinSet::new();
-        let roles = parts.iter().flat_map(|part| {
-            let roles: &[Role] = match part.workload {
-                Workload::Bank => &[Role::Works, Role::ReadCommitted],
-                Workload::Register => &[Role::Works, Role::Reads],
-                Workload::References => &[Role::Works; 4],
-                _ => &[Role::Works],
+        let roles = runs.iter().flat_map(|workload_run| {
+            let roles: &[ClientRole] = match workload_run.workload {
+                Workload::Bank => &[ClientRole::Workload, ClientRole::ReadCommitted],
+                Workload::Register => &[ClientRole::Workload, ClientRole::RegisterReader],
+                Workload::References => &[ClientRole::Workload; 4],
+                _ => &[ClientRole::Workload],
             };
-            roles.iter().map(move |role| (part, *role))
+            roles.iter().map(move |role| (workload_run, *role))
         });
-        for (part, role) in roles {
+        for (workload_run, role) in roles {
             for first in 0..nodes.len() {
-                let context = Context {
-                    recorder: Arc::clone(&part.recorder),
+                let context = ClientContext {
+                    recorder: Arc::clone(&workload_run.recorder),
                     rng: Arc::new(SimRng::new(rng.draw())),
                     runtime: Arc::clone(runtime),
                     stop: Arc::clone(&stop),
@@ -95,48 +94,48 @@ impl Clients {
                 };
                 let mut nodes = nodes.to_vec();
                 nodes.rotate_left(first);
-                tasks.spawn(work(part.workload, role, nodes, context, Arc::clone(timeline)));
+                tasks.spawn(run_client(workload_run.workload, role, nodes, context, Arc::clone(timeline)));
             }
         }
         Clients { stop, tasks }
     }
 
-    /// Completes when every client has had its last answer, or has given it up.
+    /// Stops the clients, and waits until each has received its last response or timed out.
     pub async fn stop(self) {
         self.stop.store(true, Ordering::SeqCst);
         self.tasks.join_all().await;
     }
 }
 
-async fn work(
+async fn run_client(
     workload: Workload,
-    role: Role,
+    role: ClientRole,
     nodes: Vec<SocketAddr>,
-    context: Context,
+    context: ClientContext,
     timeline: Arc<Timeline>,
 ) {
     let mut next = nodes.iter().cycle();
     let mut connection = None;
     while !context.is_stopped() {
-        let client = match connection.take_if(|client: &mut Connection| client.is_open()) {
+        let client = match connection.take_if(|client: &mut SocketClient| client.is_open()) {
             Some(client) => connection.insert(client),
-            None => match Connection::open(*next.next().expect("a cluster has nodes")).await {
+            None => match SocketClient::open(*next.next().expect("a cluster has nodes")).await {
                 Ok(client) => connection.insert(client),
                 Err(_) => {
-                    sleep(PAUSE).await;
+                    sleep(RECONNECT_DELAY).await;
                     continue;
                 }
             },
         };
         let step = match role {
-            Role::Works => workload::step(workload, client, &context).await,
-            Role::ReadCommitted => workload::step(Workload::Committed, client, &context).await,
-            Role::Reads => register::look(client, &context).await,
+            ClientRole::Workload => workload::step(workload, client, &context).await,
+            ClientRole::ReadCommitted => workload::step(Workload::Committed, client, &context).await,
+            ClientRole::RegisterReader => register::read_step(client, &context).await,
         };
-        if let Err(failure) = workload::settle(step, client, &context.recorder).await {
+        if let Err(failure) = workload::handle_step_result(step, client, &context.recorder).await {
             timeline.note(&format!("{workload:?}: {failure}"));
-            context.recorder.violation(failure.to_string());
+            context.recorder.report_violation(failure.to_string());
         }
-        context.pause(THINK).await;
+        context.pause(MAX_THINK_TIME).await;
     }
 }

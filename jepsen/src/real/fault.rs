@@ -1,105 +1,110 @@
-//! Kinds of faults, and what one of them did to the clients.
+//! The faults and bugs that can be injected into a real cluster, and the availability gap that a
+//! fault causes.
 
 use std::fmt;
 use std::time::Duration;
 
-use cairn_server::node::Hooks;
+use cairn_server::node::TestHooks;
 use clap::ValueEnum;
 
-use super::probe::Answers;
+use super::probe::ResponseTimes;
 
-/// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
-pub enum Kind {
-    /// SIGKILL, and a start some time after.
+pub enum FaultKind {
+    /// SIGKILL, and a restart after a delay.
     Kill,
-    /// SIGSTOP, and SIGCONT some time after.
+    /// SIGSTOP, and SIGCONT after a delay.
     Pause,
-    /// No frames between a node and the others.
+    /// Drop all frames between a node and the others.
     Partition,
-    /// A node hears nothing of the others, which hear it.
+    /// Drop a node's incoming frames only.
     Deaf,
-    /// The others hear nothing of a node, which hears them.
+    /// Drop a node's outgoing frames only.
     Mute,
-    /// Writes and syncs of a node's disk wait.
+    /// Block the writes and syncs of a node's disk.
     Hang,
-    /// The clocks of all nodes are off, less than the bound from each other.
+    /// Skew all clocks, within the maximum clock offset.
     Skew,
-    /// A node's clock is off by more than the bound: it must stop itself, and say why.
+    /// Skew one clock beyond the maximum offset. The node must stop itself and report why.
     Stray,
-    /// A link between two nodes comes and goes.
+    /// Repeatedly cut and restore the link between two nodes.
     Flap,
-    /// SIGTERM, and a start after the end.
+    /// SIGTERM, and a restart after the node exits.
     Drain,
 }
 
-impl fmt::Display for Kind {
+impl fmt::Display for FaultKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.to_possible_value().expect("none is skipped").get_name())
+        f.write_str(self.to_possible_value().expect("no variant is skipped").get_name())
     }
 }
 
-/// A bug built into the nodes on purpose, to see that it is found.
+/// A deliberate bug, injected to verify that the checkers detect it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Plant {
-    /// A leader serves reads for as long as it believes to lead.
+pub enum RealInjectedBug {
+    /// A leader serves reads for as long as it believes that it leads, even after its liveness
+    /// support expired.
     ServeBeyondSupport,
-    /// Replicas campaign and vote whatever their stores have promised.
+    /// Replicas campaign and vote regardless of the support that their stores have promised.
     IgnorePromises,
-    /// A key that a row refers to is read like any other.
+    /// A foreign key check reads the referenced key at its snapshot, without a lock.
     BlindReferences,
 }
 
-impl Plant {
-    /// Has a node open with it.
-    pub fn put_into(self, hooks: &mut Hooks) {
+impl RealInjectedBug {
+    /// Enables the bug in a node's test hooks.
+    pub fn enable(self, hooks: &mut TestHooks) {
         match self {
-            Plant::ServeBeyondSupport => hooks.store.faults.serve_beyond_support = true,
-            Plant::IgnorePromises => hooks.store.faults.ignore_promises = true,
-            Plant::BlindReferences => hooks.transactions.blind_references = true,
+            RealInjectedBug::ServeBeyondSupport => hooks.store.faults.serve_beyond_support = true,
+            RealInjectedBug::IgnorePromises => hooks.store.faults.ignore_promises = true,
+            RealInjectedBug::BlindReferences => hooks.txn_knobs.blind_references = true,
         }
     }
 }
 
-impl fmt::Display for Plant {
+impl fmt::Display for RealInjectedBug {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.to_possible_value().expect("none is skipped").get_name())
+        f.write_str(self.to_possible_value().expect("no variant is skipped").get_name())
     }
 }
 
-/// A fault that was brought.
+/// The record of one injected fault.
 #[derive(Clone, Debug)]
-pub struct Incident {
-    /// Which.
-    pub kind: Kind,
-    /// The node it was brought over; none: all.
+pub struct FaultRecord {
+    pub kind: FaultKind,
+    /// Index of the affected node; `None` if all nodes were affected.
     pub victim: Option<usize>,
-    /// Whether the victim had a lease.
+    /// Whether the victim held a lease.
     pub had_lease: bool,
-    /// When, since the run began.
+    /// Start time, relative to the start of the run.
     pub began: Duration,
-    /// When it was taken away and the victim had answered again.
+    /// When the fault had been removed and all nodes responded again.
     pub healed: Duration,
-    /// When its effects are no longer looked for: the next begins.
+    /// End of the measurement window, which is when the next fault starts.
     pub ended: Duration,
 }
 
-impl Incident {
-    /// The longest time between two answers in one lane through a node that was not its victim, given the `answers` of each
-    /// node. With nobody else it is the victim's.
-    pub fn gap(&self, answers: &[Answers]) -> Option<Duration> {
-        let others =
-            answers.iter().enumerate().filter(|(node, _)| self.victim != Some(*node) || answers.len() == 1);
-        others.flat_map(|(_, lanes)| lanes).map(|answers| gap(answers, self.began, self.ended)).max()
+impl FaultRecord {
+    /// Returns the longest time between two responses in any probe lane through a node other than
+    /// the victim. In a single-node cluster, measures the victim itself.
+    pub fn availability_gap(&self, responses: &[ResponseTimes]) -> Option<Duration> {
+        let others = responses
+            .iter()
+            .enumerate()
+            .filter(|(node, _)| self.victim != Some(*node) || responses.len() == 1);
+        others
+            .flat_map(|(_, lanes)| lanes)
+            .map(|responses| longest_gap(responses, self.began, self.ended))
+            .max()
     }
 }
 
-/// The longest time without an answer that overlaps the time from `from` to `to`.
-fn gap(answers: &[Duration], from: Duration, to: Duration) -> Duration {
-    let first = answers.partition_point(|at| *at < from).saturating_sub(1);
-    let last = answers.partition_point(|at| *at <= to);
-    let within = &answers[first..last];
-    // Where nothing was answered before or after, the time itself is the bound.
+/// Returns the longest interval without a response that overlaps `from..=to`.
+fn longest_gap(responses: &[Duration], from: Duration, to: Duration) -> Duration {
+    let first = responses.partition_point(|at| *at < from).saturating_sub(1);
+    let last = responses.partition_point(|at| *at <= to);
+    let within = &responses[first..last];
+    // If there is no response before or after the window, its edge bounds the gap.
     let before = within.first().map_or(from, |at| (*at).min(from));
     let times = std::iter::once(before).chain(within.iter().copied()).chain([to]);
     let times: Vec<Duration> = times.collect();
@@ -114,21 +119,27 @@ mod tests {
         times.iter().map(|ms| Duration::from_millis(*ms)).collect()
     }
 
-    fn incident(victim: Option<usize>) -> Incident {
+    fn incident(victim: Option<usize>) -> FaultRecord {
         let [began, healed, ended] = [1000, 2000, 3000].map(Duration::from_millis);
-        Incident { kind: Kind::Kill, victim, had_lease: true, began, healed, ended }
+        FaultRecord { kind: FaultKind::Kill, victim, had_lease: true, began, healed, ended }
     }
 
     #[test]
-    fn a_gap_begins_before_the_fault_and_is_that_of_the_survivor_worst_off() {
-        let answers = [ms(&[900]), ms(&[10, 990, 1490, 2000, 2500, 3000]), ms(&[995, 1500, 2240, 2980])];
-        let answers = answers.map(|lane| vec![lane]);
-        let gap = |victim| incident(victim).gap(&answers).map(|gap| gap.as_millis());
+    fn gap_is_the_worst_survivors_and_may_start_before_the_fault() {
+        let responses = [ms(&[900]), ms(&[10, 990, 1490, 2000, 2500, 3000]), ms(&[995, 1500, 2240, 2980])];
+        let responses = responses.map(|lane| vec![lane]);
+        let gap = |victim| incident(victim).availability_gap(&responses).map(|gap| gap.as_millis());
         assert_eq!(gap(Some(0)), Some(740));
-        assert_eq!(gap(Some(1)), Some(2100), "from 900 on nothing was answered through the first");
+        assert_eq!(gap(Some(1)), Some(2100), "node 0 has no response after 900 ms");
         assert_eq!(gap(None), Some(2100));
-        assert_eq!(incident(Some(0)).gap(&answers[..1]).map(|gap| gap.as_millis()), Some(2100));
-        let one_lane_stands = [vec![], vec![ms(&[1000, 2000, 3000]), ms(&[])]];
-        assert_eq!(incident(Some(0)).gap(&one_lane_stands).map(|gap| gap.as_millis()), Some(2000));
+        assert_eq!(
+            incident(Some(0)).availability_gap(&responses[..1]).map(|gap| gap.as_millis()),
+            Some(2100)
+        );
+        let one_lane_stalled = [vec![], vec![ms(&[1000, 2000, 3000]), ms(&[])]];
+        assert_eq!(
+            incident(Some(0)).availability_gap(&one_lane_stalled).map(|gap| gap.as_millis()),
+            Some(2000)
+        );
     }
 }

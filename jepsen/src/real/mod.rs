@@ -1,20 +1,25 @@
-//! Real processes under fault: the nodes of a cluster, each in a process of its own, on the sockets, files and clocks
-//! of the operating system.
+//! Fault testing of real processes. Each node runs in its own process and uses the operating
+//! system's sockets, files and clocks.
 //!
-//! A node's process ([`seams`]) runs the production node with something around its seams, which obeys [`order`]s:
-//! so a disk hangs, a clock is off and a link is cut without root and without network namespaces. The rest is done
-//! from outside, by signals ([`cluster`]). A [`nemesis`] brings one [`fault`] after the other while clients run the
-//! workloads over sockets ([`clients`], [`connection`]) and a [`probe`] writes at a fixed rate through every node,
-//! whatever is answered, and [`ranges`] are split and their leases moved. At the end everything is healed and checked ([`run`]); the [`timeline`] tells what was when.
+//! A node's process runs the production node with wrappers around its environment ([`injector`]),
+//! which are controlled by commands ([`control`]). They can hang a disk, skew a clock or cut a link
+//! without root privileges or network namespaces. Other faults are injected with signals
+//! ([`cluster`]).
+//!
+//! The [`nemesis`] injects one [`fault`] at a time. Meanwhile, clients run the workloads over
+//! sockets ([`clients`], [`connection`]), a [`probe`] writes through every node at a fixed rate
+//! regardless of the responses, and [`ranges`] splits ranges and transfers leases. At the end,
+//! [`run`] heals all faults and checks the histories. The [`timeline`] logs when each event
+//! happened.
 
 pub mod clients;
 pub mod cluster;
 pub mod connection;
+pub mod control;
 pub mod fault;
+pub mod injector;
 pub mod nemesis;
-pub mod order;
 pub mod probe;
 pub mod ranges;
 pub mod run;
-pub mod seams;
 pub mod timeline;

@@ -1,11 +1,16 @@
-//! A client that asks at a fixed rate through every node. What it was answered measures outages; what it finds at the end shows that
-//! no acknowledged write is lost and none is there twice.
+//! The availability probe: a client that sends statements through every node at a fixed rate. Its
+//! response times measure outages, and a final read verifies that no acknowledged write was lost or
+//! duplicated.
 //!
-//! Its tables have no key, so that a write that took effect twice shows. Each is one crew's. In other crews it has no rows: it reads a
-//! key of each, which nobody writes. And it changes one row through all nodes, so that those that fail have locks in others' way.
+//! The probe has three kinds of *lanes*:
+//! - Inserts into its own tables, one per shard that it creates. The tables have no key, so a write
+//!   that was applied twice is visible.
+//! - Reads of a key that is never written, in each of the workloads' shards.
+//! - Updates of one hot row through all nodes, so that a failing node holds locks that others need.
 //!
-//! Each of these is a *lane*, whose outages are measured by themselves, on a connection of its own to each node. Nothing is sent
-//! before the last answer has come: what would queue up during a fault can keep a busy machine from catching up long after it is over.
+//! Each lane has its own connection to each node, and its outages are measured separately. A lane
+//! has only one request in flight: a backlog built up during a fault could keep a busy machine
+//! behind long after the fault ended.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -18,36 +23,37 @@ use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 use tokio_postgres::Client;
 
-use crate::client::Failure;
+use crate::client::OpError;
 use crate::history::Outcome;
 
 use super::cluster;
-use super::connection::{self, Connection};
+use super::connection::{self, SocketClient};
 use super::ranges;
 use super::timeline::Timeline;
 
-/// When something was answered through one node, for each lane, in order.
-pub type Answers = Vec<Vec<Duration>>;
+/// The times of successful responses through one node, per lane and in ascending order.
+pub type ResponseTimes = Vec<Vec<Duration>>;
 
-/// What a probe asks for.
+/// One kind of statement that the probe repeats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lane {
-    /// Rows in one of its own tables: the first lies with the catalog, the others are led by one voter after the other at first.
+    /// Inserts into the probe table with this index. Table 0 is in the catalog's shard. The leases
+    /// of the others are initially assigned to voters round-robin.
     Writes(usize),
-    /// A row in the first, behind a change of the row that all change.
+    /// Updates the hot row, then inserts into table 0.
     Contends,
-    /// What is behind the last row of a table.
+    /// Reads a key past the last row of a table.
     Reads(&'static str),
 }
 
 impl Lane {
-    /// Creates what it needs.
-    pub async fn set_up(self, connection: &mut Connection) -> Result<(), Failure> {
+    /// Creates the lane's tables.
+    pub async fn set_up(self, connection: &mut SocketClient) -> Result<(), OpError> {
         match self {
-            Lane::Writes(own) => {
-                connection.run(&format!("CREATE TABLE {} (k bigint NOT NULL)", table(own))).await?;
-                if own > 0 {
-                    ranges::lead_apart(connection, &table(own), own).await?;
+            Lane::Writes(table_index) => {
+                connection.run(&format!("CREATE TABLE {} (k bigint NOT NULL)", table(table_index))).await?;
+                if table_index > 0 {
+                    ranges::split_into_shard(connection, &table(table_index), table_index).await?;
                 }
             }
             Lane::Contends => {
@@ -60,95 +66,91 @@ impl Lane {
     }
 }
 
-fn table(own: usize) -> String {
-    format!("probe_{own}")
+fn table(table_index: usize) -> String {
+    format!("probe_{table_index}")
 }
 
-/// The timeline tells of an answer that comes later.
-const SLOW: Duration = Duration::from_secs(1);
+/// Responses slower than this are logged in the timeline.
+const SLOW_RESPONSE: Duration = Duration::from_secs(1);
 
-/// A node that does not accept a connection within this is tried again.
-const CONNECT: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Between two attempts to connect.
-const PAUSE: Duration = Duration::from_millis(10);
+const RECONNECT_DELAY: Duration = Duration::from_millis(10);
 
-/// A running probe. It ends when it is dropped.
+/// A running probe. Dropping it stops it.
 pub struct Probe {
-    shared: Arc<Shared>,
+    shared: Arc<ProbeState>,
     tasks: JoinSet<()>,
 }
 
-struct Shared {
+struct ProbeState {
     timeline: Arc<Timeline>,
     lanes: Vec<Lane>,
-    writes: Mutex<Writes>,
-    /// How many answers there were through each node, in each lane.
-    answered: Vec<watch::Sender<Vec<u64>>>,
+    writes: Mutex<ProbeHistory>,
+    /// Number of successful responses per node and lane.
+    response_counts: Vec<watch::Sender<Vec<u64>>>,
 }
 
-/// What was written; a key is an index of `outcomes`.
+/// The probe's history. Each write's key is its index in `outcomes`.
 #[derive(Default)]
-struct Writes {
+struct ProbeHistory {
     outcomes: Vec<Outcome>,
-    /// Of each node.
-    answers: Vec<Answers>,
-    /// Answers that no client expects.
-    broken: Vec<String>,
+    /// Per node.
+    response_times: Vec<ResponseTimes>,
+    unexpected_errors: Vec<String>,
 }
 
-/// What a probe did.
+/// The outcomes of the probe's writes.
 #[derive(Debug, Default)]
-pub struct Tally {
-    /// Writes acknowledged.
+pub struct ProbeSummary {
     pub acknowledged: usize,
-    /// Certainly without effect.
+    /// Writes that definitely had no effect.
     pub failed: usize,
-    /// Whose outcome the client was not told.
+    /// Writes with an unknown outcome.
     pub unknown: usize,
 }
 
 impl Probe {
-    /// Asks in one lane through each of `nodes` every `period`.
+    /// Starts the probe. Each node gets one statement per `period` on average, across all lanes.
     pub fn start(nodes: &[SocketAddr], lanes: Vec<Lane>, period: Duration, timeline: Arc<Timeline>) -> Probe {
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(ProbeState {
             timeline,
-            writes: Mutex::new(Writes {
-                answers: vec![vec![Vec::new(); lanes.len()]; nodes.len()],
-                ..Writes::default()
+            writes: Mutex::new(ProbeHistory {
+                response_times: vec![vec![Vec::new(); lanes.len()]; nodes.len()],
+                ..ProbeHistory::default()
             }),
-            answered: nodes.iter().map(|_| watch::Sender::new(vec![0; lanes.len()])).collect(),
+            response_counts: nodes.iter().map(|_| watch::Sender::new(vec![0; lanes.len()])).collect(),
             lanes,
         });
         let mut tasks = JoinSet::new();
         for node in nodes.iter().copied().enumerate() {
             for lane in 0..shared.lanes.len() {
-                tasks.spawn(ask(Arc::clone(&shared), node, lane, period * shared.lanes.len() as u32));
+                tasks.spawn(run_lane(Arc::clone(&shared), node, lane, period * shared.lanes.len() as u32));
             }
         }
         Probe { shared, tasks }
     }
 
-    /// Completes when there has been another answer through a node in every lane.
-    pub async fn acknowledged(&self, node: usize) {
-        let mut answers = self.shared.answered[node].subscribe();
-        let before = answers.borrow().clone();
-        let all = answers.wait_for(|counts| counts.iter().zip(&before).all(|(now, before)| now > before));
+    /// Completes when every lane has received another successful response through `node`.
+    pub async fn wait_for_responses(&self, node: usize) {
+        let mut responses = self.shared.response_counts[node].subscribe();
+        let before = responses.borrow().clone();
+        let all = responses.wait_for(|counts| counts.iter().zip(&before).all(|(now, before)| now > before));
         all.await.expect("the sender lives as long as this");
     }
 
-    /// Ends it; when it was answered through each node.
-    pub async fn stop(&mut self) -> Vec<Answers> {
-        // What has been sent may still be answered.
-        sleep(PAUSE).await;
+    /// Stops the probe and returns the response times of each node.
+    pub async fn stop(&mut self) -> Vec<ResponseTimes> {
+        // Give requests in flight a moment to complete.
+        sleep(RECONNECT_DELAY).await;
         self.tasks.shutdown().await;
-        self.shared.writes.lock().answers.clone()
+        self.shared.writes.lock().response_times.clone()
     }
 
-    /// Compares the tables with what was acknowledged.
-    pub async fn check(&self, connection: &mut Connection) -> Result<Tally, String> {
+    /// Checks the tables' contents against the recorded outcomes.
+    pub async fn check(&self, connection: &mut SocketClient) -> Result<ProbeSummary, String> {
         let select = |lane: &Lane| match lane {
-            Lane::Writes(own) => Some(format!("SELECT k FROM {}", table(*own))),
+            Lane::Writes(table_index) => Some(format!("SELECT k FROM {}", table(*table_index))),
             Lane::Contends | Lane::Reads(_) => None,
         };
         let all: Vec<String> = self.shared.lanes.iter().filter_map(select).collect();
@@ -166,63 +168,68 @@ impl Probe {
     }
 }
 
-fn compare(writes: &Writes, found: &BTreeMap<usize, u32>) -> Result<Tally, String> {
-    let mut tally = Tally::default();
-    let mut wrong: Vec<String> = writes.broken.clone();
+fn compare(writes: &ProbeHistory, found: &BTreeMap<usize, u32>) -> Result<ProbeSummary, String> {
+    let mut summary = ProbeSummary::default();
+    let mut anomalies: Vec<String> = writes.unexpected_errors.clone();
     for (key, outcome) in writes.outcomes.iter().enumerate() {
         let times = found.get(&key).copied().unwrap_or(0);
         match outcome {
             Outcome::Committed if times == 0 => {
-                wrong.push(format!("write {key} was acknowledged and is lost"))
+                anomalies.push(format!("write {key} was acknowledged and is lost"))
             }
-            Outcome::Aborted if times > 0 => wrong.push(format!("write {key} had failed and is there")),
+            Outcome::Aborted if times > 0 => anomalies.push(format!("write {key} had failed and is there")),
             _ => {}
         }
         if times > 1 {
-            wrong.push(format!("write {key} is there {times} times"));
+            anomalies.push(format!("write {key} is there {times} times"));
         }
         match outcome {
-            Outcome::Committed => tally.acknowledged += 1,
-            Outcome::Aborted => tally.failed += 1,
-            Outcome::Unknown => tally.unknown += 1,
+            Outcome::Committed => summary.acknowledged += 1,
+            Outcome::Aborted => summary.failed += 1,
+            Outcome::Unknown => summary.unknown += 1,
         }
     }
     if let Some((key, _)) = found.range(writes.outcomes.len()..).next() {
-        wrong.push(format!("{key} is there, which nobody wrote"));
+        anomalies.push(format!("key {key} is present but was never written"));
     }
-    match wrong.first() {
-        None => Ok(tally),
-        Some(first) => Err(format!("{first} ({} such)", wrong.len())),
+    match anomalies.first() {
+        None => Ok(summary),
+        Some(first) => Err(format!("{first} ({} anomalies in total)", anomalies.len())),
     }
 }
 
-/// Asks in a lane through a node every `period`, or as soon as the last answer is there.
-async fn ask(shared: Arc<Shared>, (node, address): (usize, SocketAddr), lane: usize, period: Duration) {
-    let mut due = interval(period);
-    due.set_missed_tick_behavior(MissedTickBehavior::Skip);
+/// Sends a lane's statement through a node every `period`, or right after a late response.
+async fn run_lane(
+    shared: Arc<ProbeState>,
+    (node, address): (usize, SocketAddr),
+    lane: usize,
+    period: Duration,
+) {
+    let mut ticker = interval(period);
+    ticker.set_missed_tick_behavior(MissedTickBehavior::Skip);
     loop {
-        if let Ok(Ok((client, connection))) = timeout(CONNECT, cluster::connect(address)).await {
-            let asks = async {
+        if let Ok(Ok((client, connection))) = timeout(CONNECT_TIMEOUT, cluster::connect(address)).await {
+            let send_loop = async {
                 loop {
-                    due.tick().await;
-                    shared.ask_once(&client, node, lane).await;
+                    ticker.tick().await;
+                    shared.probe_once(&client, node, lane).await;
                 }
             };
-            // Until it breaks, which is what a fault does.
+            // Run until the connection breaks, which faults are expected to cause.
             tokio::select! {
                 _ = connection => {}
-                () = asks => {}
+                () = send_loop => {}
             }
         }
-        sleep(PAUSE).await;
+        sleep(RECONNECT_DELAY).await;
     }
 }
 
-impl Shared {
-    async fn ask_once(&self, client: &Client, node: usize, lane: usize) {
+impl ProbeState {
+    async fn probe_once(&self, client: &Client, node: usize, lane: usize) {
         let began = self.timeline.now();
         let outcome = match self.lanes[lane] {
-            Lane::Writes(own) => self.write(client, node, "", own).await,
+            Lane::Writes(table_index) => self.write(client, node, "", table_index).await,
             Lane::Contends => {
                 self.write(client, node, "UPDATE probe_hot SET n = n + 1 WHERE k = 1; ", 0).await
             }
@@ -232,37 +239,45 @@ impl Shared {
                     .simple_query(&sql)
                     .await
                     .map(drop)
-                    .map_err(|error| connection::failure(&error, &sql, false))
+                    .map_err(|error| connection::classify_pg_error(&error, &sql, false))
             }
         };
         let now = self.timeline.now();
         if outcome.is_ok() {
-            self.writes.lock().answers[node][lane].push(now);
-            self.answered[node].send_modify(|counts| counts[lane] += 1);
+            self.writes.lock().response_times[node][lane].push(now);
+            self.response_counts[node].send_modify(|counts| counts[lane] += 1);
         }
-        if now - began > SLOW {
+        if now - began > SLOW_RESPONSE {
             let outcome = outcome.map_or_else(|failure| failure.to_string(), |()| "done".into());
             let (lane, took) = (self.lanes[lane], (now - began).as_millis());
             self.timeline.note(&format!("{lane:?} through node {} took {took} ms: {outcome}", node + 1));
         }
     }
 
-    /// Writes a new key into one of its `own` tables, in a transaction that does something `before`.
-    async fn write(&self, client: &Client, node: usize, before: &str, own: usize) -> Result<(), Failure> {
+    /// Inserts a new key into a probe table, in a transaction that first runs the SQL in `before`.
+    async fn write(
+        &self,
+        client: &Client,
+        node: usize,
+        before: &str,
+        table_index: usize,
+    ) -> Result<(), OpError> {
         let key = {
             let mut writes = self.writes.lock();
             writes.outcomes.push(Outcome::Unknown);
             writes.outcomes.len() - 1
         };
-        let sql = format!("{before}INSERT INTO {} VALUES ({key})", table(own));
-        let answer = client.simple_query(&sql).await;
-        let outcome = answer.map(drop).map_err(|error| connection::failure(&error, &sql, false));
+        let sql = format!("{before}INSERT INTO {} VALUES ({key})", table(table_index));
+        let response = client.simple_query(&sql).await;
+        let outcome = response.map(drop).map_err(|error| connection::classify_pg_error(&error, &sql, false));
         let mut writes = self.writes.lock();
         match &outcome {
             Ok(()) => writes.outcomes[key] = Outcome::Committed,
-            Err(Failure::Retry(_)) => writes.outcomes[key] = Outcome::Aborted,
-            Err(Failure::Unknown(_)) => {}
-            Err(other) => writes.broken.push(format!("write {key} through node {}: {other}", node + 1)),
+            Err(OpError::Retry(_)) => writes.outcomes[key] = Outcome::Aborted,
+            Err(OpError::Unknown(_)) => {}
+            Err(other) => {
+                writes.unexpected_errors.push(format!("write {key} through node {}: {other}", node + 1))
+            }
         }
         outcome
     }
@@ -273,16 +288,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_lost_doubled_or_risen_is_found() {
+    fn detects_lost_duplicated_and_aborted_writes() {
         let outcomes = vec![Outcome::Committed, Outcome::Aborted, Outcome::Unknown];
-        let writes = Writes { outcomes, ..Writes::default() };
-        let look = |found: &[(usize, u32)]| compare(&writes, &found.iter().copied().collect());
-        assert!(look(&[(0, 1)]).is_ok());
-        let tally = look(&[(0, 1), (2, 1)]).unwrap();
-        assert_eq!((tally.acknowledged, tally.failed, tally.unknown), (1, 1, 1));
-        assert!(look(&[(2, 1)]).unwrap_err().contains("lost"));
-        assert!(look(&[(0, 2)]).unwrap_err().contains("2 times"));
-        assert!(look(&[(0, 1), (1, 1)]).unwrap_err().contains("had failed"));
-        assert!(look(&[(0, 1), (3, 1)]).unwrap_err().contains("nobody wrote"));
+        let writes = ProbeHistory { outcomes, ..ProbeHistory::default() };
+        let check_rows = |found: &[(usize, u32)]| compare(&writes, &found.iter().copied().collect());
+        assert!(check_rows(&[(0, 1)]).is_ok());
+        let summary = check_rows(&[(0, 1), (2, 1)]).unwrap();
+        assert_eq!((summary.acknowledged, summary.failed, summary.unknown), (1, 1, 1));
+        assert!(check_rows(&[(2, 1)]).unwrap_err().contains("lost"));
+        assert!(check_rows(&[(0, 2)]).unwrap_err().contains("2 times"));
+        assert!(check_rows(&[(0, 1), (1, 1)]).unwrap_err().contains("had failed"));
+        assert!(check_rows(&[(0, 1), (3, 1)]).unwrap_err().contains("never written"));
     }
 }

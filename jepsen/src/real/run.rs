@@ -1,4 +1,5 @@
-//! One run: a cluster, its clients, its faults, and the verdict.
+//! One run against a real cluster: starts the nodes, the clients and the nemesis, then checks the
+//! histories and writes the report.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -6,109 +7,116 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_kv::seam::Runtime;
+use cairn_kv::env::Runtime;
 use cairn_kv::sim::SimRng;
-use cairn_server::seams::TokioRuntime;
+use cairn_server::env::TokioRuntime;
 use tokio::time::{Instant, sleep};
 
-use crate::history::RealTime;
-use crate::workload::{self, Place, Workload};
+use crate::history::RealTimeOrder;
+use crate::workload::{self, SplitPoint, Workload};
 
-use super::clients::{Clients, Part};
-use super::cluster::{Cluster, RECOVERY};
-use super::connection::Connection;
-use super::fault::{Incident, Kind, Plant};
+use super::clients::{Clients, WorkloadRun};
+use super::cluster::{ProcessCluster, STARTUP_TIMEOUT};
+use super::connection::SocketClient;
+use super::fault::{FaultKind, FaultRecord, RealInjectedBug};
 use super::nemesis::Nemesis;
-use super::probe::{Answers, Lane, Probe};
+use super::probe::{Lane, Probe, ResponseTimes};
 use super::ranges::Splitter;
 use super::timeline::{self, Timeline};
 
-/// What is asked of a run.
 #[derive(Clone, Debug)]
-pub struct Plan {
-    /// Nodes.
+pub struct RealConfig {
+    /// Number of nodes.
     pub nodes: usize,
-    /// Tables are split apart, and led by different nodes.
-    pub apart: bool,
-    /// Faults, one after the other.
+    /// Split tables into shards that different nodes lead.
+    pub multi_shard: bool,
+    /// Number of faults, injected one at a time.
     pub faults: usize,
-    /// Of these kinds.
-    pub kinds: Vec<Kind>,
-    /// What clients do; nothing but the probe where it is empty.
+    /// Kinds of faults to choose from.
+    pub kinds: Vec<FaultKind>,
+    /// If empty, only the probe runs.
     pub workloads: Vec<Workload>,
-    /// A bug planted in every node.
-    pub plant: Option<Plant>,
-    /// What is chosen follows from it; what the machine does with it does not.
+    /// A bug to inject into every node.
+    pub injected_bug: Option<RealInjectedBug>,
+    /// Determines the harness's random choices. The run itself is not deterministic.
     pub seed: u64,
-    /// Between two statements of the probe through one node.
+    /// Interval between the probe's statements on one node.
     pub probe_period: Duration,
-    /// The longest gap allowed.
-    pub longest_gap: Option<Duration>,
-    /// Where stores, logs, timeline and picture go.
+    /// Maximum allowed availability gap.
+    pub max_gap: Option<Duration>,
+    /// Directory for stores, logs, the timeline and its plot.
     pub out: PathBuf,
 }
 
-/// What a run showed.
-pub struct Report {
-    /// Each question, and what was found or what is wrong.
+pub struct RealReport {
+    /// Each check's name, with its summary or its error.
     pub verdicts: Vec<(String, Result<String, String>)>,
-    /// Incidents and gaps, as a table.
+    /// The table of faults and availability gaps.
     pub gaps: String,
 }
 
-impl Report {
-    /// Whether nothing is wrong.
-    pub fn is_good(&self) -> bool {
+impl RealReport {
+    /// Returns true if all checks passed.
+    pub fn is_success(&self) -> bool {
         self.verdicts.iter().all(|(_, verdict)| verdict.is_ok())
     }
 
-    /// As text.
+    /// Formats the report.
     pub fn text(&self) -> String {
-        let line = |(what, verdict): &(String, Result<String, String>)| match verdict {
-            Ok(found) => format!("ok      {what}: {found}\n"),
-            Err(wrong) => format!("FAILED  {what}: {wrong}\n"),
+        let line = |(name, verdict): &(String, Result<String, String>)| match verdict {
+            Ok(found) => format!("ok      {name}: {found}\n"),
+            Err(error) => format!("FAILED  {name}: {error}\n"),
         };
         let verdicts: String = self.verdicts.iter().map(line).collect();
         format!("{}\n{verdicts}", self.gaps)
     }
 }
 
-/// Runs it. An error: there was no cluster to bring faults over, or nowhere to write.
-pub async fn run(plan: &Plan) -> Result<Report, String> {
-    fs::create_dir_all(&plan.out)
-        .map_err(|error| format!("cannot create {}: {error}", plan.out.display()))?;
-    let rng = SimRng::stream(plan.seed, "real");
+/// Performs a run. An error means that the cluster could not be set up or the output could not be
+/// written; failed checks are in the report.
+pub async fn run(config: &RealConfig) -> Result<RealReport, String> {
+    fs::create_dir_all(&config.out)
+        .map_err(|error| format!("cannot create {}: {error}", config.out.display()))?;
+    let rng = SimRng::stream(config.seed, "real");
     let runtime: Arc<dyn Runtime> = TokioRuntime::current();
     let timeline = Arc::new(Timeline::start());
-    let mut cluster = Cluster::start(plan.nodes, &plan.out, plan.plant).await?;
-    timeline.note("all nodes serve");
-    let nodes: Vec<SocketAddr> = cluster.places().iter().map(|place| place.sql).collect();
-    let lanes = lanes(plan);
-    set_up(plan, &lanes, nodes[0]).await?;
-    timeline.note("tables are made");
+    let mut cluster = ProcessCluster::start(config.nodes, &config.out, config.injected_bug).await?;
+    timeline.note("all nodes are serving");
+    let nodes: Vec<SocketAddr> = cluster.locations().iter().map(|location| location.sql).collect();
+    let lanes = lanes(config);
+    set_up(config, &lanes, nodes[0]).await?;
+    timeline.note("created the tables");
 
-    let real_time = if plan.apart { RealTime::WhereShared } else { RealTime::Everywhere };
-    let parts: Vec<Part> = plan.workloads.iter().map(|workload| Part::new(*workload, real_time)).collect();
-    let mut probe = Probe::start(&nodes, lanes, plan.probe_period, Arc::clone(&timeline));
-    let clients = Clients::start(&parts, &nodes, &rng, &runtime, &timeline);
-    let splitter = (!parts.is_empty()).then(|| {
-        Splitter::start(&plan.workloads, plan.apart, &nodes, SimRng::new(rng.draw()), Arc::clone(&timeline))
+    let real_time =
+        if config.multi_shard { RealTimeOrder::SharedKeyOrGateway } else { RealTimeOrder::Global };
+    let runs: Vec<WorkloadRun> =
+        config.workloads.iter().map(|workload| WorkloadRun::new(*workload, real_time)).collect();
+    let mut probe = Probe::start(&nodes, lanes, config.probe_period, Arc::clone(&timeline));
+    let clients = Clients::start(&runs, &nodes, &rng, &runtime, &timeline);
+    let splitter = (!runs.is_empty()).then(|| {
+        Splitter::start(
+            &config.workloads,
+            config.multi_shard,
+            &nodes,
+            SimRng::new(rng.draw()),
+            Arc::clone(&timeline),
+        )
     });
     let mut nemesis = Nemesis {
         cluster: &mut cluster,
         probe: &probe,
         timeline: Arc::clone(&timeline),
         rng: SimRng::new(rng.draw()),
-        kinds: plan.kinds.clone(),
-        only_leaseholder: plan.workloads.is_empty(),
+        kinds: config.kinds.clone(),
+        only_leaseholder: config.workloads.is_empty(),
     };
-    let (incidents, recovered) = nemesis.bring(plan.faults).await;
-    if let Err(why) = &recovered {
-        timeline.note(&format!("the cluster has not recovered: {why}"));
+    let (incidents, recovered) = nemesis.run(config.faults).await;
+    if let Err(cause) = &recovered {
+        timeline.note(&format!("the cluster has not recovered: {cause}"));
     }
-    let answers = probe.stop().await;
+    let responses = probe.stop().await;
     clients.stop().await;
-    timeline.note("clients have ended");
+    timeline.note("stopped the clients");
 
     let mut verdicts = vec![("recovery".into(), recovered.map(|()| format!("{} faults", incidents.len())))];
     if let Some(splitter) = splitter {
@@ -116,29 +124,31 @@ pub async fn run(plan: &Plan) -> Result<Report, String> {
     }
     match connect(&nodes).await {
         Ok(mut connection) => {
-            let tally = probe.check(&mut connection).await;
-            verdicts.push(("probe".into(), tally.map(|tally| format!("{tally:?}"))));
-            for part in &parts {
-                let checked = workload::check_one(part.workload, &mut connection, &part.recorder).await;
-                verdicts.push((format!("{:?}", part.workload), checked.map(|()| part.told())));
+            let summary = probe.check(&mut connection).await;
+            verdicts.push(("probe".into(), summary.map(|summary| format!("{summary:?}"))));
+            for workload_run in &runs {
+                let checked =
+                    workload::check_one(workload_run.workload, &mut connection, &workload_run.recorder).await;
+                verdicts
+                    .push((format!("{:?}", workload_run.workload), checked.map(|()| workload_run.summary())));
             }
         }
-        Err(why) => verdicts.push(("final reads".into(), Err(why))),
+        Err(cause) => verdicts.push(("final reads".into(), Err(cause))),
     }
-    if let Some(longest) = plan.longest_gap {
-        verdicts.push(("gaps".into(), judge(&incidents, &answers, longest)));
+    if let Some(max_gap) = config.max_gap {
+        verdicts.push(("gaps".into(), check_gaps(&incidents, &responses, max_gap)));
     }
     timeline.note("checked");
-    let report = Report { verdicts, gaps: timeline::gaps(&incidents, &answers) };
-    let picture = plan.out.join("timeline.svg");
-    timeline::draw(&picture, &answers, &incidents, timeline.now())
-        .map_err(|error| format!("cannot draw {}: {error}", picture.display()))?;
+    let report = RealReport { verdicts, gaps: timeline::format_gaps(&incidents, &responses) };
+    let plot_path = config.out.join("timeline.svg");
+    timeline::draw(&plot_path, &responses, &incidents, timeline.now())
+        .map_err(|error| format!("cannot draw {}: {error}", plot_path.display()))?;
     for (name, text) in [("timeline.txt", timeline.text()), ("verdict.txt", report.text())] {
-        let path = plan.out.join(name);
+        let path = config.out.join(name);
         fs::write(&path, text).map_err(|error| format!("cannot write {}: {error}", path.display()))?;
     }
-    if report.is_good() {
-        let stores: Vec<PathBuf> = cluster.places().into_iter().map(|place| place.store).collect();
+    if report.is_success() {
+        let stores: Vec<PathBuf> = cluster.locations().into_iter().map(|location| location.store).collect();
         drop(cluster);
         for store in stores {
             fs::remove_dir_all(&store)
@@ -148,51 +158,59 @@ pub async fn run(plan: &Plan) -> Result<Report, String> {
     Ok(report)
 }
 
-/// One for each crew of rows that there will be, and one for a row that all change.
-fn lanes(plan: &Plan) -> Vec<Lane> {
+/// Returns one probe lane for each shard that the run will create, plus the hot row lane.
+fn lanes(config: &RealConfig) -> Vec<Lane> {
     let mut lanes = vec![Lane::Writes(0), Lane::Contends];
-    if plan.apart {
-        let reads = |(Place::Rows(table, _) | Place::Index(table, _)): Place| Lane::Reads(table);
-        lanes.extend((1..plan.nodes).map(Lane::Writes));
-        lanes.extend(workload::places(&plan.workloads, false).0.into_iter().map(reads));
+    if config.multi_shard {
+        let reads =
+            |(SplitPoint::Rows(table, _) | SplitPoint::Index(table, _)): SplitPoint| Lane::Reads(table);
+        lanes.extend((1..config.nodes).map(Lane::Writes));
+        lanes.extend(workload::split_points(&config.workloads, false).0.into_iter().map(reads));
     }
     lanes
 }
 
-async fn set_up(plan: &Plan, lanes: &[Lane], node: SocketAddr) -> Result<(), String> {
+async fn set_up(config: &RealConfig, lanes: &[Lane], node: SocketAddr) -> Result<(), String> {
     let mut connection = connect(&[node]).await?;
     for lane in lanes {
         lane.set_up(&mut connection).await.map_err(|failure| format!("the probe's tables: {failure}"))?;
     }
-    if plan.workloads.is_empty() {
+    if config.workloads.is_empty() {
         return Ok(());
     }
-    let made = workload::set_up(&mut connection, &plan.workloads, true).await;
-    made.map_err(|failure| format!("the workloads' tables: {failure}"))
+    let created = workload::set_up(&mut connection, &config.workloads, true).await;
+    created.map_err(|failure| format!("the workloads' tables: {failure}"))
 }
 
-/// A connection to whichever node accepts one.
-async fn connect(nodes: &[SocketAddr]) -> Result<Connection, String> {
-    let deadline = Instant::now() + RECOVERY;
+/// Connects to any node that accepts a connection.
+async fn connect(nodes: &[SocketAddr]) -> Result<SocketClient, String> {
+    let deadline = Instant::now() + STARTUP_TIMEOUT;
     let mut next = nodes.iter().cycle();
     loop {
-        match Connection::open(*next.next().expect("a cluster has nodes")).await {
+        match SocketClient::open(*next.next().expect("a cluster has nodes")).await {
             Ok(connection) => return Ok(connection),
-            Err(error) if Instant::now() > deadline => return Err(format!("no node accepts: {error}")),
+            Err(error) if Instant::now() > deadline => {
+                return Err(format!("no node accepts connections: {error}"));
+            }
             Err(_) => sleep(Duration::from_millis(50)).await,
         }
     }
 }
 
-fn judge(incidents: &[Incident], answers: &[Answers], longest: Duration) -> Result<String, String> {
-    let gaps = incidents.iter().filter_map(|incident| Some((incident.gap(answers)?, incident)));
+fn check_gaps(
+    incidents: &[FaultRecord],
+    responses: &[ResponseTimes],
+    max_gap: Duration,
+) -> Result<String, String> {
+    let gaps =
+        incidents.iter().filter_map(|incident| Some((incident.availability_gap(responses)?, incident)));
     match gaps.max_by_key(|(gap, _)| *gap) {
-        Some((gap, incident)) if gap > longest => Err(format!(
+        Some((gap, incident)) if gap > max_gap => Err(format!(
             "{} ms at {:.1} s ({}), more than {} ms",
             gap.as_millis(),
             incident.began.as_secs_f64(),
             incident.kind,
-            longest.as_millis()
+            max_gap.as_millis()
         )),
         Some((gap, _)) => Ok(format!("the longest is {} ms", gap.as_millis())),
         None => Ok("no faults".into()),

@@ -1,4 +1,5 @@
-//! A client without SQL: transactions of `cairn_txn`, rows and index entries by hand.
+//! A workload client that bypasses SQL. It uses `cairn_txn` transactions directly, and encodes rows
+//! and index entries itself.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,78 +8,76 @@ use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_txn::{Db, Isolation, LockStrength, Scan, Txn, TxnError, TxnOptions};
 
-use crate::client::{Answer, Client, Failure, Op, Table};
+use crate::client::{Client, Op, OpError, OpResult, Table};
 
-/// A connection.
 pub struct KvClient {
     db: Arc<Db>,
     open: Option<Txn>,
 }
 
 impl KvClient {
-    /// Connects.
     pub fn new(db: &Arc<Db>) -> KvClient {
         KvClient { db: Arc::clone(db), open: None }
     }
 
-    fn transaction(&mut self) -> Result<&mut Txn, Failure> {
-        self.open.as_mut().ok_or_else(|| Failure::Broken("no transaction is open".into()))
+    fn transaction(&mut self) -> Result<&mut Txn, OpError> {
+        self.open.as_mut().ok_or_else(|| OpError::Unexpected("no transaction is open".into()))
     }
 }
 
 impl Client for KvClient {
-    async fn create_tables(&mut self) -> Result<(), Failure> {
+    async fn create_tables(&mut self) -> Result<(), OpError> {
         Ok(())
     }
 
-    async fn begin(&mut self) -> Result<(), Failure> {
+    async fn begin(&mut self) -> Result<(), OpError> {
         self.open = Some(self.db.begin(TxnOptions::default()));
         Ok(())
     }
 
-    async fn begin_read_committed(&mut self) -> Result<(), Failure> {
+    async fn begin_read_committed(&mut self) -> Result<(), OpError> {
         let options = TxnOptions { isolation: Isolation::ReadCommitted, ..TxnOptions::default() };
         self.open = Some(self.db.begin(options));
         Ok(())
     }
 
-    async fn begin_as_of(&mut self, past: &str) -> Result<(), Failure> {
-        let ts = past.parse().map_err(|_| Failure::Broken(format!("no timestamp: {past}")))?;
+    async fn begin_as_of(&mut self, time: &str) -> Result<(), OpError> {
+        let ts = time.parse().map_err(|_| OpError::Unexpected(format!("no timestamp: {time}")))?;
         let options = TxnOptions { as_of: Some(Timestamp(ts)), read_only: true, ..TxnOptions::default() };
         self.open = Some(self.db.begin(options));
         Ok(())
     }
 
-    async fn past(&mut self) -> Result<String, Failure> {
-        Ok(self.db.now().await.map_err(failure)?.0.to_string())
+    async fn current_time(&mut self) -> Result<String, OpError> {
+        Ok(self.db.now().await.map_err(classify_txn_error)?.0.to_string())
     }
 
-    async fn execute(&mut self, op: &Op) -> Result<Answer, Failure> {
-        let commits_itself = self.open.is_none();
+    async fn execute(&mut self, op: &Op) -> Result<OpResult, OpError> {
+        let is_autocommit = self.open.is_none();
         let mut txn = match self.open.take() {
             Some(txn) => txn,
             None => self.db.begin(TxnOptions::default()),
         };
-        let mut result = statement(&mut txn, op).await;
-        // What SQL does with a conflict inside a statement.
+        let mut result = execute_op(&mut txn, op).await;
+        // Retry the statement after a conflict, as the SQL layer does.
         for _ in 0..3 {
-            if !matches!(result, Err(Error::Txn(TxnError::Retry { .. })))
+            if !matches!(result, Err(StatementError::Txn(TxnError::Retry { .. })))
                 || txn.restart_statement().await.is_err()
             {
                 break;
             }
-            result = statement(&mut txn, op).await;
+            result = execute_op(&mut txn, op).await;
         }
         let result = result.map_err(|error| match error {
-            Error::Duplicate => Failure::Duplicate,
-            Error::Txn(error) => failure(error),
+            StatementError::Duplicate => OpError::Duplicate,
+            StatementError::Txn(error) => classify_txn_error(error),
         });
-        if !commits_itself {
+        if !is_autocommit {
             self.open = Some(txn);
             return result;
         }
         match result {
-            Ok(answer) => txn.commit().await.map(|_| answer).map_err(failure),
+            Ok(op_result) => txn.commit().await.map(|_| op_result).map_err(classify_txn_error),
             Err(failure) => {
                 txn.rollback().await;
                 Err(failure)
@@ -86,10 +85,10 @@ impl Client for KvClient {
         }
     }
 
-    async fn commit(&mut self) -> Result<(), Failure> {
+    async fn commit(&mut self) -> Result<(), OpError> {
         let result = self.transaction()?.commit().await;
         self.open = None;
-        result.map(|_| ()).map_err(failure)
+        result.map(|_| ()).map_err(classify_txn_error)
     }
 
     async fn rollback(&mut self) {
@@ -99,24 +98,24 @@ impl Client for KvClient {
     }
 }
 
-enum Error {
+enum StatementError {
     Duplicate,
     Txn(TxnError),
 }
 
-impl From<TxnError> for Error {
-    fn from(error: TxnError) -> Error {
-        Error::Txn(error)
+impl From<TxnError> for StatementError {
+    fn from(error: TxnError) -> StatementError {
+        StatementError::Txn(error)
     }
 }
 
-async fn statement(txn: &mut Txn, op: &Op) -> Result<Answer, Error> {
+async fn execute_op(txn: &mut Txn, op: &Op) -> Result<OpResult, StatementError> {
     txn.begin_statement().await?;
     Ok(match *op {
         Op::Get { table, key, lock } => {
             let row = row_key(table, key);
             let found = if lock { txn.get_for_update(&row).await? } else { txn.get(&row).await? };
-            Answer::Rows(found.map(|value| (key, decode(&value))).into_iter().collect())
+            OpResult::Rows(found.map(|value| (key, decode(&value))).into_iter().collect())
         }
         Op::Add { table, key, delta } => update(txn, table, key, |old| Some(old + delta)).await?,
         Op::Set { table, key, value } => update(txn, table, key, |_| Some(value)).await?,
@@ -126,28 +125,28 @@ async fn statement(txn: &mut Txn, op: &Op) -> Result<Answer, Error> {
         Op::Insert { table, key, value } => {
             let row = row_key(table, key);
             if txn.get_for_update(&row).await?.is_some() {
-                return Err(Error::Duplicate);
+                return Err(StatementError::Duplicate);
             }
             txn.put(row, encode(value)).await?;
             if table.is_indexed() {
                 txn.put(index_key(table, value, key), Bytes::new()).await?;
             }
-            Answer::Changed(1)
+            OpResult::Changed(1)
         }
         Op::Delete { table, key } => {
             let row = row_key(table, key);
-            let Some(old) = txn.get_for_update(&row).await? else { return Ok(Answer::Changed(0)) };
+            let Some(old) = txn.get_for_update(&row).await? else { return Ok(OpResult::Changed(0)) };
             if table.is_indexed() {
                 txn.delete(index_key(table, decode(&old), key)).await?;
             }
             txn.delete(row).await?;
-            Answer::Changed(1)
+            OpResult::Changed(1)
         }
         Op::Transfer { from, to, amount } => {
             for (key, delta) in [(from, -amount), (to, amount)] {
                 update(txn, Table::Accounts, key, |old| Some(old + delta)).await?;
             }
-            Answer::Changed(2)
+            OpResult::Changed(2)
         }
         Op::Load { table, first, count, value } => {
             let keys = first..first + count;
@@ -155,12 +154,12 @@ async fn statement(txn: &mut Txn, op: &Op) -> Result<Answer, Error> {
             let entries =
                 keys.filter(|_| table.is_indexed()).map(|key| (index_key(table, value, key), Bytes::new()));
             match txn.insert_new(rows.chain(entries).collect()).await {
-                Ok(()) => Answer::Changed(count as u64),
-                Err(TxnError::Exists { .. }) => return Err(Error::Duplicate),
+                Ok(()) => OpResult::Changed(count as u64),
+                Err(TxnError::Exists { .. }) => return Err(StatementError::Duplicate),
                 Err(error) => return Err(error.into()),
             }
         }
-        Op::Change { table, value, new } => {
+        Op::UpdateByValue { table, value, new } => {
             let rows = by_value(txn, table, value).await?;
             let mut changes = BTreeMap::new();
             for (key, _) in &rows {
@@ -170,40 +169,40 @@ async fn statement(txn: &mut Txn, op: &Op) -> Result<Answer, Error> {
                     changes.extend(new.map(|new| (index_key(table, new, *key), Some(Bytes::new()))));
                 }
             }
-            txn.change_seen(changes.into_iter().collect()).await?;
-            Answer::Changed(rows.len() as u64)
+            txn.update_unchanged(changes.into_iter().collect()).await?;
+            OpResult::Changed(rows.len() as u64)
         }
         Op::Append { key, element } => {
             let row = row_key(Table::Lists, key);
-            let Some(list) = txn.get_for_update(&row).await? else { return Ok(Answer::Changed(0)) };
+            let Some(list) = txn.get_for_update(&row).await? else { return Ok(OpResult::Changed(0)) };
             txn.put(row, Bytes::from([&list[..], &encode(element)].concat())).await?;
-            Answer::Changed(1)
+            OpResult::Changed(1)
         }
-        Op::List { key } => {
+        Op::ReadList { key } => {
             let list = txn.get(&row_key(Table::Lists, key)).await?.unwrap_or_default();
-            Answer::Elements(list.chunks(8).skip(1).map(decode).collect())
+            OpResult::Elements(list.chunks(8).skip(1).map(decode).collect())
         }
-        Op::Take { table } => {
+        Op::LockFirst { table } => {
             let span = Scan { start: prefix(table, 0), end: prefix(table, 1), reverse: false };
-            txn.pass_over(true);
+            txn.set_skip_locked_scan(true);
             let rows = scan(txn, span, |key, value| (decode(&key[1..]), decode(value))).await;
-            txn.pass_over(false);
+            txn.set_skip_locked_scan(false);
             let rows = rows?;
             let keys: Vec<Bytes> = rows.iter().map(|(key, _)| row_key(table, *key)).collect();
-            let taken = txn.lock_some(&keys, LockStrength::Exclusive, 1).await?;
-            Answer::Rows(taken.into_iter().map(|at| rows[at]).collect())
+            let locked = txn.lock_skip_locked(&keys, LockStrength::Exclusive, 1).await?;
+            OpResult::Rows(locked.into_iter().map(|index| rows[index]).collect())
         }
         Op::Scan { table } => {
             let span = Scan { start: prefix(table, 0), end: prefix(table, 1), reverse: false };
-            Answer::Rows(scan(txn, span, |key, value| (decode(&key[1..]), decode(value))).await?)
+            OpResult::Rows(scan(txn, span, |key, value| (decode(&key[1..]), decode(value))).await?)
         }
-        Op::ByValue { table, value } => Answer::Rows(by_value(txn, table, value).await?),
-        Op::Sql(ref text) => unreachable!("there is no SQL to run {text}"),
+        Op::ScanByValue { table, value } => OpResult::Rows(by_value(txn, table, value).await?),
+        Op::Sql(ref text) => unreachable!("this client cannot run SQL: {text}"),
     })
 }
 
-/// The rows with a value, by the index if there is one.
-async fn by_value(txn: &mut Txn, table: Table, value: i64) -> Result<Vec<(i64, i64)>, Error> {
+/// Returns the rows that have `value`, using the index if there is one.
+async fn by_value(txn: &mut Txn, table: Table, value: i64) -> Result<Vec<(i64, i64)>, StatementError> {
     if table.is_indexed() {
         let (start, end) = (index_key(table, value, 0), index_key(table, value + 1, 0));
         return scan(txn, Scan { start, end, reverse: false }, |key, _| (decode(&key[9..]), value)).await;
@@ -219,24 +218,24 @@ async fn update(
     table: Table,
     key: i64,
     change: impl FnOnce(i64) -> Option<i64> + Send,
-) -> Result<Answer, Error> {
+) -> Result<OpResult, StatementError> {
     let row = row_key(table, key);
-    let Some(old) = txn.get_for_update(&row).await? else { return Ok(Answer::Changed(0)) };
+    let Some(old) = txn.get_for_update(&row).await? else { return Ok(OpResult::Changed(0)) };
     let old = decode(&old);
-    let Some(new) = change(old) else { return Ok(Answer::Changed(0)) };
+    let Some(new) = change(old) else { return Ok(OpResult::Changed(0)) };
     txn.put(row, encode(new)).await?;
     if table.is_indexed() {
         txn.delete(index_key(table, old, key)).await?;
         txn.put(index_key(table, new, key), Bytes::new()).await?;
     }
-    Ok(Answer::Changed(1))
+    Ok(OpResult::Changed(1))
 }
 
 async fn scan(
     txn: &mut Txn,
     mut span: Scan,
     row: impl Fn(&[u8], &[u8]) -> (i64, i64) + Send + Sync,
-) -> Result<Vec<(i64, i64)>, Error> {
+) -> Result<Vec<(i64, i64)>, StatementError> {
     let mut rows = Vec::new();
     while let Some(next) = txn
         .scan(&span, &mut |key, value| {
@@ -250,7 +249,8 @@ async fn scan(
     Ok(rows)
 }
 
-/// Rows of a table lie under an even byte, its index under the odd one behind it.
+/// Returns a table's key prefix: an even byte for its rows (`part` 0), and the next odd byte for
+/// its index (`part` 1).
 fn prefix(table: Table, part: u8) -> Bytes {
     Bytes::from(vec![0x40 + table as u8 * 2 + part])
 }
@@ -271,13 +271,13 @@ fn decode(bytes: &[u8]) -> i64 {
     i64::from_be_bytes(bytes.try_into().expect("this client writes eight bytes"))
 }
 
-fn failure(error: TxnError) -> Failure {
+fn classify_txn_error(error: TxnError) -> OpError {
     match error {
-        TxnError::Retry { .. } | TxnError::Deadlock { .. } => Failure::Retry(error.to_string()),
-        TxnError::SnapshotTooOld { .. } => Failure::TooOld,
+        TxnError::Retry { .. } | TxnError::Deadlock { .. } => OpError::Retry(error.to_string()),
+        TxnError::SnapshotTooOld { .. } => OpError::TooOld,
         TxnError::Ambiguous(_) | TxnError::Unavailable(_) | TxnError::Storage(cairn_kv::Error::Io(_)) => {
-            Failure::Unknown(error.to_string())
+            OpError::Unknown(error.to_string())
         }
-        other => Failure::Broken(other.to_string()),
+        other => OpError::Unexpected(other.to_string()),
     }
 }

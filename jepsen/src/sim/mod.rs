@@ -1,31 +1,33 @@
-//! Simulation: a node of the production crates, its clients and its misfortunes, from one seed.
+//! Deterministic simulation of a node built from the production crates, with its clients and
+//! faults, from one seed. [`cluster`] does the same for several nodes.
 //!
-//! A run is a series of lives of one node. In each, the node opens its store, clients work, and a
-//! nemesis flushes, collects garbage and moves the wall clock; then the node crashes at a poll, a
-//! disk operation or an engine operation that the seed chose, sometimes again while it recovers. The
-//! last life ends in peace: the workloads check the final state and their histories.
+//! A run is a series of *incarnations* of one node. In each, the node opens its store, clients run,
+//! and a nemesis flushes, collects garbage and moves the wall clock. The node then crashes at a
+//! task poll, disk operation or engine operation chosen by the seed, and sometimes again during
+//! recovery. The last incarnation ends without a crash, and the workloads check the final state and
+//! their histories.
 //!
-//! One simulation uses one thread; several run beside each other.
+//! Each simulation uses one thread, so several can run in parallel.
 
 pub mod cluster;
+pub mod config;
 pub mod kv_client;
 pub mod node;
-pub mod plan;
 pub mod runner;
 pub mod sql_client;
-pub mod told;
+pub mod traced_client;
 
-pub use plan::{Driver, Plan, Plant};
-pub use runner::{Report, run, run_isolated};
+pub use config::{Driver, InjectedBug, SimConfig};
+pub use runner::{SimReport, run, run_isolated};
 
-/// Runs a simulation on a thread of its own; a panic there is the error.
+/// Runs a simulation on its own thread, and returns a panic as the error.
 fn on_own_thread<T: Send + 'static>(
     seed: u64,
     run: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, String> {
     let thread = std::thread::Builder::new()
         .name(format!("seed {seed}"))
-        // What a worker of the production runtime has.
+        // The same stack size as a production connection thread.
         .stack_size(8 << 20)
         .spawn(run)
         .expect("a thread can be started");

@@ -1,34 +1,40 @@
-//! The simulated node: the production crates over the simulator's seams.
+//! Opens a single simulated node: the production layers on the simulator's environment.
 
 use cairn_kv::sim::Machine;
 use cairn_raft::StoreConfig;
 use cairn_server::layers::Layers;
 use cairn_txn::DbConfig;
 
-use super::plan::Plant;
+use super::config::InjectedBug;
 
-/// How large logs and memtables grow and how long history is kept.
+/// Selects the size limits of logs and memtables, and the history retention.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Sizes {
-    /// So small that segments roll, flushes happen and garbage is collected within a simulation.
+pub enum SizeProfile {
+    /// So small that log segments roll over, flushes run and garbage is collected within one
+    /// simulation.
     Small {
-        /// Bytes of writes above which a transaction lays intents; none: as in production.
+        /// Write buffer size in bytes above which a transaction writes intents. `None` uses the
+        /// production value.
         buffer: Option<usize>,
     },
-    /// Those of production.
+    /// The production defaults.
     Production,
 }
 
-/// Opens a life of the node on its machine, as the binary does on its directory.
-pub async fn open(machine: &Machine, sizes: Sizes, plant: Option<Plant>) -> Result<Layers, String> {
+/// Opens one incarnation of the node on its machine, as the binary does on its directory.
+pub async fn open(
+    machine: &Machine,
+    sizes: SizeProfile,
+    injected_bug: Option<InjectedBug>,
+) -> Result<Layers, String> {
     let (mut store, mut db) = match sizes {
-        Sizes::Small { buffer } => small(buffer),
-        Sizes::Production => (StoreConfig::default(), DbConfig::default()),
+        SizeProfile::Small { buffer } => small(buffer),
+        SizeProfile::Production => (StoreConfig::default(), DbConfig::default()),
     };
-    if let Some(plant) = plant {
-        plant_in(plant, &mut store, &mut db);
+    if let Some(injected_bug) = injected_bug {
+        enable_bug(injected_bug, &mut store, &mut db);
     }
-    Layers::open(machine.env.seams(), machine.traced_engine(), store, db)
+    Layers::open(machine.env.env(), machine.traced_engine(), store, db)
         .await
         .map_err(|error| error.to_string())
 }
@@ -52,21 +58,21 @@ fn small(buffer: Option<usize>) -> (StoreConfig, DbConfig) {
     (store, db)
 }
 
-fn plant_in(plant: Plant, store: &mut StoreConfig, db: &mut DbConfig) {
-    match plant {
-        Plant::NoSync => store.faults.skip_sync = true,
-        Plant::HlcBack => store.faults.hlc_back_after_restart = true,
-        Plant::FilterAhead => store.faults.filter_ahead_of_threshold = true,
-        Plant::TruncateEarly => store.faults.truncate_before_flush = true,
-        Plant::TornTail => store.faults.accept_torn_tail = true,
-        Plant::NoRefresh => db.faults.no_refresh = true,
-        Plant::NoTimestampCache => db.faults.no_timestamp_cache = true,
-        Plant::OneSnapshot => db.faults.one_snapshot = true,
-        Plant::BlindBulk => db.faults.blind_bulk = true,
-        Plant::BlindToUnresolved => db.faults.blind_to_unresolved = true,
-        Plant::HalfCommit => db.faults.half_commits = true,
-        Plant::ForgottenReads => db.faults.forget_reads_at_split = true,
-        Plant::StaleRanges => (db.faults.stale_ranges, store.faults.cross_splits) = (true, true),
-        Plant::BlindReplay => db.faults.blind_replay = true,
+fn enable_bug(injected_bug: InjectedBug, store: &mut StoreConfig, db: &mut DbConfig) {
+    match injected_bug {
+        InjectedBug::NoSync => store.faults.skip_sync = true,
+        InjectedBug::HlcBack => store.faults.hlc_back_after_restart = true,
+        InjectedBug::FilterAhead => store.faults.filter_ahead_of_threshold = true,
+        InjectedBug::TruncateEarly => store.faults.truncate_before_flush = true,
+        InjectedBug::TornTail => store.faults.accept_torn_tail = true,
+        InjectedBug::NoRefresh => db.faults.no_refresh = true,
+        InjectedBug::NoTimestampCache => db.faults.no_timestamp_cache = true,
+        InjectedBug::OneSnapshot => db.faults.one_snapshot = true,
+        InjectedBug::BlindBulk => db.faults.blind_bulk = true,
+        InjectedBug::BlindToUnresolved => db.faults.blind_to_unresolved = true,
+        InjectedBug::HalfCommit => db.faults.half_commits = true,
+        InjectedBug::ForgottenReads => db.faults.forget_reads_at_split = true,
+        InjectedBug::StaleRanges => (db.faults.stale_ranges, store.faults.cross_splits) = (true, true),
+        InjectedBug::BlindReplay => db.faults.blind_replay = true,
     }
 }

@@ -1,4 +1,5 @@
-//! Runs one simulation: life after life of the node, then the checks.
+//! Runs one single-node simulation: a series of incarnations that end in crashes, then the final
+//! checks.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -6,74 +7,71 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::engine::Cf;
-use cairn_kv::seam::Runtime;
-use cairn_kv::sim::{Digest, Faults, Machine, SimRng, Stopped, Timeline};
+use cairn_kv::env::Runtime;
+use cairn_kv::sim::{Digest, DiskFaults, Machine, SimRng, Stopped, Timeline};
 use cairn_server::layers::Layers;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::client::{Client, Failure};
+use crate::client::{Client, OpError};
 use crate::history::Recorder;
-use crate::workload::{self, Context, Workload};
+use crate::workload::{self, ClientContext, Workload};
 
+use super::config::{Driver, NodeFault, SimConfig};
 use super::kv_client::KvClient;
-use super::node::{self, Sizes};
+use super::node::{self, SizeProfile};
 use super::on_own_thread;
-use super::plan::{Driver, Misfortune, Plan};
 use super::sql_client::SqlClient;
-use super::told::Told;
+use super::traced_client::TracedClient;
 
-/// Virtual time within which a life must reach its number of commits.
-const LIFE_LIMIT: Duration = Duration::from_secs(60);
+/// Virtual time within which an incarnation must reach its commit target.
+const INCARNATION_TIME_LIMIT: Duration = Duration::from_secs(60);
 
-/// Ranges that a node is split into at most, and among how many keys the places are chosen.
-const MOST_RANGES: usize = 12;
-const KEYS_TO_SPLIT_AT: u64 = 400;
+/// Maximum number of ranges. Split keys are chosen among the first `SPLIT_KEY_CHOICES` keys.
+const MAX_RANGES: usize = 12;
+const SPLIT_KEY_CHOICES: u64 = 400;
 
-/// What a simulation did.
+/// The result of a simulation.
 #[derive(Debug)]
-pub struct Report {
-    /// Its seed.
+pub struct SimReport {
     pub seed: u64,
     /// Acknowledged writing transactions.
     pub commits: u64,
-    /// Conflicts shown to clients.
+    /// Conflicts reported to clients.
     pub conflicts: u64,
-    /// Crashes.
     pub crashes: u64,
-    /// Hash of everything that happened.
+    /// Hash of all trace events.
     pub digest: Digest,
-    /// Number of events in it.
+    /// Number of trace events.
     pub events: u64,
-    /// Virtual time that passed.
     pub virtual_time: Duration,
-    /// What was wrong.
+    /// The first violation, if any.
     pub failure: Option<String>,
-    /// The end of the timeline, where it was kept.
+    /// The end of the timeline, if it was kept.
     pub tail: Vec<String>,
 }
 
 /// Runs a simulation on this thread.
-pub fn run(plan: &Plan) -> Report {
-    let machine = Arc::new(Machine::new(plan.seed));
-    if plan.print {
+pub fn run(config: &SimConfig) -> SimReport {
+    let machine = Arc::new(Machine::new(config.seed));
+    if config.print {
         machine.env.trace.set_timeline(Timeline::Print);
-    } else if plan.keep_tail {
+    } else if config.keep_tail {
         machine.env.trace.set_timeline(Timeline::Tail);
     }
     let executor = machine.env.executor.clone();
-    let mut run = Run {
+    let mut run = SimRun {
         recorder: Arc::new(Recorder::new(move || executor.is_powered())),
-        rng: Arc::new(SimRng::stream(plan.seed, "nemesis")),
+        rng: Arc::new(SimRng::stream(config.seed, "nemesis")),
         crashes: 0,
-        sizes: Sizes::Small { buffer: None },
-        plan,
+        sizes: SizeProfile::Small { buffer: None },
+        plan: config,
         machine: Arc::clone(&machine),
     };
-    let failure = run.all_lives().err();
+    let failure = run.run_all().err();
     let (digest, events) = machine.env.trace.digest();
-    Report {
-        seed: plan.seed,
+    SimReport {
+        seed: config.seed,
         commits: run.recorder.commits(),
         conflicts: run.recorder.conflicts(),
         crashes: run.crashes,
@@ -85,11 +83,11 @@ pub fn run(plan: &Plan) -> Report {
     }
 }
 
-/// Runs a simulation on a thread of its own, and reports a panic of the node as its failure.
-pub fn run_isolated(plan: &Plan) -> Report {
-    let owned = plan.clone();
-    on_own_thread(plan.seed, move || run(&owned)).unwrap_or_else(|panic| Report {
-        seed: plan.seed,
+/// Runs a simulation on its own thread. A panic in the node is reported as a failure.
+pub fn run_isolated(config: &SimConfig) -> SimReport {
+    let owned = config.clone();
+    on_own_thread(config.seed, move || run(&owned)).unwrap_or_else(|panic| SimReport {
+        seed: config.seed,
         commits: 0,
         conflicts: 0,
         crashes: 0,
@@ -101,29 +99,29 @@ pub fn run_isolated(plan: &Plan) -> Report {
     })
 }
 
-struct Run<'a> {
-    plan: &'a Plan,
+struct SimRun<'a> {
+    plan: &'a SimConfig,
     machine: Arc<Machine>,
     recorder: Arc<Recorder>,
     rng: Arc<SimRng>,
     crashes: u64,
-    sizes: Sizes,
+    sizes: SizeProfile,
 }
 
-impl Run<'_> {
-    fn all_lives(&mut self) -> Result<(), String> {
-        // Some disks are slow: more time passes in a run, and more commits share a sync.
+impl SimRun<'_> {
+    fn run_all(&mut self) -> Result<(), String> {
+        // Some runs have a slow disk, so more virtual time passes and more commits share a sync.
         if self.rng.one_in(3) {
             self.machine.env.disk.set_sync_nanos(500_000, 5_000_000);
         }
-        // In some, transactions of a few rows are large ones, which write intents.
-        self.sizes = Sizes::Small { buffer: *self.rng.choose(&[None, None, Some(200), Some(60)]) };
+        // In some runs, the write buffer is so small that transactions of a few rows write intents.
+        self.sizes = SizeProfile::Small { buffer: *self.rng.choose(&[None, None, Some(200), Some(60)]) };
         self.set_up()?;
-        let lives = u64::from(self.plan.crashes) + self.rng.below(3);
-        for life in 0..lives {
-            self.life(self.plan.commits * (life + 1) / (lives + 1), false)?;
+        let incarnations = u64::from(self.plan.crashes) + self.rng.below(3);
+        for incarnation in 0..incarnations {
+            self.run_until_commits(self.plan.commits * (incarnation + 1) / (incarnations + 1), false)?;
         }
-        self.life(self.plan.commits, true)?;
+        self.run_until_commits(self.plan.commits, true)?;
         let (commits, crashes) = (self.recorder.commits(), self.crashes);
         assert!(
             commits >= self.plan.commits && crashes >= u64::from(self.plan.crashes),
@@ -133,16 +131,16 @@ impl Run<'_> {
     }
 
     fn set_up(&mut self) -> Result<(), String> {
-        let (machine, plan, sizes) = (Arc::clone(&self.machine), self.plan, self.sizes);
+        let (machine, config, sizes) = (Arc::clone(&self.machine), self.plan, self.sizes);
         let set_up = async {
-            let node = node::open(&machine, sizes, plan.plant).await?;
-            let result = match plan.driver {
-                Driver::Sql => workload::set_up(&mut sql_client(&node, 1)?, &plan.clients, false).await,
-                Driver::Kv => workload::set_up(&mut KvClient::new(&node.db), &plan.clients, false).await,
+            let node = node::open(&machine, sizes, config.injected_bug).await?;
+            let result = match config.driver {
+                Driver::Sql => workload::set_up(&mut sql_client(&node, 1)?, &config.clients, false).await,
+                Driver::Kv => workload::set_up(&mut KvClient::new(&node.db), &config.clients, false).await,
             };
             result.map_err(|failure| format!("set-up: {failure}"))
         };
-        self.limit();
+        self.set_time_limit();
         match machine.env.run(set_up) {
             Ok(result) => result?,
             Err(stopped) => return Err(format!("set-up: {stopped:?}")),
@@ -151,35 +149,36 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// One life: until `commits` have been reached in all, then a crash, or peace if `last`.
-    fn life(&mut self, commits: u64, last: bool) -> Result<(), String> {
+    /// Runs incarnations until `commits` commits are reached in total. Ends with a crash, or with
+    /// the final checks if `last` is set.
+    fn run_until_commits(&mut self, commits: u64, last: bool) -> Result<(), String> {
         let machine = Arc::clone(&self.machine);
         loop {
-            // Recovery crashes too, but not for ever.
+            // Sometimes crash during recovery too, but not always, so that the run makes progress.
             if self.crashes > 0 && self.rng.one_in(3) {
-                self.plan_crash(400, 80);
+                self.schedule_crash(400, 80);
             }
-            self.limit();
-            self.recorder.await_commits(commits);
-            let life = Arc::new(Life {
+            self.set_time_limit();
+            self.recorder.set_commit_target(commits);
+            let incarnation = Arc::new(Incarnation {
                 machine: Arc::clone(&machine),
                 recorder: Arc::clone(&self.recorder),
                 rng: Arc::clone(&self.rng),
-                misfortunes: self.plan.misfortunes.clone(),
+                faults: self.plan.faults.clone(),
                 commits,
                 last,
                 stop: Arc::new(AtomicBool::new(false)),
                 io_fault: AtomicBool::new(false),
                 clients: AtomicU64::new(0),
-                ended: Notify::new(),
+                client_ended: Notify::new(),
                 unknown: Mutex::new(None),
             });
-            let result = machine.env.run(live(Arc::clone(&life), self.plan, self.sizes));
-            machine.env.disk.set_faults(Faults::default());
+            let result = machine.env.run(run_incarnation(Arc::clone(&incarnation), self.plan, self.sizes));
+            machine.env.disk.set_faults(DiskFaults::default());
             match result {
-                Ok(Ok(End::Peace)) => return Ok(()),
-                Ok(Ok(End::Failed)) => {
-                    // The store has stopped itself, as it must after a failed write.
+                Ok(Ok(IncarnationEnd::Checked)) => return Ok(()),
+                Ok(Ok(IncarnationEnd::StoreFailed)) => {
+                    // The store stopped itself, as it must after a failed write.
                     machine.env.crash();
                     self.crashes += 1;
                 }
@@ -195,16 +194,16 @@ impl Run<'_> {
         }
     }
 
-    fn limit(&self) {
-        self.machine.env.executor.set_time_limit(Some(LIFE_LIMIT));
+    fn set_time_limit(&self) {
+        self.machine.env.executor.set_time_limit(Some(INCARNATION_TIME_LIMIT));
     }
 
-    fn plan_crash(&self, polls: u64, operations: u64) {
-        plan_crash(&self.machine, &self.rng, polls, operations);
+    fn schedule_crash(&self, polls: u64, operations: u64) {
+        schedule_crash(&self.machine, &self.rng, polls, operations);
     }
 }
 
-fn plan_crash(machine: &Machine, rng: &SimRng, polls: u64, operations: u64) {
+fn schedule_crash(machine: &Machine, rng: &SimRng, polls: u64, operations: u64) {
     if rng.one_in(2) {
         machine.env.crash_after_polls(rng.below(polls));
     } else {
@@ -212,162 +211,179 @@ fn plan_crash(machine: &Machine, rng: &SimRng, polls: u64, operations: u64) {
     }
 }
 
-/// What the tasks of one life share.
-struct Life {
+/// State shared by the tasks of one incarnation: one run of the node, from opening its store to a
+/// crash.
+struct Incarnation {
     machine: Arc<Machine>,
     recorder: Arc<Recorder>,
     rng: Arc<SimRng>,
-    misfortunes: Vec<Misfortune>,
-    /// Commits in all after which this life ends.
+    faults: Vec<NodeFault>,
+    /// Total number of commits after which this incarnation ends.
     commits: u64,
     last: bool,
     stop: Arc<AtomicBool>,
-    /// A write or sync was made to fail.
+    /// Set once a write or sync failure has been injected.
     io_fault: AtomicBool,
-    /// Clients at work.
+    /// Number of clients that are still running.
     clients: AtomicU64,
-    ended: Notify,
-    /// The first outcome that a client was told is unknown.
+    client_ended: Notify,
+    /// The first unknown outcome reported to a client.
     unknown: Mutex<Option<String>>,
 }
 
-/// How a life ends other than by a crash.
-enum End {
-    /// All is checked.
-    Peace,
-    /// The store stopped after a failure of its disk.
-    Failed,
+/// How an incarnation ends, other than by a crash.
+enum IncarnationEnd {
+    /// The final checks passed.
+    Checked,
+    /// The store stopped after a disk failure.
+    StoreFailed,
 }
 
-async fn live(life: Arc<Life>, plan: &Plan, sizes: Sizes) -> Result<End, String> {
-    let node = Arc::new(node::open(&life.machine, sizes, plan.plant).await?);
+async fn run_incarnation(
+    incarnation: Arc<Incarnation>,
+    config: &SimConfig,
+    sizes: SizeProfile,
+) -> Result<IncarnationEnd, String> {
+    let node = Arc::new(node::open(&incarnation.machine, sizes, config.injected_bug).await?);
     let runtime = Arc::clone(&node.store.env().runtime);
-    life.clients.store(plan.clients.len() as u64, Ordering::SeqCst);
-    for (number, workload) in plan.clients.iter().enumerate() {
+    incarnation.clients.store(config.clients.len() as u64, Ordering::SeqCst);
+    for (number, workload) in config.clients.iter().enumerate() {
         let id = number as u32 + 1;
-        let context = Context {
-            recorder: Arc::clone(&life.recorder),
-            rng: Arc::new(SimRng::new(life.rng.draw())),
+        let context = ClientContext {
+            recorder: Arc::clone(&incarnation.recorder),
+            rng: Arc::new(SimRng::new(incarnation.rng.draw())),
             runtime: Arc::clone(&runtime),
-            stop: Arc::clone(&life.stop),
+            stop: Arc::clone(&incarnation.stop),
             by_index: false,
         };
-        let life = Arc::clone(&life);
-        match plan.driver {
+        let incarnation = Arc::clone(&incarnation);
+        match config.driver {
             Driver::Sql => {
-                let client = Told::new(sql_client(&node, id)?, life.machine.env.trace.clone(), id);
-                runtime.spawn("client", Box::pin(work(life, *workload, client, context)));
+                let client =
+                    TracedClient::new(sql_client(&node, id)?, incarnation.machine.env.trace.clone(), id);
+                runtime.spawn("client", Box::pin(run_client(incarnation, *workload, client, context)));
             }
             Driver::Kv => {
-                let client = Told::new(KvClient::new(&node.db), life.machine.env.trace.clone(), id);
-                runtime.spawn("client", Box::pin(work(life, *workload, client, context)));
+                let client =
+                    TracedClient::new(KvClient::new(&node.db), incarnation.machine.env.trace.clone(), id);
+                runtime.spawn("client", Box::pin(run_client(incarnation, *workload, client, context)));
             }
         }
     }
-    if plan.driver == Driver::Sql && plan.misfortunes.contains(&Misfortune::Ddl) {
-        life.clients.fetch_add(1, Ordering::SeqCst);
+    if config.driver == Driver::Sql && config.faults.contains(&NodeFault::Ddl) {
+        incarnation.clients.fetch_add(1, Ordering::SeqCst);
         let client = sql_client(&node, 900)?;
-        runtime.spawn("ddl", Box::pin(rebuild_index(Arc::clone(&life), client, Arc::clone(&runtime))));
+        runtime.spawn("ddl", Box::pin(rebuild_index(Arc::clone(&incarnation), client, Arc::clone(&runtime))));
     }
-    runtime.spawn("nemesis", Box::pin(nemesis(Arc::clone(&life), Arc::clone(&node), Arc::clone(&runtime))));
+    runtime.spawn(
+        "nemesis",
+        Box::pin(nemesis(Arc::clone(&incarnation), Arc::clone(&node), Arc::clone(&runtime))),
+    );
     tokio::select! {
         biased;
-        () = all_clients_ended(&life) => {}
+        () = all_clients_ended(&incarnation) => {}
         reason = node.store.failed() => {
-            if !life.io_fault.load(Ordering::SeqCst) {
-                return Err(format!("the store stopped although its disk is well: {reason}"));
+            if !incarnation.io_fault.load(Ordering::SeqCst) {
+                return Err(format!("the store stopped without a disk failure: {reason}"));
             }
-            // The process ends soon, and sessions with it, whatever they wait for.
-            runtime.sleep(Duration::from_micros(life.rng.below(3_000))).await;
-            return Ok(End::Failed);
+            // The process would exit shortly, ending all sessions whatever they are waiting for.
+            runtime.sleep(Duration::from_micros(incarnation.rng.below(3_000))).await;
+            return Ok(IncarnationEnd::StoreFailed);
         }
     }
-    if let Some(unknown) = life.unknown.lock().take() {
-        return Err(format!("a client was told, with no crash in sight: {unknown}"));
+    if let Some(unknown) = incarnation.unknown.lock().take() {
+        return Err(format!("a client got an unknown outcome without a crash: {unknown}"));
     }
-    match plan.driver {
+    match config.driver {
         Driver::Sql => {
-            workload::check(&mut sql_client(&node, 1000)?, &life.recorder, &plan.clients).await?;
+            workload::check(&mut sql_client(&node, 1000)?, &incarnation.recorder, &config.clients).await?;
         }
-        Driver::Kv => workload::check(&mut KvClient::new(&node.db), &life.recorder, &plan.clients).await?,
+        Driver::Kv => {
+            workload::check(&mut KvClient::new(&node.db), &incarnation.recorder, &config.clients).await?
+        }
     }
-    Ok(End::Peace)
+    Ok(IncarnationEnd::Checked)
 }
 
-async fn all_clients_ended(life: &Life) {
+async fn all_clients_ended(incarnation: &Incarnation) {
     loop {
-        let ended = life.ended.notified();
-        if life.clients.load(Ordering::SeqCst) == 0 {
+        let ended = incarnation.client_ended.notified();
+        if incarnation.clients.load(Ordering::SeqCst) == 0 {
             return;
         }
         ended.await;
     }
 }
 
-async fn work<C: Client>(life: Arc<Life>, workload: Workload, mut client: C, context: Context) {
+async fn run_client<C: Client>(
+    incarnation: Arc<Incarnation>,
+    workload: Workload,
+    mut client: C,
+    context: ClientContext,
+) {
     match workload::run(workload, &mut client, &context).await {
         Ok(()) => {}
-        Err(Failure::Unknown(reason)) => {
-            life.unknown.lock().get_or_insert(reason);
+        Err(OpError::Unknown(reason)) => {
+            incarnation.unknown.lock().get_or_insert(reason);
         }
         Err(failure) => {
-            life.recorder.violation(format!("{workload:?}: {failure}"));
-            life.stop.store(true, Ordering::SeqCst);
+            incarnation.recorder.report_violation(format!("{workload:?}: {failure}"));
+            incarnation.stop.store(true, Ordering::SeqCst);
         }
     }
     drop(client);
-    life.clients.fetch_sub(1, Ordering::SeqCst);
-    life.ended.notify_one();
+    incarnation.clients.fetch_sub(1, Ordering::SeqCst);
+    incarnation.client_ended.notify_one();
 }
 
-/// Brings misfortune, and the end once there are enough commits.
-async fn nemesis(life: Arc<Life>, node: Arc<Layers>, runtime: Arc<dyn Runtime>) {
-    let rng = &life.rng;
-    let trace = &life.machine.env.trace;
+/// Injects random faults. Once the commit target is reached, schedules a crash or stops the
+/// clients.
+async fn nemesis(incarnation: Arc<Incarnation>, node: Arc<Layers>, runtime: Arc<dyn Runtime>) {
+    let rng = &incarnation.rng;
+    let trace = &incarnation.machine.env.trace;
     loop {
         let mut pause = runtime.sleep(Duration::from_micros(rng.between(100, 30_000)));
         tokio::select! {
             biased;
-            () = life.recorder.enough() => {}
+            () = incarnation.recorder.wait_for_commit_target() => {}
             () = &mut pause => {}
         }
-        if life.recorder.is_violated() || node.store.failure().is_some() {
+        if incarnation.recorder.is_violated() || node.store.failure().is_some() {
             break;
         }
-        if life.recorder.commits() >= life.commits {
-            if life.last {
+        if incarnation.recorder.commits() >= incarnation.commits {
+            if incarnation.last {
                 break;
             }
-            plan_crash(&life.machine, rng, 600, 200);
+            schedule_crash(&incarnation.machine, rng, 600, 200);
             // The crash ends this task.
             std::future::pending::<()>().await;
         }
-        let misfortune =
-            if life.misfortunes.is_empty() { None } else { Some(*rng.choose(&life.misfortunes)) };
-        match misfortune {
-            Some(Misfortune::Clock) => {
-                let most = *rng.choose(&[1_000, 100_000, 3_000_000, 20_000_000]);
-                life.machine.env.clock.jump(rng.between(0, 2 * most) as i64 - most as i64);
+        let fault = if incarnation.faults.is_empty() { None } else { Some(*rng.choose(&incarnation.faults)) };
+        match fault {
+            Some(NodeFault::Clock) => {
+                let max_jump = *rng.choose(&[1_000, 100_000, 3_000_000, 20_000_000]);
+                incarnation.machine.env.clock.jump(rng.between(0, 2 * max_jump) as i64 - max_jump as i64);
             }
-            Some(Misfortune::Flush) => {
+            Some(NodeFault::Flush) => {
                 trace.note("nemesis", || "flush".into());
-                // A failure has stopped the store, which the loop's head sees.
+                // A failure stops the store, which the next iteration detects.
                 let _ = node.store.flush().await;
                 if rng.one_in(3) {
                     compact(&node, &*runtime, *rng.choose(&[Cf::Data, Cf::History, Cf::Local])).await;
                 }
             }
-            Some(Misfortune::Gc) if rng.one_in(2) => {
+            Some(NodeFault::Gc) if rng.one_in(2) => {
                 trace.note("nemesis", || "collect garbage".into());
                 let _ = node.db.collect_all_garbage(&cairn_txn::CancelToken::default()).await;
             }
-            Some(Misfortune::Split) if node.store.ranges().iter().len() < MOST_RANGES => {
+            Some(NodeFault::Split) if node.store.ranges().iter().len() < MAX_RANGES => {
                 if let Some(at) = random_key(&node, rng) {
                     trace.note("nemesis", || format!("split before {}", at.escape_ascii()));
                     let _ = node.db.split(&at).await;
                 }
             }
-            Some(Misfortune::Cancel) => {
+            Some(NodeFault::Cancel) => {
                 let sessions: Vec<_> = node.sql.sessions().into_iter().collect();
                 if !sessions.is_empty() {
                     let (id, session) = rng.choose(&sessions);
@@ -375,28 +391,28 @@ async fn nemesis(life: Arc<Life>, node: Arc<Layers>, runtime: Arc<dyn Runtime>) 
                     session.cancel.cancel();
                 }
             }
-            Some(Misfortune::Io) if rng.one_in(20) && !life.last => {
-                life.io_fault.store(true, Ordering::SeqCst);
+            Some(NodeFault::Io) if rng.one_in(20) && !incarnation.last => {
+                incarnation.io_fault.store(true, Ordering::SeqCst);
                 let after = Some(rng.below(30));
                 let faults = if rng.one_in(2) {
-                    Faults { write_error_after: after, ..Faults::default() }
+                    DiskFaults { write_error_after: after, ..DiskFaults::default() }
                 } else {
-                    Faults { sync_error_after: after, ..Faults::default() }
+                    DiskFaults { sync_error_after: after, ..DiskFaults::default() }
                 };
                 trace.note("nemesis", || format!("{faults:?}"));
-                life.machine.env.disk.set_faults(faults);
+                incarnation.machine.env.disk.set_faults(faults);
             }
             _ => {}
         }
     }
-    life.stop.store(true, Ordering::SeqCst);
+    incarnation.stop.store(true, Ordering::SeqCst);
 }
 
-/// One of the first keys, of the catalog or of the workloads' tables.
+/// Returns one of the first keys, which belong to the catalog or the workloads' tables.
 fn random_key(node: &Layers, rng: &SimRng) -> Option<Bytes> {
     let mut iter = node.store.engine().iter(Cf::Data, b"", b"").ok()?;
     iter.seek_to_first();
-    for _ in 0..rng.below(KEYS_TO_SPLIT_AT) {
+    for _ in 0..rng.below(SPLIT_KEY_CHOICES) {
         if iter.valid() {
             iter.next();
         }
@@ -404,42 +420,42 @@ fn random_key(node: &Layers, rng: &SimRng) -> Option<Bytes> {
     iter.valid().then(|| Bytes::copy_from_slice(iter.key()))
 }
 
-/// Drops the index of the set workload and builds it again until the life ends.
-async fn rebuild_index(life: Arc<Life>, mut client: SqlClient, runtime: Arc<dyn Runtime>) {
-    let rng = SimRng::new(life.rng.draw());
-    while !life.stop.load(Ordering::SeqCst) {
+/// Repeatedly drops and rebuilds the set workload's index until the incarnation ends.
+async fn rebuild_index(incarnation: Arc<Incarnation>, mut client: SqlClient, runtime: Arc<dyn Runtime>) {
+    let rng = SimRng::new(incarnation.rng.draw());
+    while !incarnation.stop.load(Ordering::SeqCst) {
         for sql in ["DROP INDEX IF EXISTS items_v", "CREATE INDEX IF NOT EXISTS items_v ON items (v)"] {
             runtime.sleep(Duration::from_micros(rng.between(100, 40_000))).await;
-            life.machine.env.trace.note("ddl", || format!("{sql} …"));
+            incarnation.machine.env.trace.note("ddl", || format!("{sql} …"));
             let result = client.run(sql).await;
-            life.machine.env.trace.note("ddl", || format!("{sql} → {result:?}"));
+            incarnation.machine.env.trace.note("ddl", || format!("{sql} → {result:?}"));
             match result {
-                Ok(_) | Err(Failure::Retry(_)) => {}
-                Err(Failure::Unknown(reason)) => {
-                    life.unknown.lock().get_or_insert(reason);
-                    life.stop.store(true, Ordering::SeqCst);
+                Ok(_) | Err(OpError::Retry(_)) => {}
+                Err(OpError::Unknown(reason)) => {
+                    incarnation.unknown.lock().get_or_insert(reason);
+                    incarnation.stop.store(true, Ordering::SeqCst);
                 }
                 Err(failure) => {
-                    life.recorder.violation(format!("{sql}: {failure}"));
-                    life.stop.store(true, Ordering::SeqCst);
+                    incarnation.recorder.report_violation(format!("{sql}: {failure}"));
+                    incarnation.stop.store(true, Ordering::SeqCst);
                 }
             }
         }
     }
-    life.clients.fetch_sub(1, Ordering::SeqCst);
-    life.ended.notify_one();
+    incarnation.clients.fetch_sub(1, Ordering::SeqCst);
+    incarnation.client_ended.notify_one();
 }
 
-/// A compaction that the engine chose itself.
+/// Simulates a background compaction by the engine.
 async fn compact(node: &Layers, runtime: &dyn Runtime, cf: Cf) {
     let engine = Arc::clone(node.store.engine());
     let work = move || {
-        // It fails only on a node that has crashed.
+        // Fails only if the node has crashed.
         let _ = engine.compact(cf, b"", b"");
     };
     runtime.blocking("compaction", Box::new(work)).await;
 }
 
 fn sql_client(node: &Layers, id: u32) -> Result<SqlClient, String> {
-    SqlClient::new(&node.sql, id).map_err(|error| format!("a session does not open: {error}"))
+    SqlClient::new(&node.sql, id).map_err(|error| format!("cannot open a session: {error}"))
 }

@@ -1,33 +1,32 @@
-//! A client that is a SQL session of the simulated node.
+//! A workload client that runs SQL directly in a session of a simulated node.
 
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use cairn_kv::seam::{BoxFuture, Runtime};
+use cairn_kv::env::{BoxFuture, Runtime};
 use cairn_sql::SqlError;
 use cairn_sql::copy::Format;
 use cairn_sql::plan::OutputColumn;
 use cairn_sql::session::{ClientInfo, Outcome, ResultSink, Session, Severity, SqlNode, TransactionStatus};
 use cairn_sql::types::{Datum, TextContext, Type, text_of};
 
-use crate::client::{Answer, Client, Failure, Op};
+use crate::client::{Client, Op, OpError, OpResult};
 use crate::sql_text;
 
-/// Behind one of so many queries the session is told that its client pauses.
-const PAUSE_EVERY: u32 = 7;
+/// After every this many queries, the session is told that its client is idle.
+const IDLE_EVERY_QUERIES: u32 = 7;
 
-/// A connection.
 pub struct SqlClient {
     session: Session,
     runtime: Arc<dyn Runtime>,
-    /// In a transaction in the past: there may be no tables yet.
-    in_past: bool,
-    /// Counts its queries, from its process id on.
+    /// In a historical transaction, whose time may precede the creation of the tables.
+    is_historical: bool,
+    /// Query counter. It starts at the session id, so that sessions go idle at different points.
     queries: u32,
 }
 
 impl SqlClient {
-    /// Connects; `id` is the session's process id.
+    /// Opens a session with the process id `id`.
     pub fn new(node: &Arc<SqlNode>, id: u32) -> Result<SqlClient, SqlError> {
         // The checkers assume SERIALIZABLE unless a workload requests another level.
         let settings = vec![("default_transaction_isolation".into(), "serializable".into())];
@@ -38,111 +37,110 @@ impl SqlClient {
             ..ClientInfo::default()
         };
         let mut session = Session::new(node, id, client)?;
-        session.will_settle();
+        session.defer_post_commit();
         let runtime = Arc::clone(&node.db().store().env().runtime);
-        Ok(SqlClient { session, runtime, in_past: false, queries: id })
+        Ok(SqlClient { session, runtime, is_historical: false, queries: id })
     }
 
-    /// Runs a string of statements.
-    pub async fn query(&mut self, sql: &str) -> Result<Vec<Message>, SqlError> {
-        let mut answers = Answers::default();
-        self.session.simple_query(sql, &mut answers).await?;
-        // Others go on meanwhile, as if they had the answer.
+    /// Runs a query string.
+    pub async fn query(&mut self, sql: &str) -> Result<Vec<OutputMessage>, SqlError> {
+        let mut sink = TextSink::default();
+        self.session.simple_query(sql, &mut sink).await?;
+        // Let other tasks run before the post-commit work, as they would once the response is sent.
         self.runtime.yield_now().await;
-        self.session.settle().await;
+        self.session.run_post_commit().await;
         self.queries = self.queries.wrapping_add(1);
-        if self.queries.is_multiple_of(PAUSE_EVERY) {
-            self.session.heed_pause().await;
+        if self.queries.is_multiple_of(IDLE_EVERY_QUERIES) {
+            self.session.on_idle_in_transaction().await;
         }
-        Ok(answers.messages)
+        Ok(sink.messages)
     }
 
-    /// Runs a string of statements; errors by what a workload makes of them.
-    pub async fn run(&mut self, sql: &str) -> Result<Vec<Message>, Failure> {
-        self.query(sql).await.map_err(|error| self.failure(&error, sql))
+    /// Runs a query string, and classifies any error for the workloads.
+    pub async fn run(&mut self, sql: &str) -> Result<Vec<OutputMessage>, OpError> {
+        self.query(sql).await.map_err(|error| self.classify_error(&error, sql))
     }
 
-    /// Runs COPY FROM STDIN with `data`, in pieces that end anywhere.
-    async fn copy(&mut self, sql: &str, data: &str) -> Result<Vec<Message>, SqlError> {
-        const PIECE: usize = 1_000;
-        let mut answers = Answers::default();
-        let outcome = self.session.simple_query(sql, &mut answers).await?;
+    /// Runs COPY FROM STDIN, sending `data` in chunks that ignore line boundaries.
+    async fn copy(&mut self, sql: &str, data: &str) -> Result<Vec<OutputMessage>, SqlError> {
+        const CHUNK_BYTES: usize = 1_000;
+        let mut sink = TextSink::default();
+        let outcome = self.session.simple_query(sql, &mut sink).await?;
         assert_eq!(outcome, Outcome::CopyIn, "COPY waits for its data");
-        for piece in data.as_bytes().chunks(PIECE) {
-            self.session.copy_data(piece).await?;
+        for chunk in data.as_bytes().chunks(CHUNK_BYTES) {
+            self.session.copy_data(chunk).await?;
         }
-        self.session.copy_done(&mut answers).await?;
-        Ok(answers.messages)
+        self.session.copy_done(&mut sink).await?;
+        Ok(sink.messages)
     }
 
-    fn failure(&self, error: &SqlError, sql: &str) -> Failure {
-        sql_text::failure(error.state().as_str(), error.message(), sql, self.in_past)
+    fn classify_error(&self, error: &SqlError, sql: &str) -> OpError {
+        sql_text::classify_error(error.state().as_str(), error.message(), sql, self.is_historical)
     }
 }
 
 impl Client for SqlClient {
-    async fn create_tables(&mut self) -> Result<(), Failure> {
+    async fn create_tables(&mut self) -> Result<(), OpError> {
         for sql in sql_text::create_tables() {
             self.run(&sql).await?;
         }
         Ok(())
     }
 
-    async fn begin(&mut self) -> Result<(), Failure> {
+    async fn begin(&mut self) -> Result<(), OpError> {
         self.run("BEGIN").await.map(|_| ())
     }
 
-    async fn begin_read_committed(&mut self) -> Result<(), Failure> {
+    async fn begin_read_committed(&mut self) -> Result<(), OpError> {
         self.run("BEGIN ISOLATION LEVEL READ COMMITTED").await.map(|_| ())
     }
 
-    async fn begin_as_of(&mut self, past: &str) -> Result<(), Failure> {
-        self.in_past = true;
-        self.run(&format!("BEGIN AS OF SYSTEM TIME '{past}'")).await.map(|_| ())
+    async fn begin_as_of(&mut self, time: &str) -> Result<(), OpError> {
+        self.is_historical = true;
+        self.run(&format!("BEGIN AS OF SYSTEM TIME '{time}'")).await.map(|_| ())
     }
 
-    async fn past(&mut self) -> Result<String, Failure> {
+    async fn current_time(&mut self) -> Result<String, OpError> {
         let messages = self.run("SELECT clock_timestamp()").await?;
-        sql_text::past(&rows(&messages))
+        sql_text::parse_time(&rows(&messages))
     }
 
-    async fn execute(&mut self, op: &Op) -> Result<Answer, Failure> {
-        let sql = sql_text::text(op);
+    async fn execute(&mut self, op: &Op) -> Result<OpResult, OpError> {
+        let sql = sql_text::to_sql(op);
         let messages = match *op {
             Op::Load { first, count, value, .. } => {
                 let copied = self.copy(&sql, &sql_text::copy_data(first, count, value)).await;
-                copied.map_err(|error| self.failure(&error, &sql))?
+                copied.map_err(|error| self.classify_error(&error, &sql))?
             }
             _ => self.run(&sql).await?,
         };
         let changed = tag(&messages).rsplit(' ').next().and_then(|n| n.parse().ok()).unwrap_or(0);
-        sql_text::answer(op, &rows(&messages), changed)
+        sql_text::parse_result(op, &rows(&messages), changed)
     }
 
-    async fn commit(&mut self) -> Result<(), Failure> {
+    async fn commit(&mut self) -> Result<(), OpError> {
         let result = self.run("COMMIT").await;
-        self.in_past = false;
+        self.is_historical = false;
         match tag(&result?) {
             "COMMIT" => Ok(()),
-            other => Err(Failure::Broken(format!("COMMIT answered {other}"))),
+            other => Err(OpError::Unexpected(format!("COMMIT returned the tag {other}"))),
         }
     }
 
     async fn rollback(&mut self) {
-        self.in_past = false;
+        self.is_historical = false;
         if self.session.status() != TransactionStatus::Idle {
-            // It fails only where the node does, which the next statement will meet.
+            // ROLLBACK fails only if the node has failed, which the next statement will detect.
             let _ = self.run("ROLLBACK").await;
         }
     }
 }
 
-/// What a session answers, as text.
+/// One message of a session's output, as text.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Message {
+pub enum OutputMessage {
     /// Names of the columns of the rows that follow.
     Columns(Vec<String>),
-    /// A row.
     Row(Vec<Option<String>>),
     /// A statement's command tag.
     Tag(String),
@@ -150,37 +148,37 @@ pub enum Message {
     Notice(String),
 }
 
-fn rows<'a>(messages: &'a [Message]) -> Vec<&'a [Option<String>]> {
-    let row = |message: &'a Message| match message {
-        Message::Row(row) => Some(&row[..]),
+fn rows<'a>(messages: &'a [OutputMessage]) -> Vec<&'a [Option<String>]> {
+    let row = |message: &'a OutputMessage| match message {
+        OutputMessage::Row(row) => Some(&row[..]),
         _ => None,
     };
     messages.iter().filter_map(row).collect()
 }
 
-/// The last statement's command tag.
-fn tag(messages: &[Message]) -> &str {
+/// Returns the last statement's command tag.
+fn tag(messages: &[OutputMessage]) -> &str {
     match messages.last() {
-        Some(Message::Tag(tag)) => tag,
+        Some(OutputMessage::Tag(tag)) => tag,
         _ => "",
     }
 }
 
-/// Gathers what a session answers.
+/// Collects a session's output.
 #[derive(Default)]
-struct Answers {
-    messages: Vec<Message>,
+struct TextSink {
+    messages: Vec<OutputMessage>,
     context: Arc<TextContext>,
 }
 
-impl ResultSink for Answers {
-    fn text_context(&mut self, context: &Arc<TextContext>) {
+impl ResultSink for TextSink {
+    fn set_text_context(&mut self, context: &Arc<TextContext>) {
         self.context = Arc::clone(context);
     }
 
     fn row_description(&mut self, columns: &[OutputColumn], _formats: &[Format]) {
         let names = columns.iter().map(|column| column.name.to_string()).collect();
-        self.messages.push(Message::Columns(names));
+        self.messages.push(OutputMessage::Columns(names));
     }
 
     fn no_data(&mut self) {}
@@ -191,11 +189,11 @@ impl ResultSink for Answers {
         let text = |(datum, column): (&Datum, &OutputColumn)| {
             text_of(datum, column.ty, &self.context).map(|text| text.to_string())
         };
-        self.messages.push(Message::Row(row.iter().zip(columns).map(text).collect()));
+        self.messages.push(OutputMessage::Row(row.iter().zip(columns).map(text).collect()));
     }
 
     fn complete(&mut self, tag: &str) {
-        self.messages.push(Message::Tag(tag.to_owned()));
+        self.messages.push(OutputMessage::Tag(tag.to_owned()));
     }
 
     fn empty_query(&mut self) {}
@@ -203,7 +201,7 @@ impl ResultSink for Answers {
     fn suspended(&mut self) {}
 
     fn notice(&mut self, _severity: Severity, notice: &SqlError) {
-        self.messages.push(Message::Notice(notice.to_string()));
+        self.messages.push(OutputMessage::Notice(notice.to_string()));
     }
 
     fn parameter_status(&mut self, _name: &str, _value: &str) {}
@@ -211,7 +209,7 @@ impl ResultSink for Answers {
     fn copy_out(&mut self, _columns: usize, _format: Format) {}
 
     fn copy_data(&mut self, data: &[u8]) {
-        self.messages.push(Message::Row(vec![Some(String::from_utf8_lossy(data).into_owned())]));
+        self.messages.push(OutputMessage::Row(vec![Some(String::from_utf8_lossy(data).into_owned())]));
     }
 
     fn copy_done(&mut self) {}
@@ -227,7 +225,7 @@ impl ResultSink for Answers {
         true
     }
 
-    fn answered(&self, mark: usize) -> Option<Cow<'_, [u8]>> {
+    fn output_since(&self, mark: usize) -> Option<Cow<'_, [u8]>> {
         Some(Cow::Owned(format!("{:?}", &self.messages[mark..]).into_bytes()))
     }
 

@@ -1,46 +1,49 @@
-//! Transfers between accounts. Money is neither made nor lost in any snapshot; every acknowledged
-//! transfer is in the ledger, and the ledger explains every balance: no half transaction.
+//! The bank workload: transfers between accounts, each also recorded in a ledger.
+//!
+//! Every snapshot must have the same total. Every acknowledged transfer must be in the ledger, and
+//! the ledger must account for every balance, which shows that transactions are atomic.
 
 use std::time::Duration;
 
-use crate::client::{Client, Failure, Op, Table};
+use crate::client::{Client, Op, OpError, Table};
 use crate::history::{Outcome, Recorder, Transfer};
 
-use super::Context;
+use super::ClientContext;
 
 const ACCOUNTS: i64 = 10;
 const OPENING_BALANCE: i64 = 1000;
 
-/// The index, which has that order, and the rows in one statement. Where they differ, the lesser balances fall short of the sum.
-const BY_INDEX: &str = "SELECT k, least(i.v, r.v) FROM (SELECT k, v FROM accounts ORDER BY v LIMIT 100) i \
+/// Reads the index (through `ORDER BY v`) and the table in one statement. If they disagree, taking
+/// the smaller balance makes the total too low.
+const BALANCES_VIA_INDEX: &str = "SELECT k, least(i.v, r.v) FROM (SELECT k, v FROM accounts ORDER BY v LIMIT 100) i \
      JOIN accounts r USING (k) ORDER BY k";
 
-/// Opens the accounts.
-pub async fn set_up<C: Client>(client: &mut C) -> Result<(), Failure> {
+/// Creates the accounts.
+pub async fn set_up<C: Client>(client: &mut C) -> Result<(), OpError> {
     for key in 0..ACCOUNTS {
         client.execute(&Op::Insert { table: Table::Accounts, key, value: OPENING_BALANCE }).await?;
     }
     Ok(())
 }
 
-/// One transfer or one look.
-pub async fn step<C: Client>(client: &mut C, context: &Context) -> Result<(), Failure> {
+/// Runs one transfer, snapshot read or historical read.
+pub async fn step<C: Client>(client: &mut C, context: &ClientContext) -> Result<(), OpError> {
     match context.rng.below(8) {
-        0 => look(client, context).await,
-        1 => look_back(client, context).await,
+        0 => read_snapshot(client, context).await,
+        1 => read_historical(client, context).await,
         _ => transfer(client, context).await,
     }
 }
 
-async fn transfer<C: Client>(client: &mut C, context: &Context) -> Result<(), Failure> {
-    let (id, record) = propose(context);
+async fn transfer<C: Client>(client: &mut C, context: &ClientContext) -> Result<(), OpError> {
+    let (id, record) = invoke_transfer(context);
     let result = transfer_once(client, context, id, record).await;
-    settle(context, id, &result);
+    record_outcome(context, id, &result);
     result.map(|_| ())
 }
 
-/// Draws a transfer and records that it is tried.
-pub fn propose(context: &Context) -> (i64, Transfer) {
+/// Chooses a random transfer and records its invocation.
+pub fn invoke_transfer(context: &ClientContext) -> (i64, Transfer) {
     let rng = &context.rng;
     let from = rng.below(ACCOUNTS as u64) as i64;
     let to = (from + rng.between(1, ACCOUNTS as u64 - 1) as i64) % ACCOUNTS;
@@ -51,32 +54,32 @@ pub fn propose(context: &Context) -> (i64, Transfer) {
     (id, record)
 }
 
-/// Records what became of it: whether it was committed, or why that is not known.
-pub fn settle(context: &Context, id: i64, result: &Result<bool, Failure>) {
+/// Records a transfer's outcome. `Ok(false)` means that it was rolled back.
+pub fn record_outcome(context: &ClientContext, id: i64, result: &Result<bool, OpError>) {
     let outcome = match result {
         Ok(true) => Outcome::Committed,
-        Ok(false) | Err(Failure::Retry(_)) => Outcome::Aborted,
+        Ok(false) | Err(OpError::Retry(_)) => Outcome::Aborted,
         Err(_) => Outcome::Unknown,
     };
-    context.recorder.answer(|h| h.transfers.get_mut(&id).expect("invoked").outcome = outcome);
+    context.recorder.respond(|h| h.transfers.get_mut(&id).expect("invoked").outcome = outcome);
     if outcome == Outcome::Committed {
-        context.recorder.committed();
+        context.recorder.count_commit();
     }
 }
 
-/// Whether there was enough money.
+/// Runs a transfer. Returns false if it was rolled back, at random or for insufficient funds.
 async fn transfer_once<C: Client>(
     client: &mut C,
-    context: &Context,
+    context: &ClientContext,
     id: i64,
     transfer: Transfer,
-) -> Result<bool, Failure> {
+) -> Result<bool, OpError> {
     let Transfer { from, to, amount, .. } = transfer;
     let rng = &context.rng;
     client.begin().await?;
     let get = Op::Get { table: Table::Accounts, key: from, lock: rng.one_in(2) };
     let Some(balance) = client.execute(&get).await?.value() else {
-        return Err(Failure::Broken(format!("account {from} is gone")));
+        return Err(OpError::Unexpected(format!("account {from} is gone")));
     };
     if balance < amount {
         client.rollback().await;
@@ -93,11 +96,16 @@ async fn transfer_once<C: Client>(
     client.execute(&debit).await?;
     client.execute(&Op::Add { table: Table::Accounts, key: to, delta: amount }).await?;
     client.execute(&Op::Insert { table: Table::Ledger, key: id, value: encode(transfer) }).await?;
-    end(client, context, 20).await
+    commit_or_roll_back(client, context, 20).await
 }
 
-/// Rolls back once in so many times, else commits; whether it was committed.
-pub async fn end<C: Client>(client: &mut C, context: &Context, one_in: u64) -> Result<bool, Failure> {
+/// Rolls back with a probability of 1 in `one_in`, and otherwise commits. Returns true if it
+/// committed.
+pub async fn commit_or_roll_back<C: Client>(
+    client: &mut C,
+    context: &ClientContext,
+    one_in: u64,
+) -> Result<bool, OpError> {
     if context.rng.one_in(one_in) {
         client.rollback().await;
         return Ok(false);
@@ -106,8 +114,8 @@ pub async fn end<C: Client>(client: &mut C, context: &Context, one_in: u64) -> R
     Ok(true)
 }
 
-/// Reads all accounts twice in one transaction.
-async fn look<C: Client>(client: &mut C, context: &Context) -> Result<(), Failure> {
+/// Checks the total in one snapshot, and sometimes that a second read gives the same rows.
+async fn read_snapshot<C: Client>(client: &mut C, context: &ClientContext) -> Result<(), OpError> {
     client.begin().await?;
     let rows = balances(client, context).await?;
     check_sum(context, "a snapshot", &rows);
@@ -117,37 +125,40 @@ async fn look<C: Client>(client: &mut C, context: &Context) -> Result<(), Failur
         if again != rows {
             context
                 .recorder
-                .violation(format!("a snapshot changed under its reader: {rows:?}, then {again:?}"));
+                .report_violation(format!("a snapshot changed under its reader: {rows:?}, then {again:?}"));
         }
     }
     client.commit().await
 }
 
-/// All accounts in order of keys, by one statement.
-pub async fn balances<C: Client>(client: &mut C, context: &Context) -> Result<Vec<(i64, i64)>, Failure> {
+/// Reads all accounts in key order with one statement.
+pub async fn balances<C: Client>(
+    client: &mut C,
+    context: &ClientContext,
+) -> Result<Vec<(i64, i64)>, OpError> {
     let by_index = context.by_index && context.rng.one_in(2);
-    let op = if by_index { Op::Sql(BY_INDEX.into()) } else { Op::Scan { table: Table::Accounts } };
+    let op = if by_index { Op::Sql(BALANCES_VIA_INDEX.into()) } else { Op::Scan { table: Table::Accounts } };
     Ok(client.execute(&op).await?.rows_if_any())
 }
 
-/// Reads a moment just gone and remembers it, or reads again what was remembered: the same, or
-/// refused as too old.
-async fn look_back<C: Client>(client: &mut C, context: &Context) -> Result<(), Failure> {
+/// Reads the accounts as of the current time and records the result, or repeats a recorded
+/// historical read. A repeated read must return the same rows or fail as too old.
+async fn read_historical<C: Client>(client: &mut C, context: &ClientContext) -> Result<(), OpError> {
     let remembered = context.recorder.invoke(|h| {
         let back = context.rng.below(6) as usize;
-        h.snapshots.len().checked_sub(back).and_then(|at| h.snapshots.get(at)).cloned()
+        h.snapshots.len().checked_sub(back).and_then(|index| h.snapshots.get(index)).cloned()
     });
-    let (past, remembered) = match remembered {
-        Some((past, rows)) => (past, Some(rows)),
-        None => (client.past().await?, None),
+    let (time, remembered) = match remembered {
+        Some((time, rows)) => (time, Some(rows)),
+        None => (client.current_time().await?, None),
     };
-    let seen = match client.begin_as_of(&past).await {
+    let seen = match client.begin_as_of(&time).await {
         Ok(()) => client.execute(&Op::Scan { table: Table::Accounts }).await,
         Err(failure) => Err(failure),
     };
     let seen = match seen {
         Ok(seen) => seen.rows(),
-        Err(Failure::TooOld) => {
+        Err(OpError::TooOld) => {
             client.rollback().await;
             return Ok(());
         }
@@ -156,28 +167,28 @@ async fn look_back<C: Client>(client: &mut C, context: &Context) -> Result<(), F
     client.commit().await?;
     match remembered {
         Some(rows) if rows != seen => {
-            context.recorder.violation(format!("as of {past} there was {rows:?}, now it is {seen:?}"));
+            context.recorder.report_violation(format!("as of {time} there was {rows:?}, now it is {seen:?}"));
         }
         Some(_) => {}
         None => {
-            // A wall clock that jumped back may name a time before the accounts were opened.
+            // After the wall clock jumped back, the time may precede the creation of the accounts.
             if !seen.is_empty() {
-                check_sum(context, "a look back", &seen);
+                check_sum(context, "a historical read", &seen);
             }
-            context.recorder.answer(|h| h.snapshots.push((past, seen)));
+            context.recorder.respond(|h| h.snapshots.push((time, seen)));
         }
     }
     Ok(())
 }
 
-/// Reports a snapshot of the accounts that money was made or lost in.
-pub fn check_sum(context: &Context, what: &str, rows: &[(i64, i64)]) {
-    if let Err(why) = sum(rows) {
-        context.recorder.violation(format!("{what}: {why}"));
+/// Reports a violation if the accounts in a snapshot have the wrong total.
+pub fn check_sum(context: &ClientContext, description: &str, rows: &[(i64, i64)]) {
+    if let Err(message) = verify_total(rows) {
+        context.recorder.report_violation(format!("{description}: {message}"));
     }
 }
 
-fn sum(rows: &[(i64, i64)]) -> Result<(), String> {
+fn verify_total(rows: &[(i64, i64)]) -> Result<(), String> {
     let total: i64 = rows.iter().map(|(_, balance)| balance).sum();
     if rows.len() as i64 != ACCOUNTS || total != ACCOUNTS * OPENING_BALANCE {
         return Err(format!(
@@ -188,14 +199,14 @@ fn sum(rows: &[(i64, i64)]) -> Result<(), String> {
     Ok(())
 }
 
-/// Compares balances, ledger and what clients were told.
-pub async fn check<C: Client>(client: &mut C, recorder: &Recorder) -> Result<(), Failure> {
+/// Checks the final balances and the ledger against the recorded outcomes.
+pub async fn check<C: Client>(client: &mut C, recorder: &Recorder) -> Result<(), OpError> {
     client.begin().await?;
     let accounts = client.execute(&Op::Scan { table: Table::Accounts }).await?.rows();
     let ledger = client.execute(&Op::Scan { table: Table::Ledger }).await?.rows();
     client.commit().await?;
-    if let Err(why) = sum(&accounts) {
-        recorder.violation(why);
+    if let Err(message) = verify_total(&accounts) {
+        recorder.report_violation(message);
     }
     let mut expected: Vec<(i64, i64)> = (0..ACCOUNTS).map(|key| (key, OPENING_BALANCE)).collect();
     let violations: Vec<String> = recorder.with(|histories| {
@@ -209,7 +220,7 @@ pub async fn check<C: Client>(client: &mut C, recorder: &Recorder) -> Result<(),
                         violations.push(format!("transfer {id} was rolled back and is in the ledger"));
                     }
                 }
-                _ => violations.push(format!("the ledger has {id} → {value}, which nobody wrote")),
+                _ => violations.push(format!("the ledger has {id} → {value}, which no client wrote")),
             }
         }
         for (id, transfer) in &histories.transfers {
@@ -220,16 +231,16 @@ pub async fn check<C: Client>(client: &mut C, recorder: &Recorder) -> Result<(),
         }
         violations
     });
-    violations.into_iter().for_each(|what| recorder.violation(what));
+    violations.into_iter().for_each(|description| recorder.report_violation(description));
     if accounts != expected {
-        recorder.violation(format!(
+        recorder.report_violation(format!(
             "the ledger makes {expected:?}, the accounts have {accounts:?}: half a transaction"
         ));
     }
     Ok(())
 }
 
-/// A transfer as the ledger has it.
+/// Encodes a transfer as a ledger value.
 pub fn encode(transfer: Transfer) -> i64 {
     (transfer.from * 1000 + transfer.to) * 1000 + transfer.amount
 }

@@ -1,62 +1,74 @@
-//! Random transactions over a few cells: reads, scans, and writes that name what they replace. The
-//! whole history must be strictly serializable ([`crate::check::serial`]).
+//! The cells workload: random read-write transactions on a few rows. Each write records the value
+//! that it replaces. The history must be strictly serializable ([`crate::check::serializability`]).
 
 use std::time::Duration;
 
-use crate::check::serial::Transaction;
-use crate::client::{Client, Failure, Op, Table};
-use crate::history::{Course, Recorder};
+use crate::check::serializability::VersionedTxn;
+use crate::client::{Client, Op, OpError, Table};
+use crate::history::{Execution, Recorder};
 
-use super::Context;
+use super::ClientContext;
 
 const CELLS: u64 = 12;
 
-/// One transaction.
-pub async fn step<C: Client>(client: &mut C, context: &Context) -> Result<(), Failure> {
+/// Runs one transaction.
+pub async fn step<C: Client>(client: &mut C, context: &ClientContext) -> Result<(), OpError> {
     let recorder = &context.recorder;
     let index = invoke(recorder, client.gateway());
     let result = transaction(client, context, index).await;
-    let answered = recorder.event();
-    recorder.answer(|h| h.transactions[index].course.end(answered, &result));
+    let completed = recorder.next_event();
+    recorder.respond(|h| h.transactions[index].execution.end(completed, &result));
     match result {
-        // Two transactions insert the same absent cell: the later one may be told so.
-        Err(Failure::Duplicate) => Err(Failure::Retry("duplicate".into())),
+        // If two transactions insert the same absent cell, the later one may get a unique
+        // violation.
+        Err(OpError::Duplicate) => Err(OpError::Retry("duplicate".into())),
         other => other,
     }
 }
 
 fn invoke(recorder: &Recorder, gateway: u64) -> usize {
-    let course = Course::begun(recorder.event(), gateway);
+    let execution = Execution::start(recorder.next_event(), gateway);
     recorder.invoke(|h| {
-        h.transactions.push(Transaction { course, reads: Vec::new(), writes: Vec::new() });
+        h.transactions.push(VersionedTxn { execution, reads: Vec::new(), writes: Vec::new() });
         h.transactions.len() - 1
     })
 }
 
-/// What a transaction has read, and what it has written in place of what.
-type Done = (Vec<(i64, i64)>, Vec<(i64, i64, i64)>);
+/// A transaction's reads as (key, value), and its writes as (key, replaced value, new value).
+type ReadsAndWrites = (Vec<(i64, i64)>, Vec<(i64, i64, i64)>);
 
-async fn transaction<C: Client>(client: &mut C, context: &Context, index: usize) -> Result<(), Failure> {
-    let Context { recorder, rng, .. } = context;
+async fn transaction<C: Client>(
+    client: &mut C,
+    context: &ClientContext,
+    index: usize,
+) -> Result<(), OpError> {
+    let ClientContext { recorder, rng, .. } = context;
     client.begin().await?;
-    let (reads, writes) =
-        if rng.one_in(2) { cross(client, context).await? } else { wander(client, context).await? };
+    let (reads, writes) = if rng.one_in(2) {
+        write_skew_txn(client, context).await?
+    } else {
+        random_txn(client, context).await?
+    };
     let has_writes = !writes.is_empty();
-    // Before the commit, whose answer may never come.
+    // Record before the commit, whose response may never arrive.
     recorder.invoke(|h| {
         h.transactions[index].reads = reads;
         h.transactions[index].writes = writes;
     });
     client.commit().await?;
     if has_writes {
-        recorder.committed();
+        recorder.count_commit();
     }
     Ok(())
 }
 
-/// Reads two neighbors, then writes one of them. Of two transactions that have both read and each write another one, neither
-/// can have come first: what is written must not lie below what was read.
-async fn cross<C: Client>(client: &mut C, context: &Context) -> Result<Done, Failure> {
+/// Provokes write skew: reads two adjacent cells, then writes one of them. If two such transactions
+/// both read first and then write different cells, neither can be ordered first. The database must
+/// prevent that by keeping a write's timestamp above earlier reads.
+async fn write_skew_txn<C: Client>(
+    client: &mut C,
+    context: &ClientContext,
+) -> Result<ReadsAndWrites, OpError> {
     let rng = &context.rng;
     let first = 2 * rng.below(CELLS / 2) as i64;
     let mut reads = Vec::new();
@@ -70,24 +82,24 @@ async fn cross<C: Client>(client: &mut C, context: &Context) -> Result<Done, Fai
     Ok((reads, vec![write]))
 }
 
-/// Writes a cell in which the transaction has read `old`; zero: nothing.
+/// Writes a cell from which the transaction has read `old`; 0 means that it was absent.
 async fn replace<C: Client>(
     client: &mut C,
-    context: &Context,
+    context: &ClientContext,
     key: i64,
     old: i64,
-) -> Result<(i64, i64, i64), Failure> {
+) -> Result<(i64, i64, i64), OpError> {
     let (table, value) = (Table::Cells, context.recorder.unique());
     let op = if old == 0 { Op::Insert { table, key, value } } else { Op::Set { table, key, value } };
     if !client.execute(&op).await?.changed() {
-        return Err(Failure::Broken(format!("cell {key} is gone between two statements")));
+        return Err(OpError::Unexpected(format!("cell {key} is gone between two statements")));
     }
     Ok((key, old, value))
 }
 
-/// Reads some cells, and writes some of these.
-async fn wander<C: Client>(client: &mut C, context: &Context) -> Result<Done, Failure> {
-    let Context { recorder, rng, .. } = context;
+/// Reads random cells and writes some of them.
+async fn random_txn<C: Client>(client: &mut C, context: &ClientContext) -> Result<ReadsAndWrites, OpError> {
+    let ClientContext { recorder, rng, .. } = context;
     let table = Table::Cells;
     let mut reads = Vec::new();
     let mut writes: Vec<(i64, i64, i64)> = Vec::new();
@@ -103,10 +115,12 @@ async fn wander<C: Client>(client: &mut C, context: &Context) -> Result<Done, Fa
         let is_write = rng.one_in(2);
         let get = Op::Get { table, key, lock: is_write && rng.one_in(2) };
         let value = client.execute(&get).await?.value();
-        let own = writes.iter().rfind(|w| w.0 == key).map(|w| w.2);
-        if let Some(own) = own {
-            if value != Some(own) {
-                recorder.violation(format!("a transaction wrote {own} to cell {key} and reads {value:?}"));
+        let own_write = writes.iter().rfind(|w| w.0 == key).map(|w| w.2);
+        if let Some(own_write) = own_write {
+            if value != Some(own_write) {
+                recorder.report_violation(format!(
+                    "a transaction wrote {own_write} to cell {key} and reads {value:?}"
+                ));
             }
             continue;
         }
@@ -121,17 +135,17 @@ async fn wander<C: Client>(client: &mut C, context: &Context) -> Result<Done, Fa
     Ok((reads, writes))
 }
 
-/// A last look at every cell, as one transaction of the history.
-pub async fn check<C: Client>(client: &mut C, recorder: &Recorder) -> Result<(), Failure> {
+/// Reads every cell and records that as a final transaction.
+pub async fn check<C: Client>(client: &mut C, recorder: &Recorder) -> Result<(), OpError> {
     let index = invoke(recorder, client.gateway());
     let rows = client.execute(&Op::Scan { table: Table::Cells }).await?.rows();
-    let answered = recorder.event();
+    let completed = recorder.next_event();
     recorder.invoke(|h| {
         let transaction = &mut h.transactions[index];
         transaction.reads = (0..CELLS as i64)
             .map(|key| (key, rows.iter().find(|row| row.0 == key).map_or(0, |row| row.1)))
             .collect();
-        transaction.course.end(answered, &Ok(()));
+        transaction.execution.end(completed, &Ok(()));
     });
     Ok(())
 }

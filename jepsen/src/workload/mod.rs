@@ -1,15 +1,16 @@
-//! Workloads: what clients do, and what must hold at the end whatever was done to the node.
+//! The workloads. Each defines what its clients do, and the invariants that must hold whatever
+//! faults are injected.
 
 pub mod append;
 pub mod bank;
 pub mod catch;
 pub mod cells;
-pub mod committed;
+pub mod foreign_keys;
 pub mod groups;
 pub mod load;
 pub mod monotonic;
 pub mod queue;
-pub mod references;
+pub mod read_committed;
 pub mod register;
 pub mod set;
 pub mod unique;
@@ -19,68 +20,71 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use cairn_kv::seam::Runtime;
+use cairn_kv::env::Runtime;
 use cairn_kv::sim::SimRng;
 
-use crate::client::{Client, Failure, Table};
+use crate::client::{Client, OpError, Table};
 use crate::history::Recorder;
 
-/// Which workload a client runs.
+/// The workload that a client runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub enum Workload {
-    /// Transfers; every snapshot has the same sum.
+    /// Transfers between accounts; every snapshot has the same total.
     Bank,
-    /// Single rows, linearizable.
+    /// Reads and writes of single rows, which must be linearizable.
     Register,
-    /// Insertions and deletions; the secondary index agrees.
+    /// Inserts and deletes; the secondary index must match the table.
     Set,
-    /// Random transactions, strictly serializable.
+    /// Random read-write transactions, which must be strictly serializable.
     Cells,
-    /// Batches of rows by COPY, as a whole or not at all.
+    /// Batches of rows loaded with COPY, each of which must be atomic.
     Load,
-    /// The bank under READ COMMITTED.
+    /// The bank workload under READ COMMITTED.
     Committed,
-    /// Lists that grow, strictly serializable.
+    /// List appends, which must be strictly serializable.
     Append,
-    /// Jobs that wait, each done exactly once.
+    /// A job queue; each job must be completed exactly once.
     Queue,
-    /// Foreign keys; nothing refers to what is not there.
+    /// Foreign keys; no reference may dangle.
     References,
-    /// Rows that are written each by itself; all readers see them come in one order.
+    /// Rows written by separate transactions; all readers must see them appear in the same order.
     LongFork,
-    /// Rows that one client writes one after the other; nobody sees a later one without the earlier ones.
+    /// Rows written sequentially by one client; no reader may see a later one without the earlier
+    /// ones.
     Sequential,
-    /// Counters that are raised above all others; no number is given twice, none goes back.
+    /// Counters raised above the maximum; no number is assigned twice, and no counter decreases.
     Monotonic,
-    /// Names that are claimed; none has two owners.
+    /// Claims on unique names; no name may have two owners.
     Unique,
-    /// Facts that are learnt from errors and conflicts, too; serializable.
+    /// Transactions that also observe data through caught errors and conflicts; they must be
+    /// serializable.
     Catch,
 }
 
-/// Where a table or an index is split.
+/// A key at which a table or an index can be split.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Place {
-    /// Before a value of `k`.
+pub enum SplitPoint {
+    /// In a table, before this value of `k`.
     Rows(&'static str, i64),
-    /// Before a value of `v`.
+    /// In an index, before this value of `v`.
     Index(&'static str, i64),
 }
 
-impl Place {
-    /// The statement that splits there; `apart`: what lies behind gets a lease of its own.
-    pub fn split(self, apart: bool) -> String {
+impl SplitPoint {
+    /// Returns the statement that splits here. If `new_shard` is set, the right side becomes a new
+    /// shard.
+    pub fn to_split_sql(self, new_shard: bool) -> String {
         let (kind, name, at) = match self {
-            Place::Rows(table, at) => ("TABLE", table, at),
-            Place::Index(index, at) => ("INDEX", index, at),
+            SplitPoint::Rows(table, at) => ("TABLE", table, at),
+            SplitPoint::Index(index, at) => ("INDEX", index, at),
         };
-        format!("ALTER {kind} {name} SPLIT AT VALUES ({at}){}", if apart { " APART" } else { "" })
+        format!("ALTER {kind} {name} SPLIT AT VALUES ({at}){}", if new_shard { " APART" } else { "" })
     }
 }
 
 impl Workload {
-    /// Those that any client can run, and whose tables are always there.
-    pub const USUAL: [Workload; 8] = [
+    /// The workloads that every driver supports, and whose tables every run creates.
+    pub const STANDARD: [Workload; 8] = [
         Workload::Bank,
         Workload::Register,
         Workload::Set,
@@ -91,12 +95,12 @@ impl Workload {
         Workload::Queue,
     ];
 
-    /// Where splits have its transactions go over several ranges. The first is among rows: split apart, it has them go over
-    /// several crews.
-    pub const fn places(self) -> &'static [Place] {
-        use Place::{Index, Rows};
-        use groups::PART;
-        const LAST_PART: i64 = 2 * PART;
+    /// Returns split points that make this workload's transactions span several ranges. The first
+    /// is in a table; starting a new shard there makes them span several shards.
+    pub const fn split_points(self) -> &'static [SplitPoint] {
+        use SplitPoint::{Index, Rows};
+        use groups::PARTITION_SIZE;
+        const LAST_PART: i64 = 2 * PARTITION_SIZE;
         match self {
             Workload::Bank | Workload::Committed => {
                 &[Rows("accounts", 5), Rows("accounts", 8), Index("accounts_v", 1_000), Rows("ledger", 0)]
@@ -110,32 +114,34 @@ impl Workload {
             Workload::References => {
                 &[Rows("parents", 2), Rows("children", 6), Index("children_v", 2), Rows("heirs", 6)]
             }
-            Workload::LongFork => &[Rows("forks", PART), Rows("forks", LAST_PART)],
-            Workload::Sequential => &[Rows("chains", PART), Rows("chains", LAST_PART)],
+            Workload::LongFork => &[Rows("forks", PARTITION_SIZE), Rows("forks", LAST_PART)],
+            Workload::Sequential => &[Rows("chains", PARTITION_SIZE), Rows("chains", LAST_PART)],
             Workload::Monotonic => &[Rows("counters", 1), Rows("counters", 3)],
-            Workload::Unique => &[Rows("names", PART), Rows("names", LAST_PART), Index("names_v", 3)],
+            Workload::Unique => {
+                &[Rows("names", PARTITION_SIZE), Rows("names", LAST_PART), Index("names_v", 3)]
+            }
             Workload::Catch => &[
-                Rows("facts", PART),
+                Rows("facts", PARTITION_SIZE),
                 Index("facts_v", 0),
                 Index("ties_v", 0),
-                Rows("ties", PART),
+                Rows("ties", PARTITION_SIZE),
                 Rows("posts", 0),
             ],
         }
     }
 }
 
-/// The places of `workloads`, each once: the first ones of all, and the others. `by_index`: a place in an index is among
-/// the first ones, behind that of its rows.
-pub fn places(workloads: &[Workload], by_index: bool) -> (Vec<Place>, Vec<Place>) {
+/// Returns the distinct split points of `workloads` in two lists: the first point of each workload,
+/// and the rest. With `by_index`, index split points go into the first list, after their table's.
+pub fn split_points(workloads: &[Workload], by_index: bool) -> (Vec<SplitPoint>, Vec<SplitPoint>) {
     let (mut firsts, mut others) = (Vec::new(), Vec::new());
-    for places in workloads.iter().map(|workload| workload.places()) {
-        if !firsts.contains(&places[0]) {
-            firsts.push(places[0]);
-            for place in &places[1..] {
-                match place {
-                    Place::Index(..) if by_index => firsts.push(*place),
-                    _ => others.push(*place),
+    for points in workloads.iter().map(|workload| workload.split_points()) {
+        if !firsts.contains(&points[0]) {
+            firsts.push(points[0]);
+            for point in &points[1..] {
+                match point {
+                    SplitPoint::Index(..) if by_index => firsts.push(*point),
+                    _ => others.push(*point),
                 }
             }
         }
@@ -143,58 +149,58 @@ pub fn places(workloads: &[Workload], by_index: bool) -> (Vec<Place>, Vec<Place>
     (firsts, others)
 }
 
-/// Those of `workloads` that have tables of their own, each once.
-fn unusual(workloads: &[Workload]) -> BTreeSet<Workload> {
-    workloads.iter().copied().filter(|workload| !Workload::USUAL.contains(workload)).collect()
+/// Returns the distinct workloads that create their own tables.
+fn non_standard(workloads: &[Workload]) -> BTreeSet<Workload> {
+    workloads.iter().copied().filter(|workload| !Workload::STANDARD.contains(workload)).collect()
 }
 
-/// What a client's task has besides its connection.
+/// The state of a client's task, other than its connection.
 #[derive(Clone)]
-pub struct Context {
-    /// Shared histories.
+pub struct ClientContext {
     pub recorder: Arc<Recorder>,
-    /// This client's choices.
+    /// This client's random choices.
     pub rng: Arc<SimRng>,
-    /// For pauses.
+    /// Used for sleeping.
     pub runtime: Arc<dyn Runtime>,
-    /// Clients end when it is set.
+    /// Clients stop when this is set.
     pub stop: Arc<AtomicBool>,
-    /// Queue and bank go by their indexes, too, in SQL. Without it nothing is drawn for that, so seeds stay what they are.
+    /// Makes the queue and bank workloads also use their indexes in SQL. If false, they consume no
+    /// random numbers for that choice, so existing seeds are unaffected.
     pub by_index: bool,
 }
 
-impl Context {
-    /// Whether clients are to end.
+impl ClientContext {
     pub fn is_stopped(&self) -> bool {
         self.stop.load(Ordering::SeqCst)
     }
 
-    /// Waits for a random time.
-    pub async fn pause(&self, most: Duration) {
-        let micros = self.rng.below(most.as_micros() as u64 + 1);
+    /// Sleeps for a random time of up to `max_delay`.
+    pub async fn pause(&self, max_delay: Duration) {
+        let micros = self.rng.below(max_delay.as_micros() as u64 + 1);
         self.runtime.sleep(Duration::from_micros(micros)).await;
     }
 }
 
-/// Creates the tables of `workloads` and their first rows. Run once, without faults. `by_index`: as in [`Context`].
+/// Creates the tables of `workloads` and their initial rows. Call this once, before injecting
+/// faults. For `by_index`, see [`ClientContext`].
 pub async fn set_up<C: Client>(
     client: &mut C,
     workloads: &[Workload],
     by_index: bool,
-) -> Result<(), Failure> {
+) -> Result<(), OpError> {
     client.create_tables().await?;
     if by_index && workloads.contains(&Workload::Queue) {
         queue::create_index(client).await?;
     }
-    for workload in unusual(workloads) {
+    for workload in non_standard(workloads) {
         match workload {
-            Workload::References => references::set_up(client).await?,
+            Workload::References => foreign_keys::set_up(client).await?,
             Workload::LongFork => groups::set_up(client, Table::Forks).await?,
             Workload::Sequential => groups::set_up(client, Table::Chains).await?,
             Workload::Monotonic => monotonic::set_up(client).await?,
             Workload::Unique => unique::set_up(client).await?,
             Workload::Catch => catch::set_up(client).await?,
-            usual => unreachable!("{usual:?} has its tables"),
+            standard => unreachable!("{standard:?} uses the standard tables"),
         }
     }
     client.begin().await?;
@@ -204,13 +210,17 @@ pub async fn set_up<C: Client>(
     client.commit().await
 }
 
-/// Runs a client until it is told to stop, an outcome is unknown, or something is wrong.
-pub async fn run<C: Client>(workload: Workload, client: &mut C, context: &Context) -> Result<(), Failure> {
+/// Runs a client until it is stopped, gets an unknown outcome, or hits an unexpected error.
+pub async fn run<C: Client>(
+    workload: Workload,
+    client: &mut C,
+    context: &ClientContext,
+) -> Result<(), OpError> {
     while !context.is_stopped() {
         match step(workload, client, context).await {
             Ok(()) => {}
-            Err(Failure::Retry(_)) => {
-                context.recorder.conflict();
+            Err(OpError::Retry(_)) => {
+                context.recorder.count_conflict();
                 client.rollback().await;
             }
             Err(failure) => {
@@ -222,61 +232,65 @@ pub async fn run<C: Client>(workload: Workload, client: &mut C, context: &Contex
     Ok(())
 }
 
-/// Counts the conflict, or the unknown outcome, that a step of `client` ended with, and rolls back; what is neither is
-/// given back. For clients that go on.
-pub async fn settle<C: Client>(
-    step: Result<(), Failure>,
+/// Rolls back after a failed step, and counts a conflict or an unknown outcome. Returns any other
+/// error. Used by clients that continue after unknown outcomes.
+pub async fn handle_step_result<C: Client>(
+    step: Result<(), OpError>,
     client: &mut C,
     recorder: &Recorder,
-) -> Result<(), Failure> {
+) -> Result<(), OpError> {
     let Err(failure) = step else { return Ok(()) };
     client.rollback().await;
     match failure {
-        Failure::Retry(_) => recorder.conflict(),
-        Failure::Unknown(_) => recorder.unknown(),
+        OpError::Retry(_) => recorder.count_conflict(),
+        OpError::Unknown(_) => recorder.count_unknown(),
         failure => return Err(failure),
     }
     Ok(())
 }
 
-/// One step of a client; after a failure a transaction may be open.
-pub async fn step<C: Client>(workload: Workload, client: &mut C, context: &Context) -> Result<(), Failure> {
+/// Runs one step of a workload. After an error, a transaction may still be open.
+pub async fn step<C: Client>(
+    workload: Workload,
+    client: &mut C,
+    context: &ClientContext,
+) -> Result<(), OpError> {
     match workload {
         Workload::Bank => bank::step(client, context).await,
         Workload::Register => register::step(client, context).await,
         Workload::Set => set::step(client, context).await,
         Workload::Cells => cells::step(client, context).await,
         Workload::Load => load::step(client, context).await,
-        Workload::Committed => committed::step(client, context).await,
+        Workload::Committed => read_committed::step(client, context).await,
         Workload::Append => append::step(client, context).await,
         Workload::Queue => queue::step(client, context).await,
-        Workload::References => references::step(client, context).await,
-        Workload::LongFork => groups::fork(client, context).await,
-        Workload::Sequential => groups::chain(client, context).await,
+        Workload::References => foreign_keys::step(client, context).await,
+        Workload::LongFork => groups::long_fork_step(client, context).await,
+        Workload::Sequential => groups::sequential_step(client, context).await,
         Workload::Monotonic => monotonic::step(client, context).await,
         Workload::Unique => unique::step(client, context).await,
         Workload::Catch => catch::step(client, context).await,
     }
 }
 
-/// Checks the final state of `workloads` and all histories. Runs on a quiet, healthy node.
+/// Checks the final state of `workloads` and all histories. The node must be healthy and idle.
 pub async fn check<C: Client>(
     client: &mut C,
     recorder: &Recorder,
     workloads: &[Workload],
 ) -> Result<(), String> {
-    for workload in Workload::USUAL {
+    for workload in Workload::STANDARD {
         if workload != Workload::Committed {
             check_state(workload, client, recorder).await?;
         }
     }
-    for workload in unusual(workloads) {
+    for workload in non_standard(workloads) {
         check_state(workload, client, recorder).await?;
     }
     check_histories(recorder)
 }
 
-/// Checks the final state and the history of one workload, which `recorder` has alone.
+/// Checks the final state and the history of one workload that has its own `recorder`.
 pub async fn check_one<C: Client>(
     workload: Workload,
     client: &mut C,
@@ -292,7 +306,7 @@ async fn check_state<C: Client>(
     recorder: &Recorder,
 ) -> Result<(), String> {
     let checked = match workload {
-        // Their customers share accounts and ledger.
+        // These two share the accounts and the ledger.
         Workload::Bank | Workload::Committed => bank::check(client, recorder).await,
         Workload::Register => register::check(client, recorder).await,
         Workload::Set => set::check(client, recorder).await,
@@ -300,7 +314,7 @@ async fn check_state<C: Client>(
         Workload::Load => load::check(client, recorder).await,
         Workload::Append => append::check(client, recorder).await,
         Workload::Queue => queue::check(client, recorder).await,
-        Workload::References => references::check(client, recorder).await,
+        Workload::References => foreign_keys::check(client, recorder).await,
         Workload::LongFork => groups::check(client, recorder, Table::Forks).await,
         Workload::Sequential => groups::check(client, recorder, Table::Chains).await,
         Workload::Monotonic => monotonic::check(client, recorder).await,
@@ -312,15 +326,15 @@ async fn check_state<C: Client>(
 
 fn check_histories(recorder: &Recorder) -> Result<(), String> {
     recorder.with(|histories| {
-        let history = crate::check::linear::check(&histories.operations, register::INITIAL)
-            .and_then(|()| crate::check::serial::check(&histories.transactions, histories.real_time))
+        let history = crate::check::linearizability::check(&histories.operations, register::INITIAL)
+            .and_then(|()| crate::check::serializability::check(&histories.transactions, histories.real_time))
             .and_then(|()| crate::check::append::check(&histories.appends, histories.real_time))
             .and_then(|()| crate::check::catch::check(&histories.facts.transactions));
         match (&histories.violations[..], history) {
             ([], history) => history,
             ([only], Ok(())) => Err(only.clone()),
             ([first, others @ ..], Ok(())) => Err(format!("{first}, and {} more", others.len())),
-            ([first, ..], Err(wrong)) => Err(format!("{first}, and {wrong}")),
+            ([first, ..], Err(anomaly)) => Err(format!("{first}, and {anomaly}")),
         }
     })
 }

@@ -1,45 +1,50 @@
-//! A queue: workers take jobs with SKIP LOCKED, and each job is done exactly once.
+//! The queue workload: workers take jobs with SKIP LOCKED, and each job must be completed exactly
+//! once.
 //!
-//! A worker takes the first job that nobody else has, removes it and writes down that it was done, in one transaction. So
-//! every job is either waiting or done, never both nor neither, and no two workers are told that they have done the
-//! same. And whoever looks for a job while nobody else does finds one, if the client that has added it was told so before.
+//! In one transaction, a worker locks the first unlocked job, removes it and records its
+//! completion. Therefore:
+//! - Every job is either pending or completed, never both and never neither.
+//! - The completion of a job is acknowledged to at most one worker.
+//! - A worker that searches while no other does must find a job, if an untouched one was
+//!   acknowledged before.
 //!
-//! With [`Context::by_index`] a job that is done stays, in another state, and workers search by key or by an index on the state, which
-//! another crew may have: an old entry then leads to a row that is there.
+//! With [`ClientContext::by_index`], a completed job stays in the table with a different state.
+//! Workers search by key or through an index on the state, which may be in another shard. A stale
+//! index entry then leads to a row that still exists.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::Context;
-use super::set::outcome;
-use crate::client::{Client, Failure, Op, Table};
+use super::ClientContext;
+use super::set::autocommit_outcome;
+use crate::client::{Client, Op, OpError, Table};
 use crate::history::{Histories, Job, Outcome, Recorder};
 
-/// The states of a job, which are its values.
-const WAITS: i64 = 0;
+/// Job states, stored in `v`.
+const PENDING: i64 = 0;
 const DONE: i64 = 1;
 
 /// Creates the index on the state.
-pub async fn create_index<C: Client>(client: &mut C) -> Result<(), Failure> {
+pub async fn create_index<C: Client>(client: &mut C) -> Result<(), OpError> {
     client.execute(&Op::Sql("CREATE INDEX jobs_v ON jobs (v)".into())).await.map(|_| ())
 }
 
-/// Adds a job, or does one.
-pub async fn step<C: Client>(client: &mut C, context: &Context) -> Result<(), Failure> {
-    if context.rng.below(2) == 0 { add(client, context).await } else { work(client, context).await }
+/// Adds a job or completes one.
+pub async fn step<C: Client>(client: &mut C, context: &ClientContext) -> Result<(), OpError> {
+    if context.rng.below(2) == 0 { add(client, context).await } else { complete_job(client, context).await }
 }
 
-async fn add<C: Client>(client: &mut C, context: &Context) -> Result<(), Failure> {
+async fn add<C: Client>(client: &mut C, context: &ClientContext) -> Result<(), OpError> {
     let recorder = &context.recorder;
     let key = recorder.unique();
     recorder.invoke(|h| h.jobs.insert(key, Job { added: Outcome::Unknown, is_taken: false, is_done: false }));
-    let result = client.execute(&Op::Insert { table: Table::Jobs, key, value: WAITS }).await;
-    let added = outcome(recorder, &result);
-    recorder.answer(|h| h.jobs.get_mut(&key).expect("just noted").added = added);
+    let result = client.execute(&Op::Insert { table: Table::Jobs, key, value: PENDING }).await;
+    let added = autocommit_outcome(recorder, &result);
+    recorder.respond(|h| h.jobs.get_mut(&key).expect("the job was just recorded").added = added);
     result.map(|_| ())
 }
 
-async fn work<C: Client>(client: &mut C, context: &Context) -> Result<(), Failure> {
+async fn complete_job<C: Client>(client: &mut C, context: &ClientContext) -> Result<(), OpError> {
     let recorder = &context.recorder;
     match context.rng.below(2) {
         0 => client.begin().await?,
@@ -51,38 +56,40 @@ async fn work<C: Client>(client: &mut C, context: &Context) -> Result<(), Failur
         return Ok(());
     };
     if context.rng.below(8) == 0 {
-        // Somebody else will do it.
+        // Leave the job to another worker.
         client.rollback().await;
         return Ok(());
     }
     let remove = match context.by_index {
-        true => Op::CompareAndSet { table: Table::Jobs, key: job, old: WAITS, new: DONE },
+        true => Op::CompareAndSet { table: Table::Jobs, key: job, old: PENDING, new: DONE },
         false => Op::Delete { table: Table::Jobs, key: job },
     };
     if !client.execute(&remove).await?.changed() {
-        recorder.violation(format!("job {job} was taken and is not there"));
+        recorder.report_violation(format!("job {job} was taken and is not there"));
     }
     client.execute(&Op::Insert { table: Table::Done, key: recorder.unique(), value: job }).await?;
     client.commit().await?;
-    recorder.committed();
-    recorder.answer(|h| {
-        let known = h.jobs.get_mut(&job).expect("somebody has added it");
-        if std::mem::replace(&mut known.is_done, true) {
-            h.violations.push(format!("two workers were told that they have done job {job}"));
+    recorder.count_commit();
+    recorder.respond(|h| {
+        let record = h.jobs.get_mut(&job).expect("the job was recorded when it was added");
+        if std::mem::replace(&mut record.is_done, true) {
+            h.violations.push(format!("two workers committed the completion of job {job}"));
         }
     });
     Ok(())
 }
 
-/// The first job that nobody else has.
-async fn take<C: Client>(client: &mut C, context: &Context) -> Result<Option<i64>, Failure> {
+/// Locks the first unlocked job. Reports a violation if none is found although one must be
+/// available.
+async fn take<C: Client>(client: &mut C, context: &ClientContext) -> Result<Option<i64>, OpError> {
     let recorder = &context.recorder;
-    // One that was never given to anybody is not locked, unless a search is just giving it away.
+    // A job that no worker has ever received is not locked, unless a concurrent search is locking
+    // it.
     let (waiting, before) = recorder.invoke(|h| {
         let waits = |job: &Job| job.added == Outcome::Committed && !job.is_taken;
         let waiting = h.jobs.iter().find(|(_, job)| waits(job)).map(|(number, _)| *number);
-        let before = h.searches;
-        h.searches.begun += 1;
+        let before = h.dequeues;
+        h.dequeues.started += 1;
         (waiting, before)
     });
     let taken = search(client, context).await?;
@@ -91,71 +98,73 @@ async fn take<C: Client>(client: &mut C, context: &Context) -> Result<Option<i64
         if let Some(job) = taken.and_then(|job| h.jobs.get_mut(&job)) {
             job.is_taken = true;
         }
-        let is_alone = before.begun == before.ended && h.searches.begun == before.begun + 1;
-        h.searches.ended += 1;
+        let is_alone = before.started == before.ended && h.dequeues.started == before.started + 1;
+        h.dequeues.ended += 1;
         is_alone
     });
     if let (None, Some(job), true) = (taken, waiting, is_alone) {
-        recorder.violation(format!("job {job} waits, and who looked for one was given none"));
+        recorder.report_violation(format!("job {job} is pending, but a search found no job"));
     }
     Ok(taken)
 }
 
-/// Locks one job at most.
-async fn search<C: Client>(client: &mut C, context: &Context) -> Result<Vec<(i64, i64)>, Failure> {
+/// Locks at most one job.
+async fn search<C: Client>(client: &mut C, context: &ClientContext) -> Result<Vec<(i64, i64)>, OpError> {
     if !context.by_index {
-        return Ok(client.execute(&Op::Take { table: Table::Jobs }).await?.rows());
+        return Ok(client.execute(&Op::LockFirst { table: Table::Jobs }).await?.rows());
     }
     let take = |state: &str| {
         Op::Sql(format!(
-            "SELECT k, v FROM jobs WHERE {state} = {WAITS} ORDER BY k LIMIT 1 FOR UPDATE SKIP LOCKED"
+            "SELECT k, v FROM jobs WHERE {state} = {PENDING} ORDER BY k LIMIT 1 FOR UPDATE SKIP LOCKED"
         ))
     };
     if context.rng.one_in(3) {
-        // The index is of no use for that.
+        // `abs(v)` prevents the use of the index.
         return Ok(client.execute(&take("abs(v)")).await?.rows_if_any());
     }
-    // The statistics may say that all jobs have the same state.
+    // Force the index, since the statistics may say that all jobs have the same state.
     client.execute(&Op::Sql("SET LOCAL enable_seqscan = off".into())).await?;
     if context.rng.one_in(2) {
-        // The snapshot is read at the catalog's crew and at that of the index, and others do jobs before it moves on to the rows.
-        // Without the other table before and behind, a job that was given out twice did not show.
-        let elsewhere = Op::Scan { table: Table::Heap };
-        client.execute(&elsewhere).await?;
-        client.execute(&Op::ByValue { table: Table::Jobs, value: DONE + 1 }).await?;
-        client.execute(&elsewhere).await?;
+        // Use the snapshot at the catalog's shard and at the index's shard, then let others
+        // complete jobs before it moves on to the rows. Without the scans of another table before
+        // and after, a job that was handed out twice went undetected.
+        let other_table = Op::Scan { table: Table::Heap };
+        client.execute(&other_table).await?;
+        client.execute(&Op::ScanByValue { table: Table::Jobs, value: DONE + 1 }).await?;
+        client.execute(&other_table).await?;
         context.pause(Duration::from_millis(20)).await;
     }
     Ok(client.execute(&take("v")).await?.rows_if_any())
 }
 
-/// What waits and what is done, against what clients were told.
-pub async fn check<C: Client>(client: &mut C, recorder: &Recorder) -> Result<(), Failure> {
+/// Checks the pending and completed jobs against the recorded outcomes.
+pub async fn check<C: Client>(client: &mut C, recorder: &Recorder) -> Result<(), OpError> {
     client.begin().await?;
     let waiting = client.execute(&Op::Scan { table: Table::Jobs }).await?.rows();
     let done = client.execute(&Op::Scan { table: Table::Done }).await?.rows();
     client.commit().await?;
-    let violations = recorder.with(|histories| differences(histories, &waiting, &done));
-    violations.into_iter().for_each(|what| recorder.violation(what));
+    let violations = recorder.with(|histories| find_violations(histories, &waiting, &done));
+    violations.into_iter().for_each(|message| recorder.report_violation(message));
     Ok(())
 }
 
-fn differences(histories: &Histories, waiting: &[(i64, i64)], done: &[(i64, i64)]) -> Vec<String> {
-    let mut places: BTreeMap<i64, (usize, usize)> = BTreeMap::new();
+fn find_violations(histories: &Histories, waiting: &[(i64, i64)], done: &[(i64, i64)]) -> Vec<String> {
+    let mut counts: BTreeMap<i64, (usize, usize)> = BTreeMap::new();
     waiting
         .iter()
-        .filter(|(_, state)| *state == WAITS)
-        .for_each(|(job, _)| places.entry(*job).or_default().0 += 1);
-    done.iter().for_each(|(_, job)| places.entry(*job).or_default().1 += 1);
-    let wrong = |(number, job): (&i64, &Job)| {
-        let (waits, done) = places.get(number).copied().unwrap_or_default();
+        .filter(|(_, state)| *state == PENDING)
+        .for_each(|(job, _)| counts.entry(*job).or_default().0 += 1);
+    done.iter().for_each(|(_, job)| counts.entry(*job).or_default().1 += 1);
+    let check_job = |(number, job): (&i64, &Job)| {
+        let (waits, done) = counts.get(number).copied().unwrap_or_default();
         let is_right = match job.added {
             _ if job.is_done => (waits, done) == (0, 1),
             Outcome::Committed => waits + done == 1,
             Outcome::Aborted => waits + done == 0,
             Outcome::Unknown => waits + done <= 1,
         };
-        (!is_right).then(|| format!("job {number} waits {waits} times and was done {done} times: {job:?}"))
+        (!is_right)
+            .then(|| format!("job {number} is pending {waits} times and was done {done} times: {job:?}"))
     };
-    histories.jobs.iter().filter_map(wrong).collect()
+    histories.jobs.iter().filter_map(check_job).collect()
 }

@@ -1,97 +1,101 @@
-//! Single rows, read, written and compared by statements that commit themselves: linearizable.
+//! The register workload: reads, writes and compare-and-sets of single rows in autocommit
+//! statements. The history must be linearizable.
 
-use crate::check::linear::{Call, Operation, Reply};
-use crate::client::{Client, Failure, Op, Table};
+use crate::check::linearizability::{Operation, RegisterOp, RegisterResult};
+use crate::client::{Client, Op, OpError, Table};
 use crate::history::Recorder;
 
-use super::Context;
+use super::ClientContext;
 
 const REGISTERS: i64 = 6;
 
-/// Value that every register begins with.
+/// Initial value of every register.
 pub const INITIAL: i64 = 0;
 
 /// Creates the registers.
-pub async fn set_up<C: Client>(client: &mut C) -> Result<(), Failure> {
+pub async fn set_up<C: Client>(client: &mut C) -> Result<(), OpError> {
     for key in 0..REGISTERS {
         client.execute(&Op::Insert { table: Table::Registers, key, value: INITIAL }).await?;
     }
     Ok(())
 }
 
-/// One operation on one register.
-pub async fn step<C: Client>(client: &mut C, context: &Context) -> Result<(), Failure> {
-    let Context { recorder, rng, .. } = context;
+/// Runs one operation on a random register.
+pub async fn step<C: Client>(client: &mut C, context: &ClientContext) -> Result<(), OpError> {
+    let ClientContext { recorder, rng, .. } = context;
     let key = rng.below(REGISTERS as u64) as i64;
     let call = match rng.below(5) {
-        0 | 1 => Call::Read,
-        2 | 3 => Call::Write(recorder.unique()),
+        0 | 1 => RegisterOp::Read,
+        2 | 3 => RegisterOp::Write(recorder.unique()),
         _ => {
-            // A value that may well be there: the newest that somebody wrote or saw.
+            // Expect the latest value that any client wrote or read, so that the comparison often
+            // succeeds.
             let old = recorder.with(|h| {
-                h.operations.iter().rev().filter(|o| o.key == key).find_map(|o| match (o.call, o.answer) {
-                    (Call::Write(value), Some((_, Reply::Done))) => Some(value),
-                    (Call::CompareAndSet { new, .. }, Some((_, Reply::Done))) => Some(new),
-                    (Call::Read, Some((_, Reply::Value(value)))) => Some(value),
+                h.operations.iter().rev().filter(|o| o.key == key).find_map(|o| match (o.call, o.response) {
+                    (RegisterOp::Write(value), Some((_, RegisterResult::Done))) => Some(value),
+                    (RegisterOp::CompareAndSet { new, .. }, Some((_, RegisterResult::Done))) => Some(new),
+                    (RegisterOp::Read, Some((_, RegisterResult::Value(value)))) => Some(value),
                     _ => None,
                 })
             });
-            Call::CompareAndSet { old: old.unwrap_or(INITIAL), new: recorder.unique() }
+            RegisterOp::CompareAndSet { old: old.unwrap_or(INITIAL), new: recorder.unique() }
         }
     };
     perform(client, recorder, key, call).await
 }
 
-/// A read of one register. Where writes are not answered any more, as at a leaseholder that is cut off, who also
-/// writes soon waits; who only reads sees what is stale.
-pub async fn look<C: Client>(client: &mut C, context: &Context) -> Result<(), Failure> {
+/// Reads a random register. Read-only clients are needed to detect stale reads: at a partitioned
+/// leaseholder, a client that also writes soon blocks on a write.
+pub async fn read_step<C: Client>(client: &mut C, context: &ClientContext) -> Result<(), OpError> {
     let key = context.rng.below(REGISTERS as u64) as i64;
-    perform(client, &context.recorder, key, Call::Read).await
+    perform(client, &context.recorder, key, RegisterOp::Read).await
 }
 
 async fn perform<C: Client>(
     client: &mut C,
     recorder: &Recorder,
     key: i64,
-    call: Call,
-) -> Result<(), Failure> {
+    call: RegisterOp,
+) -> Result<(), OpError> {
     let table = Table::Registers;
     let op = match call {
-        Call::Read => Op::Get { table, key, lock: false },
-        Call::Write(value) => Op::Set { table, key, value },
-        Call::CompareAndSet { old, new } => Op::CompareAndSet { table, key, old, new },
+        RegisterOp::Read => Op::Get { table, key, lock: false },
+        RegisterOp::Write(value) => Op::Set { table, key, value },
+        RegisterOp::CompareAndSet { old, new } => Op::CompareAndSet { table, key, old, new },
     };
-    let invoked = recorder.event();
+    let invoked = recorder.next_event();
     let index = recorder.invoke(|h| {
-        h.operations.push(Operation { key, call, invoked, answer: None });
+        h.operations.push(Operation { key, call, invoked, response: None });
         h.operations.len() - 1
     });
     let result = client.execute(&op).await;
     let reply = match (&result, call) {
-        (Ok(answer), Call::Read) => match answer.clone().value() {
-            Some(value) => Reply::Value(value),
-            None => return Err(Failure::Broken(format!("register {key} is gone"))),
+        (Ok(op_result), RegisterOp::Read) => match op_result.clone().value() {
+            Some(value) => RegisterResult::Value(value),
+            None => return Err(OpError::Unexpected(format!("register {key} is gone"))),
         },
-        (Ok(answer), Call::CompareAndSet { .. }) if !answer.clone().changed() => Reply::Differs,
-        (Ok(answer), Call::Write(_)) if !answer.clone().changed() => {
-            return Err(Failure::Broken(format!("register {key} is gone")));
+        (Ok(op_result), RegisterOp::CompareAndSet { .. }) if !op_result.clone().changed() => {
+            RegisterResult::Mismatch
         }
-        (Ok(_), _) => Reply::Done,
-        (Err(Failure::Retry(_)), _) => Reply::Nothing,
+        (Ok(op_result), RegisterOp::Write(_)) if !op_result.clone().changed() => {
+            return Err(OpError::Unexpected(format!("register {key} is gone")));
+        }
+        (Ok(_), _) => RegisterResult::Done,
+        (Err(OpError::Retry(_)), _) => RegisterResult::Aborted,
         (Err(_), _) => return result.map(|_| ()),
     };
-    if reply == Reply::Done {
-        recorder.committed();
+    if reply == RegisterResult::Done {
+        recorder.count_commit();
     }
-    let answered = recorder.event();
-    recorder.answer(|h| h.operations[index].answer = Some((answered, reply)));
+    let completed = recorder.next_event();
+    recorder.respond(|h| h.operations[index].response = Some((completed, reply)));
     result.map(|_| ())
 }
 
-/// A last read of every register; the history is checked as a whole afterwards.
-pub async fn check<C: Client>(client: &mut C, recorder: &Recorder) -> Result<(), Failure> {
+/// Reads every register at the end. The whole history is checked afterwards.
+pub async fn check<C: Client>(client: &mut C, recorder: &Recorder) -> Result<(), OpError> {
     for key in 0..REGISTERS {
-        perform(client, recorder, key, Call::Read).await?;
+        perform(client, recorder, key, RegisterOp::Read).await?;
     }
     Ok(())
 }

@@ -1,36 +1,37 @@
-//! A few names that many want: in no snapshot one has two owners, whatever the isolation levels, and wherever the owners' rows and
-//! the unique index lie.
+//! The unique workload: many clients compete for a few names. No snapshot may show a name with two
+//! owners, at any isolation level and however the table and the unique index are split.
 //!
-//! Rows are found only by their names. So of two that have the same one, that which the index has lost stays to be seen.
+//! Statements find rows only through the index. So if two rows get the same name, the one that lost
+//! its index entry remains for the check to find.
 
 use std::time::Duration;
 
-use crate::client::{Client, Failure, Op, Table};
+use crate::client::{Client, Op, OpError, Table};
 use crate::history::Recorder;
 use crate::sql_text;
 
-use super::Context;
-use super::groups::{PART, PARTS};
+use super::ClientContext;
+use super::groups::{PARTITION_SIZE, PARTITIONS};
 
 const TABLE: Table = Table::Names;
 const NAMES: u64 = 6;
 
-/// Creates its table.
-pub async fn set_up<C: Client>(client: &mut C) -> Result<(), Failure> {
+/// Creates the table and its unique index.
+pub async fn set_up<C: Client>(client: &mut C) -> Result<(), OpError> {
     for sql in [sql_text::create_table(TABLE), "CREATE UNIQUE INDEX names_v ON names (v)".into()] {
         client.execute(&Op::Sql(sql)).await?;
     }
     Ok(())
 }
 
-/// One transaction, or one look.
-pub async fn step<C: Client>(client: &mut C, context: &Context) -> Result<(), Failure> {
+/// Runs one transaction or one check.
+pub async fn step<C: Client>(client: &mut C, context: &ClientContext) -> Result<(), OpError> {
     if context.rng.one_in(6) {
         return check(client, &context.recorder).await;
     }
     match transaction(client, context).await {
-        // It is without effect, which is what the index is for.
-        Err(Failure::Duplicate) => {
+        // Unique violations are expected, and the transaction has no effect.
+        Err(OpError::Duplicate) => {
             client.rollback().await;
             Ok(())
         }
@@ -38,14 +39,14 @@ pub async fn step<C: Client>(client: &mut C, context: &Context) -> Result<(), Fa
     }
 }
 
-async fn transaction<C: Client>(client: &mut C, context: &Context) -> Result<(), Failure> {
-    let Context { recorder, rng, .. } = context;
+async fn transaction<C: Client>(client: &mut C, context: &ClientContext) -> Result<(), OpError> {
+    let ClientContext { recorder, rng, .. } = context;
     client.begin().await?;
     let level = *rng.choose(&["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"]);
     client.execute(&Op::Sql(format!("SET TRANSACTION ISOLATION LEVEL {level}"))).await?;
     for _ in 0..rng.between(1, 2) {
         let (name, other) = (rng.below(NAMES), rng.below(NAMES));
-        let owner = rng.below(PARTS) as i64 * PART + recorder.unique();
+        let owner = rng.below(PARTITIONS) as i64 * PARTITION_SIZE + recorder.unique();
         let sql = match rng.below(9) {
             0 | 1 => format!("INSERT INTO names VALUES ({owner}, {name})"),
             2 => format!("INSERT INTO names VALUES ({owner}, {name}) ON CONFLICT (v) DO NOTHING"),
@@ -60,21 +61,21 @@ async fn transaction<C: Client>(client: &mut C, context: &Context) -> Result<(),
         context.pause(Duration::from_millis(5)).await;
     }
     client.commit().await?;
-    recorder.committed();
+    recorder.count_commit();
     Ok(())
 }
 
-/// Table and index in one snapshot.
-pub async fn check<C: Client>(client: &mut C, recorder: &Recorder) -> Result<(), Failure> {
+/// Compares the table and the index in one snapshot.
+pub async fn check<C: Client>(client: &mut C, recorder: &Recorder) -> Result<(), OpError> {
     client.begin().await?;
     let rows = client.execute(&Op::Scan { table: TABLE }).await?.rows();
     let mut by_name = Vec::new();
     for value in 0..NAMES as i64 {
-        by_name.extend(client.execute(&Op::ByValue { table: TABLE, value }).await?.rows());
+        by_name.extend(client.execute(&Op::ScanByValue { table: TABLE, value }).await?.rows());
     }
     client.commit().await?;
-    if let Err(why) = compare(rows, &by_name) {
-        recorder.violation(why);
+    if let Err(message) = compare(rows, &by_name) {
+        recorder.report_violation(message);
     }
     Ok(())
 }
@@ -85,7 +86,7 @@ fn compare(mut rows: Vec<(i64, i64)>, by_name: &[(i64, i64)]) -> Result<(), Stri
         return Err(format!("a name has two owners: {pair:?}"));
     }
     if rows != by_name {
-        return Err(format!("of names the index has {by_name:?}, the table {rows:?}"));
+        return Err(format!("names: the index has {by_name:?}, the table {rows:?}"));
     }
     Ok(())
 }
@@ -95,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_second_owner_and_a_row_that_the_index_has_lost_are_found() {
+    fn detects_duplicate_owner_and_missing_index_entry() {
         assert_eq!(compare(vec![(1, 5), (2, 3)], &[(2, 3), (1, 5)]), Ok(()));
         assert!(compare(vec![(1, 5), (2, 3), (7, 5)], &[(2, 3), (7, 5)]).unwrap_err().contains("two owners"));
         assert!(compare(vec![(1, 5), (2, 3)], &[(2, 3)]).unwrap_err().contains("the index has"));

@@ -1,15 +1,15 @@
-//! The same seed gives the same trace, whatever else the process does meanwhile.
+//! The same seed must produce the same trace, whatever else runs in the process.
 
-use cairn_jepsen::sim::{Driver, Plan, run_isolated};
+use cairn_jepsen::sim::{Driver, SimConfig, run_isolated};
 
 #[test]
-fn a_seed_run_twice_leaves_the_same_trace() {
+fn same_seed_produces_the_same_trace() {
     for driver in [Driver::Sql, Driver::Kv] {
-        let plan = |seed| Plan { commits: 300, driver, ..Plan::new(seed) };
+        let plan = |seed| SimConfig { commits: 300, driver, ..SimConfig::new(seed) };
         let reports: Vec<_> = std::thread::scope(|scope| {
             let run = |seed| scope.spawn(move || run_isolated(&plan(seed)));
             let threads: Vec<_> = [1, 1, 2, 2].map(run).into();
-            threads.into_iter().map(|thread| thread.join().expect("a panic is a report")).collect()
+            threads.into_iter().map(|thread| thread.join().expect("run_isolated catches panics")).collect()
         });
         for report in &reports {
             assert_eq!(report.failure, None, "{driver:?}, seed {}", report.seed);
@@ -19,6 +19,6 @@ fn a_seed_run_twice_leaves_the_same_trace() {
             assert_eq!(pair[0].digest, pair[1].digest);
             assert_eq!(pair[0].events, pair[1].events);
         }
-        assert_ne!(reports[0].digest, reports[2].digest, "another seed is another run");
+        assert_ne!(reports[0].digest, reports[2].digest, "different seeds produce different traces");
     }
 }

@@ -1,19 +1,19 @@
-//! A connection that ends while its schema change commits: the change is there as a whole or not at
-//! all, the node knows which, and it does not go on believing that a change is being published.
+//! Drops a connection while its schema change commits. The change must be atomic, the node's
+//! catalog cache must agree with storage, and the node must not remain in the publishing state.
 
 use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::task::Poll;
 
-use cairn_jepsen::sim::node::{self, Sizes};
+use cairn_jepsen::sim::node::{self, SizeProfile};
 use cairn_jepsen::sim::sql_client::SqlClient;
 use cairn_kv::sim::Machine;
 
-/// Drops a CREATE TABLE after so many polls; whether it had ended before.
+/// Drops a CREATE TABLE after `polls` polls. Returns true if it had completed by then.
 fn drop_after(polls: u32) -> bool {
     let machine = Machine::new(7);
     let run = async {
-        let node = node::open(&machine, Sizes::Production, None).await.expect("opens");
+        let node = node::open(&machine, SizeProfile::Production, None).await.expect("opens");
         let mut client = SqlClient::new(&node.sql, 1).expect("a session");
         let ended = {
             let mut left = polls;
@@ -32,7 +32,7 @@ fn drop_after(polls: u32) -> bool {
         };
         drop(client);
         let mut other = SqlClient::new(&node.sql, 2).expect("a session");
-        // Both lock the name or the table and wait for what is being published.
+        // Both statements lock the name or the table, and so wait for any pending publication.
         let created = other.query("CREATE TABLE t (k bigint PRIMARY KEY)").await;
         if let Err(error) = &created {
             assert_eq!(error.state().as_str(), "42P07", "{error:?}");
@@ -47,8 +47,8 @@ fn drop_after(polls: u32) -> bool {
 }
 
 #[test]
-fn a_schema_change_that_is_dropped_is_published_or_never_was() {
-    let needed = (0..1_000).find(|polls| drop_after(*polls)).expect("it ends");
-    // It was dropped while the commit waited for the log, too.
+fn dropped_schema_change_is_atomic() {
+    let needed = (0..1_000).find(|polls| drop_after(*polls)).expect("the statement completes");
+    // This shows that some attempts dropped it while the commit was waiting for the log.
     assert!(needed > 2, "{needed} polls");
 }

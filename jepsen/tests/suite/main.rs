@@ -1,9 +1,10 @@
-//! The simulator's tests in one program: each takes as long to link as all of them.
+//! The simulator's tests. They share one binary, because linking one test takes as long as linking
+//! all.
 
-mod crews;
-mod departures;
 mod determinism;
 mod dropped_statement;
-mod planted;
+mod injected_bugs;
+mod multi_shard;
+mod node_replacement;
 mod same_answers;
-mod sizes;
+mod split_merge;

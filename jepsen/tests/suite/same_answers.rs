@@ -1,5 +1,5 @@
-//! A script of SQL gives the same answers, and leaves the same state, in the simulator and in the
-//! real binary: what the simulator proves of the one holds for the other.
+//! Runs one SQL script in the simulator and in the real binary, and checks that the results and the
+//! final stored state are identical. This shows that simulation results carry over to production.
 
 #[path = "../../../server/tests/node/process.rs"]
 #[allow(dead_code, reason = "shared with tests that need more of it")]
@@ -10,8 +10,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use cairn_jepsen::sim::node::{self, Sizes};
-use cairn_jepsen::sim::sql_client::{Message, SqlClient};
+use cairn_jepsen::sim::node::{self, SizeProfile};
+use cairn_jepsen::sim::sql_client::{OutputMessage, SqlClient};
 use cairn_kv::engine::{Cf, Engine, RocksEngine, RocksOptions};
 use cairn_kv::sim::Machine;
 use cairn_kv::version;
@@ -38,24 +38,24 @@ fn script() -> Vec<Step> {
     lines.map(step).collect()
 }
 
-/// One answer: columns, rows, number of rows changed, SQLSTATE and message.
-type Answers = Vec<String>;
+/// One statement's output: columns, rows and row count, or SQLSTATE and message.
+type StatementOutput = Vec<String>;
 
-/// User keys with their payloads, oldest version first; no timestamps, for these differ.
+/// The versions of each user key, oldest first. Timestamps are omitted because they differ.
 type State = BTreeMap<(Cf, Bytes), Vec<(bool, Bytes)>>;
 
 #[test]
-fn the_simulator_answers_as_the_real_binary_and_leaves_the_same_state() {
+fn simulator_matches_the_real_binary() {
     let directory = tempfile::tempdir().expect("a directory");
-    let real = on_the_binary(directory.path());
-    // Shown where the test fails.
-    for answer in &real {
-        println!("{}", answer.join("\n    "));
+    let real = run_on_binary(directory.path());
+    // The test harness shows this output only on failure.
+    for output in &real {
+        println!("{}", output.join("\n    "));
     }
     let real_state =
-        state(&RocksEngine::open(&directory.path().join("data"), &RocksOptions::default()).unwrap());
+        read_state(&RocksEngine::open(&directory.path().join("data"), &RocksOptions::default()).unwrap());
     for seed in 1..4 {
-        let (simulated, simulated_state) = in_the_simulator(seed);
+        let (simulated, simulated_state) = run_in_simulator(seed);
         assert_eq!(simulated.len(), real.len());
         for (simulated, real) in simulated.iter().zip(&real) {
             assert_eq!(simulated, real, "seed {seed}");
@@ -68,12 +68,12 @@ fn the_simulator_answers_as_the_real_binary_and_leaves_the_same_state() {
     }
 }
 
-fn on_the_binary(store: &Path) -> Vec<Answers> {
+fn run_on_binary(store: &Path) -> Vec<StatementOutput> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     runtime.block_on(async {
         let mut node = process::Node::start(store, &[]);
         let mut sessions = [connect(&node).await, connect(&node).await];
-        let mut answers = Vec::new();
+        let mut outputs = Vec::new();
         for step in script() {
             match step {
                 Step::Crash => {
@@ -82,20 +82,20 @@ fn on_the_binary(store: &Path) -> Vec<Answers> {
                     sessions = [connect(&node).await, connect(&node).await];
                 }
                 Step::Statement { session, sql } => {
-                    let mut answer = vec![sql.to_owned()];
+                    let mut output = vec![sql.to_owned()];
                     match sessions[session - 1].simple_query(sql).await {
-                        Ok(messages) => answer.extend(messages.iter().map(show)),
+                        Ok(messages) => output.extend(messages.iter().map(format_message)),
                         Err(error) => {
-                            let error = error.as_db_error().expect("the node answers");
-                            answer.push(format!("{} {}", error.code().code(), error.message()));
+                            let error = error.as_db_error().expect("the error comes from the node");
+                            output.push(format!("{} {}", error.code().code(), error.message()));
                         }
                     }
-                    answers.push(answer);
+                    outputs.push(output);
                 }
             }
         }
         node.stop();
-        answers
+        outputs
     })
 }
 
@@ -106,7 +106,7 @@ async fn connect(node: &process::Node) -> tokio_postgres::Client {
     client
 }
 
-fn show(message: &SimpleQueryMessage) -> String {
+fn format_message(message: &SimpleQueryMessage) -> String {
     match message {
         SimpleQueryMessage::RowDescription(columns) => {
             columns.iter().map(|column| column.name()).collect::<Vec<_>>().join(" | ")
@@ -119,51 +119,53 @@ fn show(message: &SimpleQueryMessage) -> String {
     }
 }
 
-fn in_the_simulator(seed: u64) -> (Vec<Answers>, State) {
+fn run_in_simulator(seed: u64) -> (Vec<StatementOutput>, State) {
     let machine = Machine::new(seed);
-    let mut answers = Vec::new();
+    let mut outputs = Vec::new();
     let script = script();
-    let lives: Vec<&[Step]> = script.split(|step| matches!(step, Step::Crash)).collect();
-    for (life, steps) in lives.iter().enumerate() {
+    let incarnations: Vec<&[Step]> = script.split(|step| matches!(step, Step::Crash)).collect();
+    for (incarnation, steps) in incarnations.iter().enumerate() {
         machine.env.block_on(async {
-            let node = node::open(&machine, Sizes::Production, None).await.expect("the node opens");
+            let node = node::open(&machine, SizeProfile::Production, None).await.expect("the node opens");
             let mut sessions = [1, 2].map(|id| SqlClient::new(&node.sql, id).expect("a session opens"));
             for step in *steps {
-                let Step::Statement { session, sql } = step else { unreachable!("lives end at crashes") };
-                let mut answer = vec![(*sql).to_owned()];
+                let Step::Statement { session, sql } = step else {
+                    unreachable!("the script was split at crashes")
+                };
+                let mut output = vec![(*sql).to_owned()];
                 match sessions[session - 1].query(sql).await {
-                    Ok(messages) => answer.extend(messages.iter().filter_map(show_simulated)),
-                    Err(error) => answer.push(format!("{} {}", error.state().as_str(), error.message())),
+                    Ok(messages) => output.extend(messages.iter().filter_map(format_simulated_message)),
+                    Err(error) => output.push(format!("{} {}", error.state().as_str(), error.message())),
                 }
-                answers.push(answer);
+                outputs.push(output);
             }
-            if life + 1 == lives.len() {
+            if incarnation + 1 == incarnations.len() {
                 node.store.close().await.expect("it closes");
             }
         });
-        if life + 1 < lives.len() {
+        if incarnation + 1 < incarnations.len() {
             machine.env.crash();
         }
     }
-    (answers, state(&*machine.engine))
+    (outputs, read_state(&*machine.engine))
 }
 
-/// As tokio-postgres shows it, which of a tag has the number only and of notices nothing.
-fn show_simulated(message: &Message) -> Option<String> {
+/// Formats a message as `tokio-postgres` reports it: only the row count of a tag, and no notices.
+fn format_simulated_message(message: &OutputMessage) -> Option<String> {
     match message {
-        Message::Columns(names) => Some(names.join(" | ")),
-        Message::Row(row) => {
+        OutputMessage::Columns(names) => Some(names.join(" | ")),
+        OutputMessage::Row(row) => {
             Some(row.iter().map(|value| value.as_deref().unwrap_or("∅")).collect::<Vec<_>>().join(" | "))
         }
-        Message::Tag(tag) => {
+        OutputMessage::Tag(tag) => {
             let rows: u64 = tag.rsplit(' ').next().and_then(|number| number.parse().ok()).unwrap_or(0);
             Some(format!("{rows} rows"))
         }
-        Message::Notice(_) => None,
+        OutputMessage::Notice(_) => None,
     }
 }
 
-fn state(engine: &dyn Engine) -> State {
+fn read_state(engine: &dyn Engine) -> State {
     let mut state = State::new();
     let mut locks = engine.iter(Cf::Lock, b"", b"").expect("the engine reads");
     locks.seek_to_first();
@@ -182,13 +184,14 @@ fn state(engine: &dyn Engine) -> State {
                 || user_key.starts_with(&index_prefix(ids::NODES))
                 || user_key == cairn_sql::exec::ExecEnv::secret_key()
             {
-                // The simulated node is put together without a place among others; each cluster has its own secret.
+                // The simulated node is not in the node registry, and each cluster has its own
+                // secret.
                 iter.next();
                 continue;
             }
             let header = version::header(user_key, iter.value()).expect("a version");
             let mut payload = Bytes::copy_from_slice(&iter.value()[version::HEADER_LEN..]);
-            // What a row tells of its transaction is another number here and there.
+            // Strip the transaction id stored in the row, which differs between the two runs.
             if let [row::FORMAT, flags, ..] = *payload
                 && flags & row::HAS_XID != 0
             {
@@ -205,11 +208,12 @@ fn state(engine: &dyn Engine) -> State {
     state
 }
 
-/// `cairn`, which a build of the workspace's tests puts beside the directory of this test. A build of
-/// this test alone leaves an old one there: that must not be taken for the present one.
+/// Returns the path of the `cairn` binary, which a workspace test build puts next to this test's
+/// directory. Building only this test leaves a stale binary there, so check that it is newer than
+/// the sources.
 fn cairn() -> PathBuf {
     let test = std::env::current_exe().unwrap();
-    let path = test.parent().and_then(Path::parent).expect("tests lie in deps/").join("cairn");
+    let path = test.parent().and_then(Path::parent).expect("test binaries are in deps/").join("cairn");
     let built = path.metadata().and_then(|found| found.modified());
     let built = built.unwrap_or_else(|_| panic!("{} is missing: build the workspace", path.display()));
     let root = Path::new("..");

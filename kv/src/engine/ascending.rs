@@ -1,47 +1,57 @@
-//! Reads of many keys in ascending order.
+//! Point lookups of many keys in ascending order, which adapt to how densely the keys lie.
 
 use super::{Cf, Engine, EngineIter};
 use crate::Result;
 
-/// Keys that an iterator passes one by one before it looks for the one asked for: a look costs as much as some steps.
-const STEPS: usize = 8;
+/// Maximum number of `next` calls before falling back to a seek. A seek costs about as much as
+/// several steps.
+const MAX_STEPS_BEFORE_SEEK: usize = 8;
 
-/// Looks of an iterator in a row before points are read instead, and how many.
-const MISSES: usize = 4;
-const POINTS: usize = 256;
+/// After this many consecutive seeks, the reader switches to point lookups for the next
+/// `FALLBACK_POINT_READS` keys.
+const MAX_CONSECUTIVE_SEEKS: usize = 4;
+const FALLBACK_POINT_READS: usize = 256;
 
-/// So many keys are no reason to open an iterator.
-const FEW: usize = 4;
+/// Number of initial keys to read with point lookups, so that a short sequence needs no iterator.
+const INITIAL_POINT_READS: usize = 4;
 
-/// Looks up ascending keys: where they lie close together, or fall into a gap, by an iterator that
-/// moves along; where they are strewn among others, one by one.
-pub struct Ascending<'a> {
+/// Looks up keys in ascending order. It uses an iterator while few stored keys lie between the
+/// requested ones, and point lookups otherwise.
+pub struct AscendingReader<'a> {
     engine: &'a dyn Engine,
     cf: Cf,
     bounds: (Vec<u8>, Vec<u8>),
-    /// Opened by the first key that is not read as a point.
+    /// Opened on first use.
     iter: Option<Box<dyn EngineIter + Send + 'a>>,
-    misses: usize,
-    points: usize,
+    consecutive_seeks: usize,
+    point_reads_left: usize,
 }
 
-impl<'a> Ascending<'a> {
-    /// For keys from `first` to `last`. What is written to the engine meanwhile may be seen or not.
-    pub fn new(engine: &'a dyn Engine, cf: Cf, first: &[u8], last: &[u8]) -> Ascending<'a> {
+impl<'a> AscendingReader<'a> {
+    /// Creates a reader for keys from `first` to `last` inclusive. It may or may not see concurrent
+    /// writes.
+    pub fn new(engine: &'a dyn Engine, cf: Cf, first: &[u8], last: &[u8]) -> AscendingReader<'a> {
         let bounds = (first.to_vec(), [last, &[0]].concat());
-        Ascending { engine, cf, bounds, iter: None, misses: 0, points: FEW }
+        AscendingReader {
+            engine,
+            cf,
+            bounds,
+            iter: None,
+            consecutive_seeks: 0,
+            point_reads_left: INITIAL_POINT_READS,
+        }
     }
 
-    /// Reads `key`, which lies behind the one before: replaces `out` by its value and returns true, or
-    /// returns false.
+    /// Copies the value of `key` into `out`. Returns false if the key does not exist. `key` must be
+    /// greater than the previous key.
     pub fn get(&mut self, key: &[u8], out: &mut Vec<u8>) -> Result<bool> {
-        if self.points > 0 {
-            self.points -= 1;
+        if self.point_reads_left > 0 {
+            self.point_reads_left -= 1;
             return self.engine.get(self.cf, key, out);
         }
         let iter = match &mut self.iter {
             Some(iter) => {
-                for _ in 0..STEPS {
+                for _ in 0..MAX_STEPS_BEFORE_SEEK {
                     if !iter.valid() || iter.key() >= key {
                         break;
                     }
@@ -57,12 +67,12 @@ impl<'a> Ascending<'a> {
         };
         if iter.valid() && iter.key() < key {
             iter.seek(key);
-            self.misses += 1;
-            if self.misses == MISSES {
-                (self.misses, self.points) = (0, POINTS);
+            self.consecutive_seeks += 1;
+            if self.consecutive_seeks == MAX_CONSECUTIVE_SEEKS {
+                (self.consecutive_seeks, self.point_reads_left) = (0, FALLBACK_POINT_READS);
             }
         } else {
-            self.misses = 0;
+            self.consecutive_seeks = 0;
         }
         match iter.entry() {
             Some((found, value)) if found == key => {

@@ -1,7 +1,7 @@
-//! The engine in memory, for the simulator and for tests: a copy-on-write map per family.
+//! An in-memory engine for the simulator and tests, with one copy-on-write map per column family.
 //!
-//! An iterator holds the map of its creation; a write copies a map only while somebody holds it.
-//! A flush holds the maps too, and a crash puts them back.
+//! An iterator keeps a reference to the map as of its creation, and a write copies the map only
+//! while such a reference exists. A flush also keeps references, which a simulated crash restores.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -12,7 +12,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 
 use super::{
-    Cf, Digest, Engine, EngineIter, EngineSnapshot, EngineStats, Entries, Stage, WriteBatch, WriteOp,
+    Cf, Digest, Engine, EngineIter, EngineSnapshot, EngineStats, EntrySource, SstWriter, WriteBatch, WriteOp,
 };
 use crate::gc::is_garbage;
 use crate::thresholds::{self, FilterThresholds, SharedThresholds, Thresholds};
@@ -20,7 +20,7 @@ use crate::{Error, Result, local_keys};
 
 type Map = BTreeMap<Bytes, Bytes>;
 
-/// The families' maps, in the order of [`Cf`].
+/// One map per column family, indexed by [`Cf`].
 #[derive(Clone, Default)]
 struct Maps([Arc<Map>; 4]);
 
@@ -35,31 +35,31 @@ impl Maps {
 }
 
 struct State {
-    now: Maps,
+    current: Maps,
     flushed: Maps,
-    /// A flush that has begun and not ended: a crash keeps it or not.
+    /// A flush in progress. A crash may keep or lose it.
     flushing: Option<Maps>,
     /// Bytes written since the last flush.
     unflushed_bytes: u64,
-    /// What [`MemEngine::fall_behind`] has said.
-    unmerged_tables: u64,
-    /// Finished tables; a crash keeps them.
-    staged: Arc<Mutex<BTreeMap<String, Table>>>,
+    /// The value set by [`MemEngine::set_l0_files`].
+    l0_files: u64,
+    /// Staged SST files, which survive a crash.
+    staged: Arc<Mutex<BTreeMap<String, MemSst>>>,
 }
 
-/// A table that is staged or about to be.
+/// The in-memory equivalent of an SST file.
 #[derive(Clone, Default)]
-struct Table {
+struct MemSst {
     clears: Vec<(Bytes, Bytes)>,
     entries: Vec<(Bytes, Bytes)>,
 }
 
-/// A storage engine in memory whose crashes are the caller's.
+/// An in-memory storage engine with simulated crashes.
 pub struct MemEngine {
     state: RwLock<State>,
     thresholds: SharedThresholds,
-    /// See [`MemEngine::bytes_shown`].
-    shown: Arc<AtomicU64>,
+    /// See [`MemEngine::value_bytes_read`].
+    value_bytes_read: Arc<AtomicU64>,
 }
 
 impl Default for MemEngine {
@@ -69,34 +69,34 @@ impl Default for MemEngine {
 }
 
 impl MemEngine {
-    /// An engine that holds what a new store holds: its format.
+    /// Creates an engine that contains only the store format entry, like a new store.
     pub fn new() -> MemEngine {
         let mut maps = Maps::default();
         maps.get_mut(Cf::Local)
             .insert(Bytes::from_static(local_keys::STORE_FORMAT_KEY), local_keys::store_format_value());
         MemEngine {
             state: RwLock::new(State {
-                now: maps.clone(),
+                current: maps.clone(),
                 flushed: maps,
                 flushing: None,
                 unflushed_bytes: 0,
-                unmerged_tables: 0,
+                l0_files: 0,
                 staged: Arc::default(),
             }),
             thresholds: SharedThresholds::default(),
-            shown: Arc::default(),
+            value_bytes_read: Arc::default(),
         }
     }
 
-    /// Begins a flush of what has been written so far. Until [`MemEngine::end_flush`] a crash may
-    /// keep it or not, as `random` says. [`Engine::flush`] does both at once.
+    /// Starts flushing the writes so far. Until [`MemEngine::end_flush`], a crash may keep or lose
+    /// the flush. [`Engine::flush`] performs both steps at once.
     pub fn begin_flush(&self) {
         let mut state = self.state.write();
-        state.flushing = Some(state.now.clone());
+        state.flushing = Some(state.current.clone());
         state.unflushed_bytes = 0;
     }
 
-    /// Ends a flush: it is durable.
+    /// Completes the flush and makes it durable.
     pub fn end_flush(&self) {
         let mut state = self.state.write();
         if let Some(maps) = state.flushing.take() {
@@ -104,35 +104,35 @@ impl MemEngine {
         }
     }
 
-    /// Says from now on that so many tables wait to be merged, as an engine does whose compactions are slow.
-    pub fn fall_behind(&self, unmerged_tables: u64) {
-        self.state.write().unmerged_tables = unmerged_tables;
+    /// Sets the reported number of level-0 files, to simulate slow compactions.
+    pub fn set_l0_files(&self, l0_files: u64) {
+        self.state.write().l0_files = l0_files;
     }
 
-    /// Bytes of values that its iterators have shown, each time they were asked.
-    pub fn bytes_shown(&self) -> u64 {
-        self.shown.load(Ordering::Relaxed)
+    /// Returns the total size of the values that iterators have returned, counting every call.
+    pub fn value_bytes_read(&self) -> u64 {
+        self.value_bytes_read.load(Ordering::Relaxed)
     }
 
-    /// Loses what was written after the last flush, as a crash of the process does. A flush under
-    /// way is kept or lost as `random` says. Iterators stay what they were; drop them.
+    /// Simulates a process crash by discarding unflushed writes. `random` decides whether a flush
+    /// in progress survives. Existing iterators keep their old view and should be dropped.
     pub fn crash(&self, random: u64) {
         let mut state = self.state.write();
         let flushing = state.flushing.take();
         if let Some(maps) = flushing.filter(|_| random & 1 == 1) {
             state.flushed = maps;
         }
-        state.now = state.flushed.clone();
+        state.current = state.flushed.clone();
         state.unflushed_bytes = 0;
         drop(state);
-        // By these what is missing can be explained.
-        let stored = thresholds::highest(self).expect("the memory engine's content is never damaged");
+        // The stored thresholds cover everything that compactions have dropped.
+        let stored = thresholds::read_highest(self).expect("the memory engine's content is never damaged");
         self.thresholds.reset(stored);
     }
 
-    /// A hash of the whole content.
+    /// Hashes the contents of all column families.
     pub fn digest(&self) -> u64 {
-        let maps = self.state.read().now.clone();
+        let maps = self.state.read().current.clone();
         let mut hash = Digest::default();
         for cf in Cf::ALL {
             hash.bytes(cf.name().as_bytes());
@@ -157,7 +157,7 @@ fn get(map: &Map, key: &[u8], out: &mut Vec<u8>) -> bool {
 
 type Bounds<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
 
-/// `[lower, upper)` for a map's range; `None` where it is empty or upside down.
+/// Converts `[lower, upper)` to map bounds. Returns `None` if the span is empty or inverted.
 fn span<'a>(lower: &'a [u8], upper: &'a [u8]) -> Option<Bounds<'a>> {
     if upper.is_empty() {
         Some((Bound::Included(lower), Bound::Unbounded))
@@ -170,7 +170,7 @@ fn span<'a>(lower: &'a [u8], upper: &'a [u8]) -> Option<Bounds<'a>> {
 
 impl Engine for MemEngine {
     fn get(&self, cf: Cf, key: &[u8], out: &mut Vec<u8>) -> Result<bool> {
-        Ok(get(self.state.read().now.get(cf), key, out))
+        Ok(get(self.state.read().current.get(cf), key, out))
     }
 
     fn get_flushed(&self, cf: Cf, key: &[u8], out: &mut Vec<u8>) -> Result<bool> {
@@ -178,9 +178,15 @@ impl Engine for MemEngine {
     }
 
     fn iter<'a>(&'a self, cf: Cf, lower: &[u8], upper: &[u8]) -> Result<Box<dyn EngineIter + Send + 'a>> {
-        let map = Arc::clone(self.state.read().now.get(cf));
+        let map = Arc::clone(self.state.read().current.get(cf));
         let (lower, upper) = (Bytes::copy_from_slice(lower), Bytes::copy_from_slice(upper));
-        Ok(Box::new(MemIter { map, lower, upper, at: None, shown: Arc::clone(&self.shown) }))
+        Ok(Box::new(MemIter {
+            map,
+            lower,
+            upper,
+            current: None,
+            value_bytes_read: Arc::clone(&self.value_bytes_read),
+        }))
     }
 
     fn write(&self, batch: &WriteBatch) -> Result<()> {
@@ -189,15 +195,15 @@ impl Engine for MemEngine {
             match op {
                 WriteOp::Put { cf, key, value } => {
                     state.unflushed_bytes += (key.len() + value.len()) as u64;
-                    state.now.get_mut(*cf).insert(key.clone(), value.clone());
+                    state.current.get_mut(*cf).insert(key.clone(), value.clone());
                 }
                 WriteOp::Delete { cf, key } => {
                     state.unflushed_bytes += key.len() as u64;
-                    state.now.get_mut(*cf).remove(key);
+                    state.current.get_mut(*cf).remove(key);
                 }
                 WriteOp::DeleteRange { cf, start, end } => {
                     state.unflushed_bytes += (start.len() + end.len()) as u64;
-                    let map = state.now.get_mut(*cf);
+                    let map = state.current.get_mut(*cf);
                     let Some(span) = span(start, end) else { continue };
                     let keys: Vec<Bytes> = map.range::<[u8], _>(span).map(|(key, _)| key.clone()).collect();
                     for key in keys {
@@ -215,8 +221,8 @@ impl Engine for MemEngine {
         Ok(())
     }
 
-    /// Drops the span's garbage, durably: as on a disk, where compaction rewrites flushed files, a
-    /// crash does not bring it back.
+    /// Durably drops the span's garbage. A real compaction rewrites flushed files, so a crash must
+    /// not restore the garbage here either.
     fn compact(&self, cf: Cf, start: &[u8], end: &[u8]) -> Result<()> {
         let thresholds = self.thresholds.filter();
         let Some(span) = span(start, end) else { return Ok(()) };
@@ -235,7 +241,7 @@ impl Engine for MemEngine {
             }
         };
         let mut state = self.state.write();
-        collect(&mut state.now);
+        collect(&mut state.current);
         collect(&mut state.flushed);
         if let Some(maps) = &mut state.flushing {
             collect(maps);
@@ -256,39 +262,40 @@ impl Engine for MemEngine {
     }
 
     fn snapshot(self: Arc<Self>) -> Result<Box<dyn EngineSnapshot>> {
-        let maps = self.state.read().now.clone();
+        let maps = self.state.read().current.clone();
         let iter = |map| MemIter {
             map,
             lower: Bytes::new(),
             upper: Bytes::new(),
-            at: None,
-            shown: Arc::clone(&self.shown),
+            current: None,
+            value_bytes_read: Arc::clone(&self.value_bytes_read),
         };
         Ok(Box::new(MemSnapshot(maps.0.map(iter))))
     }
 
-    fn stage(&self, _cf: Cf) -> Result<Box<dyn Stage>> {
+    fn create_sst(&self, _cf: Cf) -> Result<Box<dyn SstWriter>> {
         let staged = Arc::clone(&self.state.read().staged);
-        Ok(Box::new(MemStage { staged, table: Table::default() }))
+        Ok(Box::new(MemSstWriter { staged, table: MemSst::default() }))
     }
 
-    fn staged(&self) -> Result<Vec<String>> {
+    fn staged_ssts(&self) -> Result<Vec<String>> {
         Ok(self.state.read().staged.lock().keys().cloned().collect())
     }
 
-    /// As RocksDB does, which flushes memtables that a table overlaps: all families, since flushes are atomic.
+    /// Ingesting large files also flushes. This imitates RocksDB, which flushes the memtables that
+    /// a file overlaps and, with atomic flush, all other column families.
     fn ingest(&self, cf: Cf, names: &[String]) -> Result<()> {
         let mut state = self.state.write();
         let tables = {
             let staged = state.staged.lock();
             let table = |name: &String| {
-                staged.get(name).cloned().ok_or_else(|| Error::Io(format!("no table {name} is staged")))
+                staged.get(name).cloned().ok_or_else(|| Error::Io(format!("SST file {name} is not staged")))
             };
             names.iter().map(table).collect::<Result<Vec<_>>>()?
         };
-        let is_large = self.is_worth_a_load(tables.iter().map(|table| table.entries.len()).sum(), 0);
-        let map = state.now.get_mut(cf);
-        for Table { clears, entries } in tables {
+        let is_large = self.should_bulk_load(tables.iter().map(|table| table.entries.len()).sum(), 0);
+        let map = state.current.get_mut(cf);
+        for MemSst { clears, entries } in tables {
             for (start, end) in &clears {
                 let Some(span) = span(start, end) else { continue };
                 let keys: Vec<Bytes> = map.range::<[u8], _>(span).map(|(key, _)| key.clone()).collect();
@@ -300,38 +307,38 @@ impl Engine for MemEngine {
         }
         if is_large {
             state.flushing = None;
-            state.flushed = state.now.clone();
+            state.flushed = state.current.clone();
             state.unflushed_bytes = 0;
         }
         Ok(())
     }
 
-    fn load(&self, cf: Cf, entries: &mut Entries<'_>) -> Result<()> {
+    fn load(&self, cf: Cf, entries: &mut EntrySource<'_>) -> Result<()> {
         let mut loaded = Vec::new();
         entries(&mut |key, value| {
             loaded.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
             Ok(())
         })?;
         let mut state = self.state.write();
-        let State { now, flushed, flushing, .. } = &mut *state;
-        for maps in [now, flushed].into_iter().chain(flushing) {
+        let State { current, flushed, flushing, .. } = &mut *state;
+        for maps in [current, flushed].into_iter().chain(flushing) {
             maps.get_mut(cf).extend(loaded.iter().cloned());
         }
         Ok(())
     }
 
-    /// It costs the same: few enough for tests to come by.
-    fn is_worth_a_load(&self, entries: usize, _bytes: usize) -> bool {
+    /// Both paths cost the same here. The limit is low so that tests exercise bulk loads.
+    fn should_bulk_load(&self, entries: usize, _bytes: usize) -> bool {
         entries >= 16
     }
 
-    fn discard(&self, name: &str) -> Result<()> {
+    fn discard_sst(&self, name: &str) -> Result<()> {
         self.state.read().staged.lock().remove(name);
         Ok(())
     }
 
     fn approximate_size(&self, cf: Cf, start: &[u8], end: &[u8]) -> Result<u64> {
-        let map = Arc::clone(self.state.read().now.get(cf));
+        let map = Arc::clone(self.state.read().current.get(cf));
         let Some(span) = span(start, end) else { return Ok(0) };
         Ok(map.range::<[u8], _>(span).map(|(key, value)| (key.len() + value.len()) as u64).sum())
     }
@@ -343,11 +350,7 @@ impl Engine for MemEngine {
             .flat_map(|cf| state.flushed.get(*cf).iter())
             .map(|(key, value)| (key.len() + value.len()) as u64)
             .sum();
-        EngineStats {
-            memtable_bytes: state.unflushed_bytes,
-            table_bytes,
-            unmerged_tables: state.unmerged_tables,
-        }
+        EngineStats { memtable_bytes: state.unflushed_bytes, table_bytes, l0_files: state.l0_files }
     }
 }
 
@@ -359,12 +362,12 @@ impl EngineSnapshot for MemSnapshot {
     }
 }
 
-struct MemStage {
-    staged: Arc<Mutex<BTreeMap<String, Table>>>,
-    table: Table,
+struct MemSstWriter {
+    staged: Arc<Mutex<BTreeMap<String, MemSst>>>,
+    table: MemSst,
 }
 
-impl Stage for MemStage {
+impl SstWriter for MemSstWriter {
     fn clear(&mut self, start: &[u8], end: &[u8]) -> Result<()> {
         self.table.clears.push((Bytes::copy_from_slice(start), Bytes::copy_from_slice(end)));
         Ok(())
@@ -372,7 +375,7 @@ impl Stage for MemStage {
 
     fn put(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
         if self.table.entries.last().is_some_and(|(last, _)| *key <= last[..]) {
-            return Err(Error::Io("keys of a table must ascend".into()));
+            return Err(Error::Io("SST keys must be in ascending order".into()));
         }
         self.table.entries.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
         Ok(())
@@ -384,25 +387,25 @@ impl Stage for MemStage {
     }
 }
 
-/// An iterator over the map of its creation.
+/// An iterator over the map as of the iterator's creation.
 struct MemIter {
     map: Arc<Map>,
     lower: Bytes,
     upper: Bytes,
-    at: Option<(Bytes, Bytes)>,
-    shown: Arc<AtomicU64>,
+    current: Option<(Bytes, Bytes)>,
+    value_bytes_read: Arc<AtomicU64>,
 }
 
 impl MemIter {
     fn first_in(&mut self, from: Bound<&[u8]>) {
         let upper = if self.upper.is_empty() { Bound::Unbounded } else { Bound::Excluded(&self.upper[..]) };
-        // A map's range must not be upside down.
+        // `BTreeMap::range` panics on an inverted range.
         let empty = match (from, upper) {
             (Bound::Included(from) | Bound::Excluded(from), Bound::Excluded(upper)) => from >= upper,
             _ => false,
         };
         let found = if empty { None } else { self.map.range::<[u8], _>((from, upper)).next() };
-        self.at = found.map(|(key, value)| (key.clone(), value.clone()));
+        self.current = found.map(|(key, value)| (key.clone(), value.clone()));
     }
 
     fn last_in(&mut self, to: Bound<&[u8]>) {
@@ -414,7 +417,7 @@ impl MemIter {
         };
         let range = (Bound::Included(lower), to);
         let found = if empty { None } else { self.map.range::<[u8], _>(range).next_back() };
-        self.at = found.map(|(key, value)| (key.clone(), value.clone()));
+        self.current = found.map(|(key, value)| (key.clone(), value.clone()));
     }
 }
 
@@ -444,34 +447,34 @@ impl EngineIter for MemIter {
     }
 
     fn next(&mut self) {
-        let (key, _) = self.at.take().expect("next is called on a valid iterator");
+        let (key, _) = self.current.take().expect("next is called on a valid iterator");
         self.first_in(Bound::Excluded(&key));
     }
 
-    /// Shows no value at all, so that tests find who relies on one.
+    /// Always returns an empty value, so that tests catch callers that depend on it.
     fn next_key(&mut self) {
         self.next();
-        if let Some((_, value)) = &mut self.at {
+        if let Some((_, value)) = &mut self.current {
             value.clear();
         }
     }
 
     fn prev(&mut self) {
-        let (key, _) = self.at.take().expect("prev is called on a valid iterator");
+        let (key, _) = self.current.take().expect("prev is called on a valid iterator");
         self.last_in(Bound::Excluded(&key));
     }
 
     fn valid(&self) -> bool {
-        self.at.is_some()
+        self.current.is_some()
     }
 
     fn key(&self) -> &[u8] {
-        &self.at.as_ref().expect("the iterator is valid").0
+        &self.current.as_ref().expect("the iterator is valid").0
     }
 
     fn value(&self) -> &[u8] {
-        let value = &self.at.as_ref().expect("the iterator is valid").1;
-        self.shown.fetch_add(value.len() as u64, Ordering::Relaxed);
+        let value = &self.current.as_ref().expect("the iterator is valid").1;
+        self.value_bytes_read.fetch_add(value.len() as u64, Ordering::Relaxed);
         value
     }
 

@@ -1,8 +1,8 @@
-//! The storage engine: four column families behind one trait.
+//! The storage engine interface: four column families behind the [`Engine`] trait.
 //!
-//! Writes go without a write-ahead log: the Raft log is the only one (DESIGN §3). A batch is
-//! atomic over the families, and so is a flush; a crash loses everything after the last flush and
-//! nothing before it. The store decides when to flush.
+//! The engine has no write-ahead log of its own, because the Raft log serves that purpose. Write
+//! batches and flushes are both atomic across all column families. A crash loses exactly the writes
+//! since the last flush. The store decides when to flush.
 
 use std::sync::Arc;
 
@@ -12,17 +12,17 @@ use crate::Result;
 use crate::thresholds::{FilterThresholds, Thresholds};
 
 mod ascending;
-pub mod layer;
 pub mod mem;
+pub mod overlay;
 pub mod rocks;
 mod rocks_iter;
 
-pub use ascending::Ascending;
-pub use layer::LayerEngine;
+pub use ascending::AscendingReader;
 pub use mem::MemEngine;
+pub use overlay::OverlayEngine;
 pub use rocks::{RocksEngine, RocksOptions};
 
-/// A column family (DESIGN §2).
+/// A column family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Cf {
     /// User key → newest committed version.
@@ -36,10 +36,11 @@ pub enum Cf {
 }
 
 impl Cf {
-    /// All families, in the order in which a read opens its iterators (R4) and `Local` last.
+    /// All column families, in the order in which a read opens its iterators (invariant
+    /// `gc-threshold`), followed by `Local`.
     pub const ALL: [Cf; 4] = [Cf::Lock, Cf::Data, Cf::History, Cf::Local];
 
-    /// The family's name on disk and in messages.
+    /// Returns the name used on disk and in messages.
     pub const fn name(self) -> &'static str {
         match self {
             Cf::Data => "data",
@@ -54,56 +55,34 @@ impl Cf {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WriteOp {
     /// Sets `key` to `value`.
-    Put {
-        /// Family.
-        cf: Cf,
-        /// Key.
-        key: Bytes,
-        /// Value.
-        value: Bytes,
-    },
+    Put { cf: Cf, key: Bytes, value: Bytes },
     /// Removes `key`.
-    Delete {
-        /// Family.
-        cf: Cf,
-        /// Key.
-        key: Bytes,
-    },
+    Delete { cf: Cf, key: Bytes },
     /// Removes every key in `[start, end)`.
-    DeleteRange {
-        /// Family.
-        cf: Cf,
-        /// First key.
-        start: Bytes,
-        /// First key not removed.
-        end: Bytes,
-    },
+    DeleteRange { cf: Cf, start: Bytes, end: Bytes },
 }
 
-/// Operations that take effect together, in order.
+/// Operations that are applied atomically and in order.
 #[derive(Clone, Debug, Default)]
 pub struct WriteBatch {
-    /// The operations.
     pub ops: Vec<WriteOp>,
 }
 
 impl WriteBatch {
-    /// Appends a put.
     pub fn put(&mut self, cf: Cf, key: impl Into<Bytes>, value: impl Into<Bytes>) {
         self.ops.push(WriteOp::Put { cf, key: key.into(), value: value.into() });
     }
 
-    /// Appends a removal.
     pub fn delete(&mut self, cf: Cf, key: impl Into<Bytes>) {
         self.ops.push(WriteOp::Delete { cf, key: key.into() });
     }
 
-    /// Appends a removal of `[start, end)`.
+    /// Appends a deletion of `[start, end)`.
     pub fn delete_range(&mut self, cf: Cf, start: impl Into<Bytes>, end: impl Into<Bytes>) {
         self.ops.push(WriteOp::DeleteRange { cf, start: start.into(), end: end.into() });
     }
 
-    /// Bytes of its keys and values.
+    /// Returns the total size of the keys and values.
     pub fn bytes(&self) -> usize {
         let bytes = self.ops.iter().map(|op| match op {
             WriteOp::Put { key, value, .. } => key.len() + value.len(),
@@ -113,13 +92,13 @@ impl WriteBatch {
         bytes.sum()
     }
 
-    /// Whether nothing was added.
     pub fn is_empty(&self) -> bool {
         self.ops.is_empty()
     }
 }
 
-/// An iterator over `[lower, upper)` of one family, as of its creation. Starts unpositioned.
+/// An iterator over `[lower, upper)` in one column family. It sees the state at its creation and
+/// starts unpositioned.
 pub trait EngineIter {
     /// Positions at the first key ≥ `key`.
     fn seek(&mut self, key: &[u8]);
@@ -129,31 +108,33 @@ pub trait EngineIter {
     fn seek_to_first(&mut self);
     /// Positions at the last key.
     fn seek_to_last(&mut self);
-    /// Moves on.
+    /// Advances to the next entry.
     fn next(&mut self);
-    /// Moves on for the key alone: a value that would take time to read may be shown as empty. Seeking its key reads it.
+    /// Advances to the next entry when only its key is needed. A value that is expensive to read
+    /// may appear empty; seek to the key to load it.
     fn next_key(&mut self) {
         self.next();
     }
-    /// Moves back.
+    /// Moves to the previous entry.
     fn prev(&mut self);
-    /// Whether positioned at an entry. False at either end and after an error: see
-    /// [`EngineIter::status`].
+    /// Returns whether the iterator is at an entry. Returns false past either end and after an
+    /// error; see [`EngineIter::status`].
     fn valid(&self) -> bool;
-    /// The current key; only when valid.
+    /// Returns the current key. The iterator must be valid.
     fn key(&self) -> &[u8];
-    /// The current value; only when valid.
+    /// Returns the current value. The iterator must be valid.
     fn value(&self) -> &[u8];
-    /// Key and value, when valid: cheaper than asking for each.
+    /// Returns the current key and value, or `None` if the iterator is not valid. Cheaper than
+    /// separate calls.
     fn entry(&self) -> Option<(&[u8], &[u8])> {
         self.valid().then(|| (self.key(), self.value()))
     }
-    /// The error that ended the iteration, if one did.
+    /// Returns the error that ended the iteration, if any.
     fn status(&self) -> Result<()>;
 }
 
-/// A hash of a family's whole content, the same on every engine: to compare applied states. What
-/// compaction filters may drop is not left out, so compare states collected alike.
+/// Hashes the contents of a column family, for comparing applied states across engines. Garbage is
+/// included, so both sides must have been garbage-collected equally.
 pub fn digest(engine: &dyn Engine, cf: Cf) -> Result<u64> {
     let mut hash = Digest::default();
     let mut iter = engine.iter(cf, &[], &[])?;
@@ -166,7 +147,7 @@ pub fn digest(engine: &dyn Engine, cf: Cf) -> Result<u64> {
     Ok(hash.finish())
 }
 
-/// FNV-1a over lengths and bytes of entries in order: not for adversaries, stable for ever.
+/// FNV-1a over the lengths and bytes of entries. Stable across versions, but not cryptographic.
 pub(crate) struct Digest(u64);
 
 impl Default for Digest {
@@ -197,77 +178,89 @@ impl Digest {
 /// Sizes for flush decisions, EXPLAIN and metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EngineStats {
-    /// Bytes in memtables, all families.
+    /// Memtable size across all column families.
     pub memtable_bytes: u64,
-    /// Bytes of live table files, all families.
+    /// Size of live SST and blob files across all column families.
     pub table_bytes: u64,
-    /// Tables that wait to be merged with others, in the family that has most.
-    pub unmerged_tables: u64,
+    /// Highest number of level-0 files in any column family. These are waiting for compaction.
+    pub l0_files: u64,
 }
 
-/// What an engine held at a moment, whatever is written, compacted or collected since. It keeps what it shows from
-/// being freed: not for ever.
+/// A point-in-time view of an engine, unaffected by later writes, compactions and garbage
+/// collection. It pins the data it sees, so it should not be held indefinitely.
 pub trait EngineSnapshot: Send {
-    /// The iterator over a whole family, positioned where it was left. All are opened with the snapshot: one opened
-    /// later could miss what compaction filters have dropped meanwhile (R4).
+    /// Returns the iterator over a whole column family, at its previous position. All iterators are
+    /// opened when the snapshot is taken, because one opened later could miss entries that
+    /// compaction filters have dropped since (invariant `gc-threshold`).
     fn iter(&mut self, cf: Cf) -> &mut (dyn EngineIter + Send);
 }
 
-/// A table in the making, to be ingested later. Dropped unfinished it leaves nothing.
-pub trait Stage: Send {
-    /// What the engine holds in `[start, end)` goes when the table is ingested; the table's own entries do not.
+/// Writes an SST file for later ingestion. Dropping the writer before `finish` discards the file.
+pub trait SstWriter: Send {
+    /// Adds a range deletion. On ingestion it removes existing keys in `[start, end)`, but not the
+    /// file's own entries.
     fn clear(&mut self, start: &[u8], end: &[u8]) -> Result<()>;
-    /// Adds an entry; keys ascend.
+    /// Adds an entry. Keys must be in ascending order.
     fn put(&mut self, key: &[u8], value: &[u8]) -> Result<()>;
-    /// Makes the table durable under `name`, in place of one that is there. Blocks for long.
+    /// Durably stages the file under `name`, replacing any staged file of that name. May block for
+    /// a long time.
     fn finish(self: Box<Self>, name: &str) -> Result<()>;
 }
 
-/// Takes an entry.
-pub type Take<'a> = dyn FnMut(&[u8], &[u8]) -> Result<()> + 'a;
+/// A callback that receives a key and value.
+pub type EntrySink<'a> = dyn FnMut(&[u8], &[u8]) -> Result<()> + 'a;
 
-/// Hands entries over, one after the other.
-pub type Entries<'a> = dyn FnMut(&mut Take<'_>) -> Result<()> + 'a;
+/// A callback that passes a sequence of entries to a sink.
+pub type EntrySource<'a> = dyn FnMut(&mut EntrySink<'_>) -> Result<()> + 'a;
 
-/// A bound above every key that is ever stored, for spans without an end.
+/// An upper bound above every stored key, for unbounded spans.
 pub const BEYOND_ALL_KEYS: &[u8] = &[0xff; 64];
 
 /// A storage engine.
 pub trait Engine: Send + Sync {
-    /// Reads `key`: replaces `out` by its value and returns true, or returns false.
+    /// Copies the value of `key` into `out`. Returns false if the key does not exist.
     fn get(&self, cf: Cf, key: &[u8], out: &mut Vec<u8>) -> Result<bool>;
-    /// Like [`Engine::get`] over flushed state only.
+    /// Like [`Engine::get`], but reads only flushed state.
     fn get_flushed(&self, cf: Cf, key: &[u8], out: &mut Vec<u8>) -> Result<bool>;
-    /// An iterator over `[lower, upper)`; an empty `upper` means no bound.
+    /// Opens an iterator over `[lower, upper)`. An empty `upper` means unbounded.
     fn iter<'a>(&'a self, cf: Cf, lower: &[u8], upper: &[u8]) -> Result<Box<dyn EngineIter + Send + 'a>>;
-    /// Applies a batch atomically, without a log.
+    /// Applies a batch atomically. It is not durable until the next flush.
     fn write(&self, batch: &WriteBatch) -> Result<()>;
-    /// Flushes all families atomically; returns when durable. Blocks for long.
+    /// Flushes all column families atomically and waits until they are durable. May block for a
+    /// long time.
     fn flush(&self) -> Result<()>;
-    /// Compacts `[start, end)` of a family (empty `end`: no bound). Blocks for long.
+    /// Compacts `[start, end)` in a column family. An empty `end` means unbounded. May block for a
+    /// long time.
     fn compact(&self, cf: Cf, start: &[u8], end: &[u8]) -> Result<()>;
-    /// Tells the compaction filters what they may drop (R3, R4): only what is flushed may be said.
+    /// Sets the thresholds for compaction filters (invariants `tombstone-threshold`,
+    /// `gc-threshold`). The caller must pass only thresholds that have been flushed.
     fn set_filter_thresholds(&self, thresholds: FilterThresholds);
-    /// Reads have to reckon with these from now on: a range's thresholds are about to rise, or its content to come from an engine
-    /// that has gone by them.
+    /// Raises the thresholds that reads are checked against. Call this before raising a range's
+    /// thresholds, and before ingesting data that another engine has garbage-collected.
     fn raise_thresholds(&self, to: Thresholds);
-    /// Up to where something may be missing here, of whatever range: never less than what compaction filters have dropped. A
-    /// read asks *after* it has read or opened its iterator, and then knows whether something it should have seen may be gone
-    /// (R4). An engine that opens with data starts from the thresholds stored in it.
+    /// Returns the highest thresholds of any range. They cover everything that compaction filters
+    /// have dropped.
+    ///
+    /// A read must call this *after* it has read the key or opened its iterator, to learn whether
+    /// data it needed may be gone (invariant `gc-threshold`). When the engine opens, it starts from
+    /// the stored thresholds.
     fn thresholds(&self) -> Thresholds;
-    /// What it holds now.
+    /// Takes a snapshot of the current state.
     fn snapshot(self: Arc<Self>) -> Result<Box<dyn EngineSnapshot>>;
-    /// Begins a table for a family.
-    fn stage(&self, cf: Cf) -> Result<Box<dyn Stage>>;
-    /// Names of the finished tables that are not discarded, sorted.
-    fn staged(&self) -> Result<Vec<String>>;
-    /// Takes finished tables of a family, which do not overlap, into the engine: all of them or none, durably with the next flush
-    /// at the latest, those of `local` not before what was written earlier. They stay staged, so it can be done again; each time they replace what is there.
-    /// Blocks for long, unless they are small.
+    /// Starts writing an SST file for a column family.
+    fn create_sst(&self, cf: Cf) -> Result<Box<dyn SstWriter>>;
+    /// Returns the sorted names of the staged SST files.
+    fn staged_ssts(&self) -> Result<Vec<String>>;
+    /// Atomically ingests non-overlapping staged SST files into a column family.
+    ///
+    /// The data is durable after the next flush at the latest. Files for `local` never become
+    /// durable before earlier writes. The files remain staged, so ingestion can be repeated, and
+    /// each time it overwrites the existing data. May block for a long time unless the files are
+    /// small.
     fn ingest(&self, cf: Cf, names: &[String]) -> Result<()>;
-    /// Adds what `entries` hands to its argument, keys ascending, to a span that holds nothing else. It may be durable at
-    /// once, before what was written earlier; adding it again changes nothing.
-    fn load(&self, cf: Cf, entries: &mut Entries<'_>) -> Result<()> {
+    /// Bulk-loads entries, in ascending key order, into a span that holds no other keys. They may
+    /// become durable immediately, ahead of earlier writes. The operation is idempotent.
+    fn load(&self, cf: Cf, entries: &mut EntrySource<'_>) -> Result<()> {
         let mut batch = WriteBatch::default();
         entries(&mut |key, value| {
             batch.put(cf, Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
@@ -275,33 +268,35 @@ pub trait Engine: Send + Sync {
         })?;
         self.write(&batch)
     }
-    /// Does what takes time of a load that is to come, under a name that tells it from others. Blocks for long.
-    fn prepare_load(&self, _name: &[u8], _cf: Cf, _entries: &mut Entries<'_>) -> Result<()> {
+    /// Performs the slow part of a bulk load ahead of time and stores the result under a unique
+    /// name. May block for a long time.
+    fn prepare_load(&self, _name: &[u8], _cf: Cf, _entries: &mut EntrySource<'_>) -> Result<()> {
         Ok(())
     }
-    /// Loads what was prepared under a name; false: nothing was.
+    /// Ingests the bulk load prepared under `name`. Returns false if there is none.
     fn load_prepared(&self, _name: &[u8]) -> Result<bool> {
         Ok(false)
     }
-    /// Forgets what was prepared under a name, unless it is loaded.
-    fn forget_prepared(&self, _name: &[u8]) {}
-    /// Whether loading so many entries, of so many bytes, costs less than writing them.
-    fn is_worth_a_load(&self, _entries: usize, _bytes: usize) -> bool {
+    /// Discards the bulk load prepared under `name`, unless it was already ingested.
+    fn discard_prepared(&self, _name: &[u8]) {}
+    /// Returns whether a bulk load of this size is cheaper than a write batch.
+    fn should_bulk_load(&self, _entries: usize, _bytes: usize) -> bool {
         false
     }
-    /// How often scans have passed a superseded value in memory since the last flush, which keeps the newest of each key alone.
-    fn superseded_passed(&self) -> u64 {
+    /// Returns how many overwritten memtable entries scans have skipped since the last flush. A
+    /// flush removes such entries.
+    fn overwritten_entries_skipped(&self) -> u64 {
         0
     }
-    /// A span of a family in which loads have left many small tables: compacting it merges them. It is named once.
-    fn scattered(&self) -> Option<(Cf, Vec<u8>, Vec<u8>)> {
+    /// Returns a span in which bulk loads have left many small SST files, for the caller to
+    /// compact. Each span is returned only once.
+    fn take_fragmented_span(&self) -> Option<(Cf, Vec<u8>, Vec<u8>)> {
         None
     }
-    /// Forgets a finished table.
-    fn discard(&self, name: &str) -> Result<()>;
-    /// Approximate bytes on disk of `[start, end)`.
+    /// Deletes a staged SST file.
+    fn discard_sst(&self, name: &str) -> Result<()>;
+    /// Estimates the on-disk size of `[start, end)` in bytes.
     fn approximate_size(&self, cf: Cf, start: &[u8], end: &[u8]) -> Result<u64>;
-    /// Sizes.
     fn stats(&self) -> EngineStats;
 }
 

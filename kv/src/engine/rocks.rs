@@ -1,9 +1,9 @@
-//! The engine on RocksDB.
+//! The RocksDB storage engine.
 //!
-//! RocksDB is used without its write-ahead log: what a crash takes back, the Raft log replays. A
-//! flush covers all families atomically, and none starts by itself below sizes that the store
-//! never lets memtables reach; where one does start (a manual compaction flushes what it is about
-//! to compact), it is as atomic, and the persisted applied index moves along.
+//! RocksDB's write-ahead log is disabled, because the Raft log replays whatever a crash loses.
+//! Flushes are atomic across all column families. The store triggers them, and keeps memtables far
+//! below the size at which RocksDB would flush automatically. If RocksDB does start a flush, for
+//! example before a manual compaction, that flush is atomic too and includes the applied index.
 
 use std::collections::BTreeMap;
 use std::ffi::CStr;
@@ -23,16 +23,17 @@ use rocksdb::{
 
 use super::rocks_iter::RocksIter;
 use super::{
-    BEYOND_ALL_KEYS, Cf, Engine, EngineIter, EngineSnapshot, EngineStats, Entries, Stage, WriteBatch, WriteOp,
+    BEYOND_ALL_KEYS, Cf, Engine, EngineIter, EngineSnapshot, EngineStats, EntrySource, SstWriter, WriteBatch,
+    WriteOp,
 };
 use crate::thresholds::{self, FilterThresholds, SharedThresholds, Thresholds};
 use crate::version::escape;
 use crate::{Error, Result, gc, local_keys};
 
-/// How to open a [`RocksEngine`].
+/// Options for opening a [`RocksEngine`].
 #[derive(Clone, Debug)]
 pub struct RocksOptions {
-    /// Bytes of the block cache, shared by all families. It grows as it is used.
+    /// Capacity of the block cache, which all column families share. Memory is allocated on demand.
     pub cache_bytes: usize,
     /// Background threads for flushes and compactions.
     pub background_jobs: i32,
@@ -44,18 +45,18 @@ impl Default for RocksOptions {
     }
 }
 
-/// Memtables of this size would flush by themselves: far above what the store lets them grow to.
+/// Memtable size that triggers an automatic flush. The store flushes long before this.
 const WRITE_BUFFER_BYTES: usize = 1 << 30;
-/// Memtables that may exist at once, the active one included.
+/// Maximum number of memtables, including the active one.
 const WRITE_BUFFERS: i32 = 8;
 
-/// Values of `lock` from this size on, as blocks of intents are, lie apart from their keys once they are flushed: who passes keys alone does
-/// not read them ([`EngineIter::next_key`]), nor do compactions.
-const APART_BYTES: u64 = 4 << 10;
+/// Values in `lock` of at least this size, such as intent blocks, are flushed to blob files.
+/// Key-only iteration ([`EngineIter::next_key`]) and compactions then do not read them.
+const MIN_BLOB_BYTES: u64 = 4 << 10;
 
 /// A storage engine on RocksDB.
 pub struct RocksEngine {
-    /// Handles into `db`, in the order of [`Cf`]; see [`RocksEngine::handle`].
+    /// Column family handles into `db`, indexed by [`Cf`]; see [`RocksEngine::handle`].
     handles: [NonNull<ColumnFamily>; 4],
     db: Box<DB>,
     path: PathBuf,
@@ -65,45 +66,48 @@ pub struct RocksEngine {
     read_flushed: ReadOptions,
     write: WriteOptions,
     read_only: bool,
-    /// Tables begun.
-    stages: AtomicU64,
-    /// See [`Engine::superseded_passed`].
-    superseded: AtomicU64,
-    /// What loads have made since it was merged last.
-    loaded: Mutex<BTreeMap<Cf, Loaded>>,
-    /// Tables of loads that are to come, by name.
-    prepared: Mutex<BTreeMap<Vec<u8>, LoadTable>>,
-    copies: Copies,
+    /// Counter for naming unfinished SST files.
+    next_sst_number: AtomicU64,
+    /// See [`Engine::overwritten_entries_skipped`].
+    overwritten_skipped: AtomicU64,
+    /// SST files that bulk loads have added since their last compaction.
+    loaded: Mutex<BTreeMap<Cf, IngestedFiles>>,
+    /// SST files of prepared bulk loads, by name.
+    prepared: Mutex<BTreeMap<Vec<u8>, BulkLoadSst>>,
+    small_ssts: SmallSstBatches,
 }
 
-/// What is in the small tables that this life has staged, by their names. To ingest a table takes several syncs, and a flush where the
-/// memtables have keys among its own: half a second on a busy disk, for which a store's log stands still. To write these takes neither.
-type Copies = Arc<Mutex<BTreeMap<String, WriteBatch>>>;
+/// The contents of small SST files staged by this process, as write batches keyed by file name.
+///
+/// Ingesting a file takes several fsyncs, plus a flush if it overlaps a memtable. On a busy disk
+/// this can stall the store's Raft log for 500 ms. Writing the equivalent batch needs neither.
+type SmallSstBatches = Arc<Mutex<BTreeMap<String, WriteBatch>>>;
 
-/// A table is small up to so many bytes, with [`PER_OPERATION`] for each entry.
-const COPIED_BYTES: usize = 2 << 20;
+/// Maximum size of an SST file that is also kept as a write batch, counting [`OP_OVERHEAD_BYTES`]
+/// for each entry.
+const MAX_SMALL_SST_BYTES: usize = 2 << 20;
 
-/// A table to load, which is durable; it goes if that does not happen.
-struct LoadTable {
+/// A synced SST file for a bulk load. It is deleted if dropped without being ingested.
+struct BulkLoadSst {
     cf: Cf,
-    stage: RocksStage,
+    stage: RocksSstWriter,
     first: Vec<u8>,
     last: Vec<u8>,
 }
 
-/// Bytes that an operation takes in RocksDB's batch beside its key and value, at most.
-const PER_OPERATION: usize = 16;
+/// Upper bound on the per-operation overhead in a RocksDB write batch.
+const OP_OVERHEAD_BYTES: usize = 16;
 
-/// Tables that loads have made.
+/// Count and key bounds of the SST files added by bulk loads.
 #[derive(Default)]
-struct Loaded {
+struct IngestedFiles {
     tables: usize,
-    /// The least and the greatest key.
+    /// The smallest and largest key.
     bounds: Option<(Vec<u8>, Vec<u8>)>,
 }
 
-impl Loaded {
-    /// One more, with its least and its greatest key.
+impl IngestedFiles {
+    /// Records one more file with the given smallest and largest key.
     fn add(&mut self, first: Vec<u8>, last: Vec<u8>) {
         self.tables += 1;
         self.bounds = Some(match self.bounds.take() {
@@ -113,20 +117,21 @@ impl Loaded {
     }
 }
 
-/// So many tables of loads are merged: each takes a file descriptor, and some 20 KiB of memory. Merging costs as much as loading
-/// does, and much of what is loaded is soon replaced: tables that get a primary key, indexes built again.
-const SCATTERED_TABLES: usize = 1024;
+/// Number of bulk-loaded files at which they are compacted. Each file uses a file descriptor and
+/// about 20 KiB of memory. The limit is high because compaction costs as much as the load, and
+/// loaded data is often replaced soon, for example by adding a primary key or rebuilding an index.
+const MAX_INGESTED_FILES: usize = 1024;
 
-/// Tables that are smaller than this were probably loaded: compactions make larger ones.
-const SMALL_TABLE: usize = 8 << 20;
+/// Files below this size probably came from a bulk load, because compactions write larger ones.
+const INGESTED_FILE_SIZE_HINT: usize = 8 << 20;
 
-/// Entries that are worth a table. Making one syncs a file and the list of all: some hundred microseconds each, and many times as
-/// much where others write to the file system.
-const LOADED_ENTRIES: usize = 4096;
-const LOADED_BYTES: usize = 512 << 10;
+/// Minimum size of a bulk load. Ingestion syncs the file and the manifest, which takes a few
+/// hundred microseconds each, and many times longer on a busy file system.
+const MIN_BULK_LOAD_ENTRIES: usize = 4096;
+const MIN_BULK_LOAD_BYTES: usize = 512 << 10;
 
-// SAFETY: the handles are shared references in disguise, to objects that RocksDB lets every thread
-// use (`ColumnFamily` and `DB` are Sync); the options are only read.
+// SAFETY: the handles are effectively shared references to thread-safe RocksDB objects
+// (`ColumnFamily` and `DB` are `Sync`), and the options are only read.
 unsafe impl Send for RocksEngine {}
 // SAFETY: as above.
 unsafe impl Sync for RocksEngine {}
@@ -138,17 +143,17 @@ impl RocksEngine {
         match RocksEngine::open_db(path, options, false) {
             Ok(engine) => {
                 engine.remove_unfinished()?;
-                engine.find_loaded()?;
+                engine.count_ingested_files()?;
                 engine.start()
             }
             Err(error) => Err(match RocksEngine::open_db(path, options, true) {
-                Ok(engine) => engine.name_damage(error),
+                Ok(engine) => engine.identify_corrupt_file(error),
                 Err(_) => error,
             }),
         }
     }
 
-    /// Opens an engine that nobody else has open, to look at it: changes nothing in its directory.
+    /// Opens the engine without modifying its directory. Fails if another process has it open.
     pub fn open_read_only(path: &Path, options: &RocksOptions) -> Result<RocksEngine> {
         if !path.join("CURRENT").is_file() {
             return Err(Error::Io(format!("{} holds no store", path.display())));
@@ -158,24 +163,25 @@ impl RocksEngine {
         RocksEngine::open_db(path, options, true)?.start()
     }
 
-    /// Removes what an earlier life left of tables that it did not finish staging.
+    /// Removes temporary files that a previous process left in the staging directory.
     fn remove_unfinished(&self) -> Result<()> {
-        let dir = self.path.join(STAGED);
+        let dir = self.path.join(STAGING_DIR);
         let Ok(entries) = std::fs::read_dir(&dir) else { return Ok(()) };
         for entry in entries {
             let path = entry.map_err(|error| staging_error(&dir, &error))?.path();
-            if !path.to_string_lossy().ends_with(FINISHED) {
+            if !path.to_string_lossy().ends_with(FINISHED_SUFFIX) {
                 std::fs::remove_file(&path).map_err(|error| staging_error(&path, &error))?;
             }
         }
         Ok(())
     }
 
-    /// What earlier lives have loaded and not merged counts, too: each of these tables takes its file descriptor.
-    fn find_loaded(&self) -> Result<()> {
+    /// Counts the uncompacted bulk-load files of previous processes, since they also use file
+    /// descriptors.
+    fn count_ingested_files(&self) -> Result<()> {
         let files = self.db.live_files().map_err(|error| write_error("list tables", error))?;
         let mut loaded = self.loaded.lock();
-        for file in files.into_iter().filter(|file| file.size < SMALL_TABLE) {
+        for file in files.into_iter().filter(|file| file.size < INGESTED_FILE_SIZE_HINT) {
             let cf = [Cf::Data, Cf::History].into_iter().find(|cf| file.column_family_name == cf.name());
             if let (Some(cf), Some(first), Some(last)) = (cf, file.start_key, file.end_key) {
                 loaded.entry(cf).or_default().add(first, last);
@@ -184,17 +190,18 @@ impl RocksEngine {
         Ok(())
     }
 
-    /// Checks the store's format and takes up what it stores for the engine.
+    /// Checks the store format and loads the stored thresholds.
     fn start(self) -> Result<RocksEngine> {
-        match self.check_format().and_then(|()| thresholds::highest(&self)) {
+        match self.check_format().and_then(|()| thresholds::read_highest(&self)) {
             Ok(stored) => self.thresholds.raise(stored),
-            Err(error) => return Err(self.name_damage(error)),
+            Err(error) => return Err(self.identify_corrupt_file(error)),
         }
         Ok(self)
     }
 
-    /// RocksDB does not always say which table is damaged: looks for it.
-    fn name_damage(&self, error: Error) -> Error {
+    /// Adds the name of the corrupt SST file to an error, because RocksDB does not always include
+    /// it.
+    fn identify_corrupt_file(&self, error: Error) -> Error {
         match &error {
             Error::Corruption(text) if !text.contains(".sst") => {
                 self.verify_checksums().err().unwrap_or(error)
@@ -237,15 +244,16 @@ impl RocksEngine {
             read_flushed,
             write,
             read_only,
-            stages: AtomicU64::new(0),
-            superseded: AtomicU64::new(0),
+            next_sst_number: AtomicU64::new(0),
+            overwritten_skipped: AtomicU64::new(0),
             loaded: Mutex::default(),
             prepared: Mutex::default(),
-            copies: Copies::default(),
+            small_ssts: SmallSstBatches::default(),
         })
     }
 
-    /// Checks the store's format; gives a new or an older store this binary's, durably, before anything else.
+    /// Checks the store format. For a new or older store, durably writes this binary's format
+    /// before any other write.
     fn check_format(&self) -> Result<()> {
         let mut value = Vec::new();
         if self.get(Cf::Local, local_keys::STORE_FORMAT_KEY, &mut value)? {
@@ -262,7 +270,7 @@ impl RocksEngine {
         self.flush()
     }
 
-    /// Of a store without a format.
+    /// Checks that a store without a format entry is empty.
     fn check_empty(&self) -> Result<()> {
         for cf in Cf::ALL {
             let mut iter = self.iter(cf, &[], &[])?;
@@ -281,22 +289,22 @@ impl RocksEngine {
 
     #[inline]
     fn handle(&self, cf: Cf) -> &ColumnFamily {
-        // SAFETY: the handles point into the map of families inside `db`, which only `create_cf`
-        // and `drop_cf` change; both need `&mut DB`, which nobody gets: `db` is private, boxed and
-        // never borrowed mutably. It lives as long as `self`, and so does the returned reference.
+        // SAFETY: the handles point into the column family map of `db`, which only `create_cf` and
+        // `drop_cf` modify. Both need `&mut DB`, and `db` is private, boxed and never borrowed
+        // mutably. It lives as long as `self`, and so does the returned reference.
         unsafe { self.handles[cf as usize].as_ref() }
     }
 
-    /// Reads every block of every table and checks its checksum. The error names family, file and
-    /// the keys concerned.
+    /// Verifies the checksum of every block in every SST file. The error names the column family,
+    /// the file and the affected keys.
     pub fn verify_checksums(&self) -> Result<()> {
         for cf in Cf::ALL {
             self.verify_entries(cf)?;
         }
-        // What an iteration does not read: filters and properties.
+        // Also verify the filter and property blocks, which iteration does not read.
         let mut error = std::ptr::null_mut();
-        // SAFETY: the database is open while `self` is borrowed, and `error` is a valid place for
-        // the message, which is ours to free.
+        // SAFETY: the database is open while `self` is borrowed, and `error` is a valid
+        // out-pointer. We own the message and must free it.
         let message = unsafe {
             librocksdb_sys::rocksdb_verify_checksum(self.db.as_raw_ptr(), &mut error);
             if error.is_null() {
@@ -307,16 +315,16 @@ impl RocksEngine {
             message
         };
         for cf in Cf::ALL {
-            if let Some(place) = self.locate(cf, &message)? {
-                return Err(Error::Corruption(format!("family {}, {place}: {message}", cf.name())));
+            if let Some(location) = self.locate_corruption(cf, &message)? {
+                return Err(Error::Corruption(format!("family {}, {location}: {message}", cf.name())));
             }
         }
         Err(Error::Corruption(message))
     }
 
-    /// The tables of a family that an error message means, with their keys: those it names, else
-    /// those in whose key range an iteration fails.
-    fn locate(&self, cf: Cf, message: &str) -> Result<Option<String>> {
+    /// Describes the SST files that an error message refers to, with their key ranges. If the
+    /// message names no file, describes those whose key range cannot be iterated.
+    fn locate_corruption(&self, cf: Cf, message: &str) -> Result<Option<String>> {
         let files = self.db.live_files().map_err(|error| write_error("list tables", error))?;
         let (mut named, mut failing) = (Vec::new(), Vec::new());
         for file in files.iter().filter(|file| file.column_family_name == cf.name()) {
@@ -343,7 +351,8 @@ impl RocksEngine {
         Ok((!found.is_empty()).then(|| format!("table {}", found.join(" or "))))
     }
 
-    /// Reads all entries of a family; the error names the last good key before the damage.
+    /// Reads all entries of a column family. The error names the last readable key before the
+    /// corruption.
     fn verify_entries(&self, cf: Cf) -> Result<()> {
         let mut read = ReadOptions::default();
         read.set_verify_checksums(true);
@@ -360,15 +369,15 @@ impl RocksEngine {
         match iter.status() {
             Ok(()) => Ok(()),
             Err(error) if error.kind() == rocksdb::ErrorKind::Corruption => {
-                let place = self.locate(cf, error.as_ref())?.unwrap_or_default();
+                let location = self.locate_corruption(cf, error.as_ref())?.unwrap_or_default();
                 let (cf, last) = (cf.name(), escape(&last));
-                Err(Error::Corruption(format!("family {cf}, behind key {last}, {place}: {error}")))
+                Err(Error::Corruption(format!("family {cf}, after key {last}, {location}: {error}")))
             }
             Err(error) => Err(read_error(cf, None, error.as_ref())),
         }
     }
 
-    /// Not every entry of RocksDB refuses by itself to change a database opened for reading.
+    /// Fails in read-only mode. Not every RocksDB function checks this itself.
     fn check_writable(&self) -> Result<()> {
         if self.read_only {
             return Err(Error::Io(format!("{} is open for reading only", self.path.display())));
@@ -376,22 +385,23 @@ impl RocksEngine {
         Ok(())
     }
 
-    fn begin_stage(&self, cf: Cf) -> Result<RocksStage> {
+    fn new_sst_writer(&self, cf: Cf) -> Result<RocksSstWriter> {
         self.check_writable()?;
-        let dir = self.path.join(STAGED);
+        let dir = self.path.join(STAGING_DIR);
         std::fs::create_dir_all(&dir).map_err(|error| staging_error(&dir, &error))?;
-        let number = self.stages.fetch_add(1, Ordering::Relaxed);
-        let unfinished = dir.join(format!("{number}{UNFINISHED}"));
+        let number = self.next_sst_number.fetch_add(1, Ordering::Relaxed);
+        let unfinished = dir.join(format!("{number}{UNFINISHED_SUFFIX}"));
         let options = Box::new(family_options(cf, &self.cache, &self.thresholds));
-        // SAFETY: the writer borrows the options, which are boxed beside it and dropped after it.
+        // SAFETY: the writer borrows the options, which are boxed in the same struct and dropped
+        // after it.
         let writer = SstFileWriter::create(unsafe { &*std::ptr::from_ref(&*options) });
         writer.open(&unfinished).map_err(|error| write_error("stage", error))?;
-        Ok(RocksStage { writer, _options: options, unfinished, finished: false })
+        Ok(RocksSstWriter { writer, _options: options, unfinished, finished: false })
     }
 
-    /// Writes a table to load; `None`: there are no entries.
-    fn write_table(&self, cf: Cf, entries: &mut Entries<'_>) -> Result<Option<LoadTable>> {
-        let mut stage = self.begin_stage(cf)?;
+    /// Writes the SST file for a bulk load. Returns `None` if there are no entries.
+    fn write_bulk_load(&self, cf: Cf, entries: &mut EntrySource<'_>) -> Result<Option<BulkLoadSst>> {
+        let mut stage = self.new_sst_writer(cf)?;
         let (mut first, mut last) = (Vec::new(), Vec::new());
         entries(&mut |key, value| {
             if first.is_empty() {
@@ -404,12 +414,12 @@ impl RocksEngine {
         if first.is_empty() {
             return Ok(None);
         }
-        // It syncs the file.
+        // `finish` syncs the file.
         stage.writer.finish().map_err(|error| write_error("load", error))?;
-        Ok(Some(LoadTable { cf, stage, first, last }))
+        Ok(Some(BulkLoadSst { cf, stage, first, last }))
     }
 
-    fn load_table(&self, LoadTable { cf, stage, first, last }: LoadTable) -> Result<()> {
+    fn ingest_bulk_load(&self, BulkLoadSst { cf, stage, first, last }: BulkLoadSst) -> Result<()> {
         let mut options = IngestExternalFileOptions::default();
         options.set_move_files(true);
         self.db
@@ -419,7 +429,7 @@ impl RocksEngine {
         Ok(())
     }
 
-    /// Bytes in the block cache.
+    /// Returns the size of the block cache's contents in bytes.
     pub fn cache_usage(&self) -> usize {
         self.cache.get_usage()
     }
@@ -452,7 +462,7 @@ impl Engine for RocksEngine {
 
     fn iter<'a>(&'a self, cf: Cf, lower: &[u8], upper: &[u8]) -> Result<Box<dyn EngineIter + Send + 'a>> {
         let iter = RocksIter::open(&self.db, (cf, self.handle(cf)), lower, upper, true);
-        Ok(Box::new(iter.counting(&self.superseded)))
+        Ok(Box::new(iter.with_skip_counter(&self.overwritten_skipped)))
     }
 
     fn write(&self, batch: &WriteBatch) -> Result<()> {
@@ -460,9 +470,10 @@ impl Engine for RocksEngine {
         if batch.is_empty() {
             return Ok(());
         }
-        // A large batch that grows bit by bit has most of its pages from the system several times.
+        // Preallocate, because growing a large batch gradually faults in most of its pages several
+        // times.
         let mut out =
-            rocksdb::WriteBatch::with_capacity_bytes(batch.bytes() + batch.ops.len() * PER_OPERATION);
+            rocksdb::WriteBatch::with_capacity_bytes(batch.bytes() + batch.ops.len() * OP_OVERHEAD_BYTES);
         for op in &batch.ops {
             match op {
                 WriteOp::Put { cf, key, value } => out.put_cf(self.handle(*cf), key, value),
@@ -483,7 +494,7 @@ impl Engine for RocksEngine {
         options.set_wait(true);
         let handles = Cf::ALL.map(|cf| self.handle(cf));
         self.db.flush_cfs_opt(&handles, &options).map_err(|error| write_error("flush", error))?;
-        self.superseded.store(0, Ordering::Relaxed);
+        self.overwritten_skipped.store(0, Ordering::Relaxed);
         Ok(())
     }
 
@@ -491,7 +502,8 @@ impl Engine for RocksEngine {
         self.check_writable()?;
         let mut options = CompactOptions::default();
         options.set_exclusive_manual_compaction(false);
-        // The lowest level too, where the garbage is; what this compaction has just put there once only.
+        // Include the bottommost level, where the garbage is, but do not rewrite files that this
+        // compaction has just produced.
         options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
         let bound = |key: &[u8]| (!key.is_empty()).then(|| key.to_vec());
         self.db.compact_range_cf_opt(self.handle(cf), bound(start), bound(end), &options);
@@ -513,20 +525,20 @@ impl Engine for RocksEngine {
     fn snapshot(self: Arc<Self>) -> Result<Box<dyn EngineSnapshot>> {
         let iters = Cf::ALL.map(|cf| {
             let iter = RocksIter::open(&self.db, (cf, self.handle(cf)), &[], &[], false);
-            // SAFETY: the iterator borrows the database, which is boxed in the engine, which the snapshot owns a
-            // share of and drops after its iterators.
+            // SAFETY: the iterator borrows the database, which is boxed in the engine. The snapshot
+            // holds an `Arc` of the engine and drops it after the iterators.
             (cf, unsafe { std::mem::transmute::<RocksIter<'_>, RocksIter<'static>>(iter) })
         });
         Ok(Box::new(RocksSnapshot { iters, _engine: self }))
     }
 
-    fn stage(&self, cf: Cf) -> Result<Box<dyn Stage>> {
-        let (table, copies) = (self.begin_stage(cf)?, Arc::clone(&self.copies));
-        Ok(Box::new(CopiedStage { table, cf, copy: WriteBatch::default(), bytes: 0, copies }))
+    fn create_sst(&self, cf: Cf) -> Result<Box<dyn SstWriter>> {
+        let (table, small_ssts) = (self.new_sst_writer(cf)?, Arc::clone(&self.small_ssts));
+        Ok(Box::new(BatchingSstWriter { table, cf, batch: WriteBatch::default(), bytes: 0, small_ssts }))
     }
 
-    fn staged(&self) -> Result<Vec<String>> {
-        let dir = self.path.join(STAGED);
+    fn staged_ssts(&self) -> Result<Vec<String>> {
+        let dir = self.path.join(STAGING_DIR);
         let entries = match std::fs::read_dir(&dir) {
             Ok(entries) => entries,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -536,7 +548,7 @@ impl Engine for RocksEngine {
         for entry in entries {
             let entry = entry.map_err(|error| staging_error(&dir, &error))?;
             let name = entry.file_name().to_string_lossy().into_owned();
-            names.extend(name.strip_suffix(FINISHED).map(str::to_owned));
+            names.extend(name.strip_suffix(FINISHED_SUFFIX).map(str::to_owned));
         }
         names.sort_unstable();
         Ok(names)
@@ -544,26 +556,28 @@ impl Engine for RocksEngine {
 
     fn ingest(&self, cf: Cf, names: &[String]) -> Result<()> {
         self.check_writable()?;
-        let copy = |name: &String| self.copies.lock().get(name).map(|copy| copy.ops.clone());
-        if let Some(copies) = names.iter().map(copy).collect::<Option<Vec<_>>>() {
-            return self.write(&WriteBatch { ops: copies.concat() });
+        let copy = |name: &String| self.small_ssts.lock().get(name).map(|copy| copy.ops.clone());
+        if let Some(batches) = names.iter().map(copy).collect::<Option<Vec<_>>>() {
+            return self.write(&WriteBatch { ops: batches.concat() });
         }
         if cf == Cf::Local {
-            // It says that the other families are there.
+            // The `local` entries assert that the other column families' data exists, so make that
+            // data durable first.
             self.flush()?;
         }
-        let dir = self.path.join(STAGED);
+        let dir = self.path.join(STAGING_DIR);
         let mut links = Vec::with_capacity(names.len());
         for name in names {
-            // RocksDB takes the link and leaves the table.
-            let link = dir.join(format!("{name}{LINKED}"));
+            // RocksDB consumes the file it ingests. Pass it a hard link so that the file stays
+            // staged.
+            let link = dir.join(format!("{name}{LINK_SUFFIX}"));
             match std::fs::remove_file(&link) {
                 Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                     return Err(staging_error(&link, &error));
                 }
                 _ => {}
             }
-            let table = dir.join(format!("{name}{FINISHED}"));
+            let table = dir.join(format!("{name}{FINISHED_SUFFIX}"));
             std::fs::hard_link(&table, &link).map_err(|error| staging_error(&table, &error))?;
             links.push(link);
         }
@@ -574,12 +588,12 @@ impl Engine for RocksEngine {
             .map_err(|error| write_error("ingest", error))
     }
 
-    fn load(&self, cf: Cf, entries: &mut Entries<'_>) -> Result<()> {
-        self.write_table(cf, entries)?.map_or(Ok(()), |table| self.load_table(table))
+    fn load(&self, cf: Cf, entries: &mut EntrySource<'_>) -> Result<()> {
+        self.write_bulk_load(cf, entries)?.map_or(Ok(()), |table| self.ingest_bulk_load(table))
     }
 
-    fn prepare_load(&self, name: &[u8], cf: Cf, entries: &mut Entries<'_>) -> Result<()> {
-        if let Some(table) = self.write_table(cf, entries)? {
+    fn prepare_load(&self, name: &[u8], cf: Cf, entries: &mut EntrySource<'_>) -> Result<()> {
+        if let Some(table) = self.write_bulk_load(cf, entries)? {
             self.prepared.lock().insert(name.to_vec(), table);
         }
         Ok(())
@@ -587,33 +601,33 @@ impl Engine for RocksEngine {
 
     fn load_prepared(&self, name: &[u8]) -> Result<bool> {
         let prepared = self.prepared.lock().remove(name);
-        prepared.map_or(Ok(false), |table| self.load_table(table).map(|()| true))
+        prepared.map_or(Ok(false), |table| self.ingest_bulk_load(table).map(|()| true))
     }
 
-    fn forget_prepared(&self, name: &[u8]) {
+    fn discard_prepared(&self, name: &[u8]) {
         let prepared = self.prepared.lock().remove(name);
         drop(prepared);
     }
 
-    fn is_worth_a_load(&self, entries: usize, bytes: usize) -> bool {
-        entries >= LOADED_ENTRIES || bytes >= LOADED_BYTES
+    fn should_bulk_load(&self, entries: usize, bytes: usize) -> bool {
+        entries >= MIN_BULK_LOAD_ENTRIES || bytes >= MIN_BULK_LOAD_BYTES
     }
 
-    fn superseded_passed(&self) -> u64 {
-        self.superseded.load(Ordering::Relaxed)
+    fn overwritten_entries_skipped(&self) -> u64 {
+        self.overwritten_skipped.load(Ordering::Relaxed)
     }
 
-    fn scattered(&self) -> Option<(Cf, Vec<u8>, Vec<u8>)> {
+    fn take_fragmented_span(&self) -> Option<(Cf, Vec<u8>, Vec<u8>)> {
         let mut loaded = self.loaded.lock();
-        let cf = *loaded.iter().find(|(_, loaded)| loaded.tables >= SCATTERED_TABLES)?.0;
+        let cf = *loaded.iter().find(|(_, loaded)| loaded.tables >= MAX_INGESTED_FILES)?.0;
         let (low, mut high) = loaded.remove(&cf)?.bounds?;
         high.push(0);
         Some((cf, low, high))
     }
 
-    fn discard(&self, name: &str) -> Result<()> {
-        self.copies.lock().remove(name);
-        let path = self.path.join(STAGED).join(format!("{name}{FINISHED}"));
+    fn discard_sst(&self, name: &str) -> Result<()> {
+        self.small_ssts.lock().remove(name);
+        let path = self.path.join(STAGING_DIR).join(format!("{name}{FINISHED_SUFFIX}"));
         match std::fs::remove_file(&path) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(staging_error(&path, &error)),
             _ => Ok(()),
@@ -633,12 +647,12 @@ impl Engine for RocksEngine {
         EngineStats {
             memtable_bytes: sum("rocksdb.cur-size-all-mem-tables"),
             table_bytes: sum("rocksdb.live-sst-files-size") + sum("rocksdb.live-blob-file-size"),
-            unmerged_tables: unmerged.into_iter().max().unwrap_or(0),
+            l0_files: unmerged.into_iter().max().unwrap_or(0),
         }
     }
 }
 
-/// Iterators over all families, and the engine that they read.
+/// Iterators over all column families, with a reference that keeps their engine alive.
 struct RocksSnapshot {
     /// In the order of [`Cf::ALL`]. Dropped before the engine.
     iters: [(Cf, RocksIter<'static>); 4],
@@ -648,23 +662,23 @@ struct RocksSnapshot {
 impl EngineSnapshot for RocksSnapshot {
     fn iter(&mut self, cf: Cf) -> &mut (dyn EngineIter + Send) {
         let found = self.iters.iter_mut().find(|(of, _)| *of == cf);
-        &mut found.expect("each family has one").1
+        &mut found.expect("every column family has an iterator").1
     }
 }
 
-/// Folder, within the database's, of tables to be ingested, and what their names end with: written, durable, about
-/// to be taken.
-const STAGED: &str = "staged";
-const UNFINISHED: &str = ".part";
-const FINISHED: &str = ".sst";
-const LINKED: &str = ".link";
+/// Staging directory for SST files, inside the database directory. The suffixes below mark a file
+/// that is being written, a durable file, and a hard link for ingestion.
+const STAGING_DIR: &str = "staged";
+const UNFINISHED_SUFFIX: &str = ".part";
+const FINISHED_SUFFIX: &str = ".sst";
+const LINK_SUFFIX: &str = ".link";
 
 fn staging_error(path: &Path, error: &std::io::Error) -> Error {
     Error::Io(format!("{}: {error}", path.display()))
 }
 
-/// A table file in the making.
-struct RocksStage {
+/// An SST file that is being written.
+struct RocksSstWriter {
     /// Dropped before the options.
     writer: SstFileWriter<'static>,
     _options: Box<Options>,
@@ -672,7 +686,7 @@ struct RocksStage {
     finished: bool,
 }
 
-impl Stage for RocksStage {
+impl SstWriter for RocksSstWriter {
     fn clear(&mut self, start: &[u8], end: &[u8]) -> Result<()> {
         self.writer.delete_range(start, end).map_err(|error| write_error("stage", error))
     }
@@ -682,75 +696,75 @@ impl Stage for RocksStage {
     }
 
     fn finish(mut self: Box<Self>, name: &str) -> Result<()> {
-        // It syncs the file.
+        // `finish` syncs the file.
         self.writer.finish().map_err(|error| write_error("stage", error))?;
-        let path = self.unfinished.with_file_name(format!("{name}{FINISHED}"));
-        let folder = self.unfinished.parent().expect("it lies in a folder");
+        let path = self.unfinished.with_file_name(format!("{name}{FINISHED_SUFFIX}"));
+        let folder = self.unfinished.parent().expect("staged file has a parent directory");
         std::fs::rename(&self.unfinished, &path).map_err(|error| staging_error(&path, &error))?;
         self.finished = true;
         let sync = |dir: &Path| std::fs::File::open(dir).and_then(|dir| dir.sync_all());
         sync(folder).map_err(|error| staging_error(folder, &error))?;
-        // The folder itself may be new.
+        // The staging directory itself may be new, so sync its parent too.
         folder.parent().map_or(Ok(()), |dir| sync(dir).map_err(|error| staging_error(dir, &error)))
     }
 }
 
-impl Drop for RocksStage {
+impl Drop for RocksSstWriter {
     fn drop(&mut self) {
         if !self.finished {
-            // What stays is removed when the engine opens.
+            // If this fails, the file is removed when the engine is next opened.
             let _ = std::fs::remove_file(&self.unfinished);
         }
     }
 }
 
-/// A table in the making, with a copy of it for as long as it is small.
-struct CopiedStage {
-    table: RocksStage,
+/// An SST writer that also builds an equivalent write batch while the file is small.
+struct BatchingSstWriter {
+    table: RocksSstWriter,
     cf: Cf,
-    copy: WriteBatch,
+    batch: WriteBatch,
     bytes: usize,
-    copies: Copies,
+    small_ssts: SmallSstBatches,
 }
 
-impl Stage for CopiedStage {
+impl SstWriter for BatchingSstWriter {
     fn clear(&mut self, start: &[u8], end: &[u8]) -> Result<()> {
-        // In front, as the table's own entries stay.
+        // Insert at the front, because the deletion must not cover the file's own entries.
         let span =
             WriteOp::DeleteRange { cf: self.cf, start: start.to_vec().into(), end: end.to_vec().into() };
-        self.copy.ops.insert(0, span);
+        self.batch.ops.insert(0, span);
         self.table.clear(start, end)
     }
 
     fn put(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
-        self.bytes += key.len() + value.len() + PER_OPERATION;
-        if self.bytes <= COPIED_BYTES {
-            self.copy.put(self.cf, key.to_vec(), value.to_vec());
+        self.bytes += key.len() + value.len() + OP_OVERHEAD_BYTES;
+        if self.bytes <= MAX_SMALL_SST_BYTES {
+            self.batch.put(self.cf, key.to_vec(), value.to_vec());
         }
         self.table.put(key, value)
     }
 
     fn finish(self: Box<Self>, name: &str) -> Result<()> {
-        self.copies.lock().remove(name);
+        self.small_ssts.lock().remove(name);
         Box::new(self.table).finish(name)?;
-        if self.bytes <= COPIED_BYTES {
-            self.copies.lock().insert(name.to_owned(), self.copy);
+        if self.bytes <= MAX_SMALL_SST_BYTES {
+            self.small_ssts.lock().insert(name.to_owned(), self.batch);
         }
         Ok(())
     }
 }
 
-/// Makes a family's compaction filters.
+/// Creates the compaction filters of a column family.
 struct FilterFactory {
     cf: Cf,
     thresholds: Arc<SharedThresholds>,
 }
 
 impl CompactionFilterFactory for FilterFactory {
-    type Filter = Filter;
+    type Filter = GcFilter;
 
-    fn create(&mut self, _: CompactionFilterContext) -> Filter {
-        Filter { cf: self.cf, thresholds: self.thresholds.filter() }
+    fn create(&mut self, _: CompactionFilterContext) -> GcFilter {
+        GcFilter { cf: self.cf, thresholds: self.thresholds.filter() }
     }
 
     fn name(&self) -> &CStr {
@@ -758,13 +772,13 @@ impl CompactionFilterFactory for FilterFactory {
     }
 }
 
-/// Drops garbage as of one compaction's start.
-struct Filter {
+/// A compaction filter that drops garbage, using the thresholds from the start of the compaction.
+struct GcFilter {
     cf: Cf,
     thresholds: Arc<FilterThresholds>,
 }
 
-impl CompactionFilter for Filter {
+impl CompactionFilter for GcFilter {
     fn filter(&mut self, _level: u32, key: &[u8], value: &[u8]) -> Decision {
         if gc::is_garbage(self.cf, key, value, &self.thresholds) { Decision::Remove } else { Decision::Keep }
     }
@@ -779,17 +793,18 @@ fn db_options(options: &RocksOptions, read_only: bool) -> Options {
     db.create_if_missing(!read_only);
     db.create_missing_column_families(!read_only);
     db.set_atomic_flush(true);
-    // To look at a damaged store it must open: reads still check what they read.
+    // A corrupt store must still open for inspection. Reads verify checksums regardless.
     db.set_paranoid_checks(!read_only);
     db.set_max_background_jobs(options.background_jobs);
-    // A table stays open, so that a read finds it without a look into the table cache.
+    // Keep all files open so that reads bypass the table cache.
     db.set_max_open_files(-1);
     db.set_stats_dump_period_sec(0);
     db.set_stats_persist_period_sec(0);
     db.set_manifest_preallocation_size(64 << 10);
     db.set_max_manifest_file_size(16 << 20);
     db.set_bytes_per_sync(1 << 20);
-    // Else who has read them last frees memtables and removes tables, which may be the log's driver.
+    // Otherwise the last reader frees memtables and deletes obsolete files, and that reader may be
+    // the Raft driver.
     db.set_avoid_unnecessary_blocking_io(true);
     db.set_keep_log_file_num(4);
     db.set_max_log_file_size(4 << 20);
@@ -797,7 +812,8 @@ fn db_options(options: &RocksOptions, read_only: bool) -> Options {
     if read_only {
         // Without this RocksDB would start a log file in the directory.
         db.set_info_logger(rocksdb::InfoLogger::new_callback_logger(LogLevel::Error, |level, message| {
-            // Headers, hundreds of lines of options, pass whatever the level, as information.
+            // RocksDB logs hundreds of header lines with its options regardless of the log level.
+            // Drop them.
             if matches!(level, LogLevel::Warn | LogLevel::Error | LogLevel::Fatal) {
                 tracing::warn!("rocksdb: {message}");
             }
@@ -811,22 +827,25 @@ fn family_options(cf: Cf, cache: &Cache, thresholds: &Arc<SharedThresholds>) -> 
     table.set_block_cache(cache);
     table.set_block_size(16 << 10);
     table.set_cache_index_and_filter_blocks(true);
-    // Charged to the cache, but found without a look into it.
+    // Pinned index and filter blocks are charged to the cache but need no cache lookup.
     table.set_unpartitioned_pinning_tier(BlockBasedTablePinningTier::All);
-    // One byte per entry or so buys a point read 7 % (measured).
+    // The hash index costs about 1 byte per entry and makes point reads 7% faster (measured).
     table.set_data_block_index_type(DataBlockIndexType::BinaryAndHash);
     table.set_data_block_hash_ratio(0.75);
     table.set_optimize_filters_for_memory(true);
     let mut family = Options::default();
     family.set_write_buffer_size(WRITE_BUFFER_BYTES);
     family.set_max_write_buffer_number(WRITE_BUFFERS);
-    // Flushes come from the store, many keys or bytes at a time: they must never wait long. Each table that waits to be
-    // merged costs reads of `data` a look at its filter; the others are read seldom, and most of `lock` has gone before.
+    // The store flushes in large batches, and flushes must not stall. Each level-0 file costs reads
+    // of `data` a filter probe, so compact it early. The other column families are rarely read, and
+    // most `lock` entries are deleted before compaction.
     family.set_level_zero_file_num_compaction_trigger(if cf == Cf::Data { 4 } else { 12 });
-    // RocksDB slows all writers down, and they are one: the log's driver. The store holds back those who write in bulk long before.
+    // A RocksDB write stall blocks the only writer, the Raft driver. The store throttles bulk
+    // writers long before these limits.
     family.set_level_zero_slowdown_writes_trigger(64);
     family.set_level_zero_stop_writes_trigger(96);
-    // What is written in one place makes tables there anew, and not all others. The levels below have larger ones.
+    // Small files limit how much a localized write causes to be rewritten. Lower levels use larger
+    // files.
     family.set_target_file_size_base(16 << 20);
     family.set_target_file_size_multiplier(2);
     family.set_max_bytes_for_level_base(256 << 20);
@@ -836,8 +855,8 @@ fn family_options(cf: Cf, cache: &Cache, thresholds: &Arc<SharedThresholds>) -> 
         Cf::Data => {
             table.set_bloom_filter(10.0, false);
             family.set_arena_block_size(256 << 10);
-            // Half a MiB of bloom filter, enough for the keys of one flush: spares most reads of
-            // flushed and of absent keys the search of the memtable.
+            // A 512 KiB Bloom filter, enough for the keys of one flush, lets most reads of flushed
+            // or absent keys skip the memtable.
             family.set_memtable_whole_key_filtering(true);
             family.set_memtable_prefix_bloom_ratio(0.000_5);
             family.add_compact_on_deletion_collector_factory(1 << 10, 1 << 9, 0.5);
@@ -851,9 +870,10 @@ fn family_options(cf: Cf, cache: &Cache, thresholds: &Arc<SharedThresholds>) -> 
             table.set_bloom_filter(10.0, false);
             family.set_arena_block_size(64 << 10);
             family.add_compact_on_deletion_collector_factory(128, 64, 0.5);
-            // Such a file goes when the last of its intents has. They all go, so none is worth moving.
+            // A blob file is deleted with its last intent. All intents are eventually resolved, so
+            // blob garbage collection is unnecessary.
             family.set_enable_blob_files(true);
-            family.set_min_blob_size(APART_BYTES);
+            family.set_min_blob_size(MIN_BLOB_BYTES);
             family.set_blob_compression_type(DBCompressionType::Lz4);
             family.set_blob_cache(cache);
             family.set_periodic_compaction_seconds(24 * 3600);
@@ -871,8 +891,7 @@ fn family_options(cf: Cf, cache: &Cache, thresholds: &Arc<SharedThresholds>) -> 
     family
 }
 
-/// Refuses a store with families that this binary does not know, before RocksDB does so in its
-/// own words.
+/// Rejects a store with unknown column families, with a clearer message than RocksDB's.
 fn check_families(path: &Path) -> Result<()> {
     if !path.join("CURRENT").is_file() {
         return Ok(());
@@ -889,7 +908,7 @@ fn check_families(path: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Refuses a directory that a running node has open.
+/// Fails if a running node has the directory open.
 fn check_unlocked(path: &Path) -> Result<()> {
     let Ok(file) = std::fs::File::open(path.join("LOCK")) else { return Ok(()) };
     // SAFETY: zero is a valid value for every field of this plain C struct.
@@ -897,8 +916,8 @@ fn check_unlocked(path: &Path) -> Result<()> {
     lock.l_type = libc::F_WRLCK as _;
     lock.l_whence = libc::SEEK_SET as _;
     // SAFETY: the descriptor is open and `lock` outlives the call, which only fills it in.
-    let asked = unsafe { libc::fcntl(std::os::fd::AsRawFd::as_raw_fd(&file), libc::F_GETLK, &mut lock) };
-    if asked == 0 && i32::from(lock.l_type) != libc::F_UNLCK {
+    let status = unsafe { libc::fcntl(std::os::fd::AsRawFd::as_raw_fd(&file), libc::F_GETLK, &mut lock) };
+    if status == 0 && i32::from(lock.l_type) != libc::F_UNLCK {
         return Err(in_use(path));
     }
     Ok(())
@@ -917,7 +936,8 @@ fn open_error(path: &Path, error: rocksdb::Error) -> Error {
     }
 }
 
-/// The error of a read, with family and key. RocksDB's messages begin with their kind.
+/// Builds a read error that names the column family and key. RocksDB's messages start with the
+/// error kind.
 pub(super) fn read_error(cf: Cf, key: Option<&[u8]>, message: &str) -> Error {
     let key = key.map(|key| format!(" at key {}", escape(key))).unwrap_or_default();
     let text = format!("family {}{key}: {message}", cf.name());

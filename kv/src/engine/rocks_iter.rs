@@ -1,6 +1,7 @@
-//! Iterators over a family of RocksDB.
+//! The iterator over a RocksDB column family.
 //!
-//! Entries are handed over in pages (`rocks_iter.cc`): to pass one mostly costs a step of a pointer.
+//! The C++ side (`rocks_iter.cc`) returns entries in pages, so advancing usually just increments a
+//! pointer.
 
 use std::ffi::{CStr, c_char};
 use std::marker::PhantomData;
@@ -15,7 +16,7 @@ use super::rocks::read_error;
 use super::{Cf, EngineIter};
 use crate::Result;
 
-/// `cairn_iterator`
+/// The opaque C type `cairn_iterator`.
 #[repr(C)]
 struct Raw {
     _private: [u8; 0],
@@ -29,7 +30,7 @@ struct Entry {
     value_len: usize,
 }
 
-/// Entries that follow one another. They stay where they are until the iterator is asked for others.
+/// Consecutive entries. They remain valid until the next page is requested.
 #[repr(C)]
 struct Page {
     entries: *const Entry,
@@ -51,27 +52,28 @@ unsafe extern "C" {
     fn cairn_iterator_last(iterator: *mut Raw) -> Page;
     fn cairn_iterator_seek(iterator: *mut Raw, key: *const u8, key_len: usize) -> Page;
     fn cairn_iterator_seek_for_prev(iterator: *mut Raw, key: *const u8, key_len: usize) -> Page;
-    fn cairn_iterator_next(iterator: *mut Raw, reads_apart: bool) -> Page;
+    fn cairn_iterator_next(iterator: *mut Raw, read_blobs: bool) -> Page;
     fn cairn_iterator_prev(iterator: *mut Raw, key: *const u8, key_len: usize) -> Page;
     fn cairn_iterator_error(iterator: *const Raw) -> *mut c_char;
 }
 
-/// An iterator over `[lower, upper)` as of its creation.
+/// An iterator over `[lower, upper)` that sees the state at its creation.
 pub(super) struct RocksIter<'a> {
     cf: Cf,
     raw: NonNull<Raw>,
-    /// What is left of the present page; the first of it is the present entry.
+    /// The remainder of the current page, starting with the current entry.
     page: Page,
-    /// Counts the superseded versions that it passes in memory.
-    superseded: Option<&'a AtomicU64>,
+    /// Counter for the overwritten memtable entries that this iterator skips.
+    skip_counter: Option<&'a AtomicU64>,
     db: PhantomData<&'a DB>,
 }
 
-// SAFETY: nothing in it belongs to a thread, and a shared one is only looked at.
+// SAFETY: the iterator has no thread-local state, and shared references only read it.
 unsafe impl Send for RocksIter<'_> {}
 
 impl<'a> RocksIter<'a> {
-    /// An empty `upper` is no bound. Blocks that have to be read stay in the cache if it is to `fill_cache`.
+    /// Opens an iterator. An empty `upper` means unbounded. If `fill_cache` is set, blocks read
+    /// from disk are added to the block cache.
     pub(super) fn open(
         db: &'a DB,
         (cf, family): (Cf, &'a ColumnFamily),
@@ -95,24 +97,25 @@ impl<'a> RocksIter<'a> {
             cf,
             raw,
             page: Page { entries: ptr::null(), count: 0 },
-            superseded: None,
+            skip_counter: None,
             db: PhantomData,
         }
     }
 
-    /// The superseded versions that it passes in memory are added to `count` in the end.
-    pub(super) fn counting(mut self, count: &'a AtomicU64) -> RocksIter<'a> {
-        self.superseded = Some(count);
+    /// Makes the iterator add the number of overwritten memtable entries it skipped to `count` when
+    /// it is dropped.
+    pub(super) fn with_skip_counter(mut self, count: &'a AtomicU64) -> RocksIter<'a> {
+        self.skip_counter = Some(count);
         self
     }
 
-    /// Moves on. A value that lies apart from its key is empty unless it `reads_apart`.
+    /// Advances to the next entry. Values in blob files appear empty unless `read_blobs` is set.
     #[inline]
-    fn advance(&mut self, reads_apart: bool) {
+    fn advance(&mut self, read_blobs: bool) {
         match self.page.count {
             0 => {}
-            // SAFETY: the iterator is open, and the page before is forgotten.
-            1 => self.page = unsafe { cairn_iterator_next(self.raw.as_ptr(), reads_apart) },
+            // SAFETY: the iterator is open, and the previous page is not used again.
+            1 => self.page = unsafe { cairn_iterator_next(self.raw.as_ptr(), read_blobs) },
             count => {
                 // SAFETY: the page has another entry.
                 let entries = unsafe { self.page.entries.add(1) };
@@ -124,15 +127,15 @@ impl<'a> RocksIter<'a> {
 
 impl Drop for RocksIter<'_> {
     fn drop(&mut self) {
-        // SAFETY: it was opened by `open`, and nobody else has it.
-        let passed = unsafe { cairn_iterator_close(self.raw.as_ptr()) };
-        if let Some(count) = self.superseded.filter(|_| passed > 0) {
-            count.fetch_add(passed as u64, Ordering::Relaxed);
+        // SAFETY: the iterator was created by `open` and is exclusively owned.
+        let skipped = unsafe { cairn_iterator_close(self.raw.as_ptr()) };
+        if let Some(count) = self.skip_counter.filter(|_| skipped > 0) {
+            count.fetch_add(skipped as u64, Ordering::Relaxed);
         }
     }
 }
 
-// SAFETY of all calls: the iterator is open, and a page is forgotten when the next one is asked for.
+// SAFETY (all calls): the iterator is open, and a page is not used after the next one is requested.
 impl EngineIter for RocksIter<'_> {
     fn seek(&mut self, key: &[u8]) {
         self.page = unsafe { cairn_iterator_seek(self.raw.as_ptr(), key.as_ptr(), key.len()) };
@@ -161,7 +164,7 @@ impl EngineIter for RocksIter<'_> {
 
     fn prev(&mut self) {
         if self.valid() {
-            // The key is copied before the page goes.
+            // The C++ side copies the key before it invalidates the page.
             let (key, key_len) = (self.key().as_ptr(), self.key().len());
             self.page = unsafe { cairn_iterator_prev(self.raw.as_ptr(), key, key_len) };
         }
@@ -176,7 +179,8 @@ impl EngineIter for RocksIter<'_> {
         if self.page.count == 0 {
             return None;
         }
-        // SAFETY: the page has an entry, whose key and value stay where they are as long as the page does.
+        // SAFETY: the page has an entry, and its key and value are valid for as long as the page
+        // is.
         unsafe {
             let entry = &*self.page.entries;
             let key = slice::from_raw_parts(entry.key, entry.key_len);
@@ -196,7 +200,7 @@ impl EngineIter for RocksIter<'_> {
         if self.valid() {
             return Ok(());
         }
-        // SAFETY: the message is ours to free.
+        // SAFETY: we own the message and must free it.
         let message = unsafe {
             let message = cairn_iterator_error(self.raw.as_ptr());
             if message.is_null() {

@@ -1,15 +1,19 @@
-//! Blocks: intents of one transaction on many keys, in one entry of `lock`.
+//! Intent blocks: one transaction's intents on many keys, packed into a single `lock` entry.
 //!
-//! Whoever changes thousands of rows at once would lay as many intents, each with a key, a transaction and timestamps of its own:
-//! more than most rows have themselves. In a block all of that stands once. It lies at its first key, is laid by one write, and
-//! resolution takes it apart into versions of its keys. What holds of intents holds of each key in it; but who wants to know
-//! whether a key is locked has to look for blocks that begin before it, too.
+//! An ordinary intent repeats the anchor key, transaction id and timestamps, which together are
+//! larger than most rows. For bulk writes, a block stores them once. It is stored under its first
+//! key with one write, and intent resolution expands it into one version per key. Each key in a
+//! block behaves like an ordinary intent, but a lock check must also consider blocks that start
+//! before the key.
 //!
-//! - The keys of a block ascend and begin with the same [`COMMON`] bytes, so whoever looks for those over a key begins there.
-//! - Blocks of one transaction do not overlap. A key in a block may have an intent of its own beside, with other sequence
-//!   numbers: both are resolved by the same command.
-//! - A block lies in one range. What splits the range splits the block ([`crate::effects::Applier::split_blocks`]), and is told by the
-//!   leaseholder where that begins.
+//! Invariants:
+//! - The keys of a block are in ascending order and share their first [`COMMON_PREFIX_LEN`] bytes.
+//!   A search for the blocks that cover a key can start at that prefix.
+//! - Blocks of one transaction do not overlap. A key in a block may also have a separate intent
+//!   with other sequence numbers. The same command resolves both.
+//! - A block lies within one range. A range split divides the block
+//!   ([`crate::effects::Applier::split_blocks`]), and the leaseholder supplies the key from which
+//!   to search for it.
 
 use std::ops::Range;
 
@@ -23,59 +27,60 @@ use crate::effects::RawWrite;
 use crate::engine::Engine;
 use crate::{Error, Result};
 
-/// Bytes that all keys of a block have in common.
-pub const COMMON: usize = 5;
+/// Length of the prefix that all keys of a block share.
+pub const COMMON_PREFIX_LEN: usize = 5;
 
-/// A block takes no more keys or bytes: looking for one key reads all of it.
-const MOST_KEYS: usize = 512;
-const MOST_BYTES: usize = 16 << 10;
+/// Size limits for a block. They are low because looking up one key reads the whole block.
+const MAX_KEYS: usize = 512;
+const MAX_BYTES: usize = 16 << 10;
 
-/// Keys and values that one command has in blocks: others' commits wait until the log has it, and gain more by a short wait than the
-/// writer loses by many syncs. Larger ones have intents of their own.
-const COMMAND_BYTES: usize = 256 << 10;
+/// Maximum size of the rows that one command writes in blocks. Other commits wait while the command
+/// is written to the log, and a short wait helps them more than the extra syncs cost the writer.
+/// Larger rows get separate intents.
+const MAX_COMMAND_BYTES: usize = 256 << 10;
 
-/// Bytes counted for a key in a block beside itself and its value.
-const PER_KEY: usize = 10;
+/// Overhead counted for each row in a block.
+const ROW_OVERHEAD_BYTES: usize = 10;
 
-/// A key with its new value; none: it is deleted.
+/// A key and its new value. `None` is a deletion.
 pub type Row = (Bytes, Option<Bytes>);
 
-/// What a block has instead of a single key's values.
+/// The rows of an intent block.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Block {
-    /// Sequence number of its writes.
+    /// Sequence number of all writes in the block.
     #[prost(uint32, tag = "1")]
     pub seq: u32,
-    /// Its last key.
+    /// The block's last key.
     #[prost(bytes = "bytes", tag = "2")]
     pub last: Bytes,
-    /// Its keys with their values, end to end: length of the key, length of the value plus one (zero: a deletion), both as
-    /// variable integers; key; value.
+    /// Concatenated rows. Each has the key length (varint), the value length plus one (varint, zero
+    /// for a deletion), the key and the value.
     #[prost(bytes = "bytes", tag = "3")]
     pub entries: Bytes,
 }
 
 impl Block {
-    /// Its keys with their values; they share its memory.
+    /// Iterates over the rows without copying them.
     pub fn rows(&self) -> Rows {
-        Rows { entries: self.entries.clone(), at: 0 }
+        Rows { entries: self.entries.clone(), offset: 0 }
     }
 }
 
-/// Goes through the rows of a block.
+/// An iterator over the rows of a block.
 pub struct Rows {
     entries: Bytes,
-    at: usize,
+    offset: usize,
 }
 
-/// Where a row of a block has its key and its value in the entries.
-pub type Place = (Range<usize>, Option<Range<usize>>);
+/// Byte ranges of a row's key and value within [`Block::entries`].
+pub type RowOffsets = (Range<usize>, Option<Range<usize>>);
 
 impl Rows {
-    /// The place of the next row.
+    /// Advances to the next row and returns its offsets.
     #[inline]
-    pub fn next_place(&mut self) -> Option<Result<Place>> {
-        let mut rest = &self.entries[self.at..];
+    pub fn next_offsets(&mut self) -> Option<Result<RowOffsets>> {
+        let mut rest = &self.entries[self.offset..];
         if rest.is_empty() {
             return None;
         }
@@ -84,12 +89,12 @@ impl Rows {
         let Some((key, value)) = lengths.ok().filter(|(key, value)| {
             key.checked_add(value.saturating_sub(1)).is_some_and(|bytes| bytes <= rest.len())
         }) else {
-            self.at = self.entries.len();
-            return Some(Err(Error::Corruption("lock: a block ends within an entry".into())));
+            self.offset = self.entries.len();
+            return Some(Err(Error::Corruption("lock: truncated entry in intent block".into())));
         };
         let start = self.entries.len() - rest.len();
         let end = start + key + value.saturating_sub(1);
-        self.at = end;
+        self.offset = end;
         Some(Ok((start..start + key, (value > 0).then_some(start + key..end))))
     }
 }
@@ -98,47 +103,48 @@ impl Iterator for Rows {
     type Item = Result<Row>;
 
     fn next(&mut self) -> Option<Result<Row>> {
-        let place = self.next_place()?;
-        let row =
-            |(key, value): Place| (self.entries.slice(key), value.map(|value| self.entries.slice(value)));
-        Some(place.map(row))
+        let offsets = self.next_offsets()?;
+        let row = |(key, value): RowOffsets| {
+            (self.entries.slice(key), value.map(|value| self.entries.slice(value)))
+        };
+        Some(offsets.map(row))
     }
 }
 
-/// How many of these rows, from the first on, one command can have in blocks. Zero: the first one needs an intent of its own.
-pub fn fitting(rows: &[Row]) -> usize {
-    let Some(common) = rows.first().and_then(|(key, _)| key.get(..COMMON)) else { return 0 };
+/// Returns how many leading rows one command can write in blocks. Zero means that the first row
+/// needs a separate intent.
+pub fn count_packable(rows: &[Row]) -> usize {
+    let Some(common) = rows.first().and_then(|(key, _)| key.get(..COMMON_PREFIX_LEN)) else { return 0 };
     let mut bytes = 0;
     let fits = rows.iter().take_while(|(key, value)| {
         bytes += row_bytes(key, value.as_ref());
-        bytes <= COMMAND_BYTES && key.starts_with(common)
+        bytes <= MAX_COMMAND_BYTES && key.starts_with(common)
     });
     fits.count()
 }
 
 fn row_bytes(key: &Bytes, value: Option<&Bytes>) -> usize {
-    key.len() + value.map_or(0, Bytes::len) + PER_KEY
+    key.len() + value.map_or(0, Bytes::len) + ROW_OVERHEAD_BYTES
 }
 
-/// A block to be: its first key, and the rest.
-pub struct Packed {
-    /// Its first key.
+/// A newly built block that has not been written yet.
+pub struct PackedBlock {
+    /// The block's first key.
     pub first: Bytes,
-    /// What it has.
     pub block: Block,
-    /// How many keys.
+    /// Number of keys in the block.
     pub keys: usize,
 }
 
-/// Puts rows, ascending, that [`fitting`] allows into blocks.
-pub fn pack(rows: &[Row], seq: SeqNum) -> Vec<Packed> {
+/// Packs sorted rows into blocks. The rows must be within the count returned by [`count_packable`].
+pub fn pack(rows: &[Row], seq: SeqNum) -> Vec<PackedBlock> {
     let (mut blocks, mut rest) = (Vec::new(), rows);
     while let Some((first, _)) = rest.first() {
-        let mut entries = Vec::with_capacity(MOST_BYTES);
+        let mut entries = Vec::with_capacity(MAX_BYTES);
         let mut keys = 0;
         for (key, value) in rest {
             let more = row_bytes(key, value.as_ref());
-            if keys == MOST_KEYS || keys > 0 && entries.len() + more > MOST_BYTES {
+            if keys == MAX_KEYS || keys > 0 && entries.len() + more > MAX_BYTES {
                 break;
             }
             encode_varint(key.len() as u64, &mut entries);
@@ -149,13 +155,14 @@ pub fn pack(rows: &[Row], seq: SeqNum) -> Vec<Packed> {
         }
         let last = rest[keys - 1].0.clone();
         let block = Block { seq, last, entries: entries.into() };
-        blocks.push(Packed { first: first.clone(), block, keys });
+        blocks.push(PackedBlock { first: first.clone(), block, keys });
         rest = &rest[keys..];
     }
     blocks
 }
 
-/// The last key of a stored block. It shares no memory with that: who keeps those of all blocks would keep the whole transaction.
+/// Returns a copy of a stored block's last key. Sharing the block's buffer would make a caller that
+/// keeps every last key retain the whole transaction in memory.
 pub fn last_key(stored: &[u8], value: &Bytes) -> Result<Bytes> {
     Ok(Bytes::copy_from_slice(&decode_block(stored, value.clone())?.1.last))
 }
@@ -166,7 +173,8 @@ fn decode_block(stored: &[u8], value: Bytes) -> Result<(LockValue, Block)> {
     Ok((lock, block))
 }
 
-/// A stored block as two, the second of which begins with the first key at or behind `at`. `None`: none of it lies there.
+/// Splits a stored block so that the second half starts with the first key at or after `at`.
+/// Returns `None` if the block has no such key.
 pub fn split(stored: &RawWrite, txn_id: &TxnId, at: &[u8]) -> Result<Option<[RawWrite; 2]>> {
     let Some(value) = &stored.value else { return Ok(None) };
     let (lock, block) = decode_block(&stored.key, value.clone())?;
@@ -174,15 +182,15 @@ pub fn split(stored: &RawWrite, txn_id: &TxnId, at: &[u8]) -> Result<Option<[Raw
         return Ok(None);
     }
     let mut rows = block.rows();
-    let (mut cut, mut last) = (0, Bytes::new());
-    let behind = loop {
+    let (mut split_offset, mut last) = (0, Bytes::new());
+    let next_key = loop {
         match rows.next() {
             Some(row) => {
                 let (key, _) = row?;
                 if &key[..] >= at {
                     break key;
                 }
-                (cut, last) = (rows.at, key);
+                (split_offset, last) = (rows.offset, key);
             }
             None => return Err(Error::Corruption("lock: a block lacks its last key".into())),
         }
@@ -192,24 +200,25 @@ pub fn split(stored: &RawWrite, txn_id: &TxnId, at: &[u8]) -> Result<Option<[Raw
         let value = prost::Message::encode_to_vec(&LockValue { block, ..lock.clone() });
         RawWrite { key, value: Some(value.into()) }
     };
-    let right = lock_key(&behind, Strength::Block, txn_id);
+    let right = lock_key(&next_key, Strength::Block, txn_id);
     Ok(Some([
-        half(stored.key.clone(), last, block.entries.slice(..cut)),
-        half(right, block.last.clone(), block.entries.slice(cut..)),
+        half(stored.key.clone(), last, block.entries.slice(..split_offset)),
+        half(right, block.last.clone(), block.entries.slice(split_offset..)),
     ]))
 }
 
-/// The rows of a transaction's block in which `key` would be; the block begins at `first`, or behind it where ranges were split.
-/// Empty: it is resolved.
-pub fn rows_around(
+/// Returns the sequence number and rows of the transaction's block that covers `key`. The block
+/// starts at `first`, or later if a range split divided it. Returns no rows if it has been
+/// resolved.
+pub fn read_covering_block(
     engine: &dyn Engine,
     txn_id: &TxnId,
     first: &[u8],
     key: &[u8],
 ) -> Result<(SeqNum, Vec<Row>)> {
     let mut found = (0, Vec::new());
-    let behind = [key, &[0]].concat();
-    for_each_lock(engine, first, &behind, &mut |_, strength, holder, stored, value| {
+    let next_key = [key, &[0]].concat();
+    for_each_lock(engine, first, &next_key, &mut |_, strength, holder, stored, value| {
         if strength != Strength::Block || holder != *txn_id {
             return Ok(true);
         }
@@ -223,8 +232,13 @@ pub fn rows_around(
     Ok(found)
 }
 
-/// The last key of a transaction's blocks that begin in `[start, end)`.
-pub fn reach(engine: &dyn Engine, txn_id: &TxnId, start: &[u8], end: &[u8]) -> Result<Option<Bytes>> {
+/// Returns the last key of the transaction's blocks that start in `[start, end)`.
+pub fn last_covered_key(
+    engine: &dyn Engine,
+    txn_id: &TxnId,
+    start: &[u8],
+    end: &[u8],
+) -> Result<Option<Bytes>> {
     let mut last = None;
     for_each_lock(engine, start, end, &mut |_, strength, holder, stored, value| {
         if strength == Strength::Block && holder == *txn_id {
@@ -235,15 +249,15 @@ pub fn reach(engine: &dyn Engine, txn_id: &TxnId, start: &[u8], end: &[u8]) -> R
     Ok(last)
 }
 
-/// Whether a key in `[start, end)` is locked, by whatever transaction. Where more than `most` locks of other keys have to be
-/// passed to find out, the answer is yes.
-pub fn is_locked(engine: &dyn Engine, start: &[u8], end: &[u8], most: usize) -> Result<bool> {
-    let (mut passed, mut is_locked) = (0, false);
-    // No block begins before and goes beyond a start that is shorter.
-    let from = start.get(..COMMON).unwrap_or(start);
+/// Returns whether any transaction has a lock in `[start, end)`. Conservatively returns true if
+/// finding out would mean skipping more than `max_skipped` locks on other keys.
+pub fn is_locked(engine: &dyn Engine, start: &[u8], end: &[u8], max_skipped: usize) -> Result<bool> {
+    let (mut skipped, mut is_locked) = (0, false);
+    // If `start` is shorter than the common prefix, no block can straddle it.
+    let from = start.get(..COMMON_PREFIX_LEN).unwrap_or(start);
     for_each_lock(engine, from, end, &mut |key, strength, _, stored, value| {
-        is_locked = key >= start || passed >= most;
-        passed += 1;
+        is_locked = key >= start || skipped >= max_skipped;
+        skipped += 1;
         if !is_locked && strength == Strength::Block {
             let (_, block) = decode_block(stored, Bytes::copy_from_slice(value))?;
             if &block.last[..] >= start {
@@ -260,7 +274,8 @@ pub fn is_locked(engine: &dyn Engine, start: &[u8], end: &[u8], most: usize) -> 
     Ok(is_locked)
 }
 
-/// Calls `visit` with each key that is locked in a span, by whatever transaction; no block may begin before the span and reach into it.
+/// Calls `visit` with every locked key in a span, for all transactions. No block may straddle
+/// `start`.
 pub fn for_each_locked(
     engine: &dyn Engine,
     start: &[u8],
@@ -280,7 +295,7 @@ pub fn for_each_locked(
     })
 }
 
-/// The values of a lock by key, for people who look into a store.
+/// Expands a lock into its provisional values by key, for debugging tools.
 pub fn values(key: &[u8], lock: LockValue) -> Result<Vec<(Bytes, Vec<ProvisionalValue>)>> {
     let Some(block) = lock.block else { return Ok(vec![(Bytes::copy_from_slice(key), lock.values)]) };
     let value =
@@ -297,17 +312,17 @@ mod tests {
     }
 
     #[test]
-    fn rows_come_back_whole_and_in_halves() {
+    fn pack_and_split_round_trip() {
         let rows: Vec<Row> =
             (0..1200).map(|n| row(n * 2, [None, Some(""), Some("value")][n as usize % 3])).collect();
-        assert_eq!(fitting(&rows), 1200);
+        assert_eq!(count_packable(&rows), 1200);
         let packed = pack(&rows, 7);
         assert_eq!(packed.len(), 3, "some hundred rows a block");
         let all = packed.iter().flat_map(|packed| packed.block.rows()).collect::<Result<Vec<Row>>>();
         assert_eq!(all.expect("well-formed"), rows);
         let id = [3; 16];
         for at in [1_u32, 2, 501, 1022] {
-            let Packed { first, block, .. } = &packed[0];
+            let PackedBlock { first, block, .. } = &packed[0];
             let lock = LockValue {
                 format: super::super::BLOCK_FORMAT,
                 block: Some(block.clone()),
@@ -315,7 +330,9 @@ mod tests {
             };
             let value = prost::Message::encode_to_vec(&lock);
             let stored = RawWrite { key: lock_key(first, Strength::Block, &id), value: Some(value.into()) };
-            let halves = split(&stored, &id, &row(at, None).0).expect("well-formed").expect("it goes beyond");
+            let halves = split(&stored, &id, &row(at, None).0)
+                .expect("well-formed")
+                .expect("the block crosses the split key");
             let halves = halves.map(|half| {
                 let (_, block) = decode_block(&half.key, half.value.expect("a value")).expect("well-formed");
                 let rows = block.rows().collect::<Result<Vec<Row>>>().expect("well-formed");
@@ -329,9 +346,9 @@ mod tests {
         }
     }
 
-    /// A new leaseholder keeps that of each block which is left.
+    /// A new leaseholder keeps the last key of every unresolved block.
     #[test]
-    fn the_last_key_does_not_keep_its_block_in_memory() {
+    fn last_key_does_not_retain_block() {
         let block = Some(pack(&[row(1, Some("value")), row(2, Some("value"))], 1).remove(0).block);
         let lock = LockValue { format: super::super::BLOCK_FORMAT, block, ..LockValue::default() };
         let value = Bytes::from(prost::Message::encode_to_vec(&lock));
@@ -341,17 +358,17 @@ mod tests {
     }
 
     #[test]
-    fn short_and_large_rows_and_other_tables_are_apart() {
+    fn packing_stops_at_prefix_or_size_limit() {
         let other = (Bytes::from_static(b"tabletop"), None);
         let next = (Bytes::from_static(b"tablf"), None);
-        assert_eq!(fitting(&[row(1, None), other.clone(), next.clone()]), 2);
-        assert_eq!(fitting(&[(Bytes::from_static(b"tabl"), None), other.clone()]), 0);
-        assert_eq!(fitting(&[(other.0, Some(vec![0_u8; COMMAND_BYTES].into())), next]), 0);
-        assert_eq!(fitting(&[]), 0);
+        assert_eq!(count_packable(&[row(1, None), other.clone(), next.clone()]), 2);
+        assert_eq!(count_packable(&[(Bytes::from_static(b"tabl"), None), other.clone()]), 0);
+        assert_eq!(count_packable(&[(other.0, Some(vec![0_u8; MAX_COMMAND_BYTES].into())), next]), 0);
+        assert_eq!(count_packable(&[]), 0);
     }
 
     #[test]
-    fn a_torn_block_is_an_error() {
+    fn truncated_block_is_an_error() {
         let mut block = pack(&[row(1, Some("value")), row(2, Some("value"))], 1).remove(0).block;
         block.entries = block.entries.slice(..block.entries.len() - 1);
         let rows: Vec<_> = block.rows().collect();

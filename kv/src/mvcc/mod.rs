@@ -1,18 +1,20 @@
-//! Reads at a timestamp over `lock`, `data` and `history`; the replicated locks' format.
+//! MVCC reads over the `lock`, `data` and `history` column families, and the format of replicated
+//! locks.
 //!
-//! A read at now is a look into `data`, which holds each key's newest version; `history` is
-//! consulted only
+//! `data` holds each key's newest version, so a current read needs one lookup. `history` is
+//! consulted in only two cases:
 //!
-//! - for a key whose newest version is newer than the read, and
-//! - below the tombstone threshold, where a deletion may have gone from `data` while reads below
-//!   it still see the value it deleted (R3).
+//! - The key's newest version is above the read timestamp.
+//! - The read is below the tombstone threshold. A tombstone may then have been dropped from `data`
+//!   while the deleted value is still visible to the read (invariant `tombstone-threshold`).
 //!
-//! A version moves only from `data` to `history` and then goes, so a read looks at them in this
-//! order, `lock` before both, and asks *afterwards* what the compaction filters may have dropped
-//! ([`Engine::thresholds`], R4): then it either knows that nothing it should see was
-//! missing, or looks into `history`, or fails. The caller's check against the replicated GC
-//! threshold gives the same answer on every replica; the check here keeps an answer from being
-//! wrong.
+//! A version moves from `data` to `history` and is then dropped, never the other way. A read
+//! therefore looks at `lock`, `data` and `history` in that order, and only *afterwards* checks what
+//! compaction filters may have dropped ([`Engine::thresholds`], invariant `gc-threshold`). It then
+//! either knows that nothing was missing, falls back to `history`, or fails.
+//!
+//! The caller also checks the replicated GC threshold, so that all replicas give the same result.
+//! The check in this module is the one that prevents incorrect results.
 
 use bytes::Bytes;
 
@@ -21,31 +23,31 @@ use crate::version::{self, HEADER_LEN, escape, in_span, physical_end};
 use crate::{Error, Result, Timestamp};
 
 pub mod block;
-mod gaps;
 mod scan;
+mod tombstone_cache;
 mod versions;
 
-pub use gaps::{Gaps, Run};
 pub use scan::{RowVisitor, Scanner};
+pub use tombstone_cache::{TombstoneCache, TombstoneRun};
 pub use versions::{Version, versions};
 
-/// A transaction's identity: random, 16 bytes.
+/// A random 16-byte transaction id.
 pub type TxnId = [u8; 16];
 
-/// Order of writes within a transaction (R13).
+/// Sequence number of a write within its transaction (invariant `write-sequence-numbers`).
 pub type SeqNum = u32;
 
-/// How strongly a replicated lock excludes others.
+/// The strength of a replicated lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Strength {
-    /// FOR KEY SHARE / FOR SHARE: coexists with its like.
+    /// FOR KEY SHARE or FOR SHARE. Compatible with other shared locks.
     Shared = 1,
-    /// FOR UPDATE: excludes all.
+    /// FOR UPDATE. Conflicts with all other locks.
     Exclusive = 2,
-    /// With provisional values.
+    /// A write intent: an exclusive lock with provisional values.
     Intent = 3,
-    /// Intents on many keys, from this one on ([`block`]).
+    /// An intent block: intents on many keys, starting with this one. See [`block`].
     Block = 4,
 }
 
@@ -60,59 +62,57 @@ pub struct ProvisionalValue {
     pub value: Option<Bytes>,
 }
 
-/// The value of an entry of the `lock` family.
+/// The value of an entry in the `lock` column family.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LockValue {
     /// Format version.
     #[prost(uint32, tag = "1")]
     pub format: u32,
-    /// Key that the transaction's record is anchored at.
+    /// Anchor key of the transaction record.
     #[prost(bytes = "bytes", tag = "2")]
     pub anchor: Bytes,
     /// The transaction's start timestamp.
     #[prost(uint64, tag = "3")]
     pub start_ts: u64,
-    /// Timestamp at which the intent was written: it commits at or above it.
+    /// Timestamp at which the intent was written. The transaction commits at or above it.
     #[prost(uint64, tag = "4")]
     pub write_ts: u64,
-    /// Timestamp of the version seen when locking; zero: the key was absent.
+    /// Timestamp of the version that was current when the lock was taken, or zero if the key was
+    /// absent.
     #[prost(uint64, tag = "5")]
     pub seen_ts: u64,
-    /// Provisional values, ascending by sequence number; empty for a mere lock.
+    /// Provisional values in sequence number order. Empty for a lock without an intent.
     #[prost(message, repeated, tag = "6")]
     pub values: Vec<ProvisionalValue>,
-    /// When the intent was written `data` held no version of the key (neither value nor
-    /// tombstone): none can have come since, so resolution need not look.
+    /// True if `data` held neither a value nor a tombstone for the key when the intent was written.
+    /// The intent blocks other writers, so resolution can skip the lookup.
     #[prost(bool, tag = "7")]
     pub fresh: bool,
-    /// Set where the entry has the intents of many keys; what is said above holds of each.
+    /// Set if the entry is an intent block. The other fields then apply to each of its keys.
     #[prost(message, optional, tag = "8")]
     pub block: Option<block::Block>,
 }
 
-/// A replicated lock found by a read.
+/// A decoded entry of the `lock` column family.
 #[derive(Clone, Debug, PartialEq)]
-pub struct FoundLock {
+pub struct ReplicatedLock {
     /// User key.
     pub key: Bytes,
-    /// Strength.
     pub strength: Strength,
-    /// Holder.
     pub txn_id: TxnId,
-    /// Its value.
     pub value: LockValue,
 }
 
-/// Format of lock values, save those of blocks.
+/// Format of lock values other than intent blocks.
 pub const LOCK_FORMAT: u32 = 1;
 
-/// Format of a block's value: the newest that this binary reads.
+/// Format of intent block values. This is the newest format that this binary reads.
 pub const BLOCK_FORMAT: u32 = 2;
 
-/// Bytes behind the user key in a key of `lock`: strength and transaction.
+/// Length of the suffix of a `lock` key: the strength and the transaction id.
 const LOCK_SUFFIX_LEN: usize = 17;
 
-/// Key of a lock in the `lock` family: user key, strength, transaction id.
+/// Builds a `lock` key from the user key, strength and transaction id.
 pub fn lock_key(key: &[u8], strength: Strength, txn_id: &TxnId) -> Bytes {
     let mut out = Vec::with_capacity(key.len() + LOCK_SUFFIX_LEN);
     out.extend_from_slice(key);
@@ -136,7 +136,7 @@ pub fn parse_lock_key(stored: &[u8]) -> Result<(&[u8], Strength, TxnId)> {
     Ok((key, strength, txn_id))
 }
 
-/// Decodes the value of an entry of `lock`; `key` is named by the error.
+/// Decodes a `lock` value. `key` is used only in error messages.
 pub fn decode_lock_value(key: &[u8], value: Bytes) -> Result<LockValue> {
     let value: LockValue = prost::Message::decode(value)
         .map_err(|error| Error::Corruption(format!("lock: bad value of {}: {error}", escape(key))))?;
@@ -147,20 +147,20 @@ pub fn decode_lock_value(key: &[u8], value: Bytes) -> Result<LockValue> {
     }
 }
 
-/// All replicated locks that lie in `[start, end)`, up to `limit`. A point key `k` is `[k, k ++ 0x00)`. A block lies at its
-/// first key.
-pub fn locks(engine: &dyn Engine, start: &[u8], end: &[u8], limit: usize) -> Result<Vec<FoundLock>> {
+/// Returns up to `limit` replicated locks in `[start, end)`. For a single key `k`, pass
+/// `[k, k ++ 0x00)`. An intent block is included only if its first key is in the span.
+pub fn locks(engine: &dyn Engine, start: &[u8], end: &[u8], limit: usize) -> Result<Vec<ReplicatedLock>> {
     let mut found = Vec::new();
     for_each_lock(engine, start, end, &mut |key, strength, txn_id, stored, value| {
         let value = decode_lock_value(stored, Bytes::copy_from_slice(value))?;
-        found.push(FoundLock { key: Bytes::copy_from_slice(key), strength, txn_id, value });
+        found.push(ReplicatedLock { key: Bytes::copy_from_slice(key), strength, txn_id, value });
         Ok(found.len() < limit)
     })?;
     Ok(found)
 }
 
-/// Called with user key, strength, transaction, stored key and stored value of a lock; says
-/// whether to go on.
+/// Receives a lock's user key, strength, transaction id, raw key and raw value. Returns whether to
+/// continue.
 pub(crate) type LockVisitor<'a> = dyn FnMut(&[u8], Strength, TxnId, &[u8], &[u8]) -> Result<bool> + 'a;
 
 /// Calls `visit` with each lock of the span until it returns false.
@@ -182,26 +182,27 @@ pub(crate) fn for_each_lock(
     iter.status()
 }
 
-/// What a point read found.
+/// The result of a point read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Found {
-    /// Timestamp of the version read (a tombstone's too, as far as it is still known); zero when
+pub struct GetResult {
+    /// Timestamp of the version that was read, including a tombstone if it is still known. Zero if
     /// there is none.
     pub ts: Timestamp,
-    /// Whether there is a value (it is in `out`).
+    /// Whether the key has a value. If so, it was copied to `out`.
     pub exists: bool,
     /// Whether the key has a version newer than the read timestamp.
     pub newer: bool,
 }
 
-impl Found {
-    const NOTHING: Found = Found { ts: Timestamp::ZERO, exists: false, newer: false };
+impl GetResult {
+    const NOT_FOUND: GetResult = GetResult { ts: Timestamp::ZERO, exists: false, newer: false };
 }
 
-/// Reads the newest committed version of `key` at or below `ts` into `out`. Looks neither at locks
-/// nor at the replicated GC threshold: the caller has done the first and does the second *after*
-/// (R4).
-pub fn get(engine: &dyn Engine, key: &[u8], ts: Timestamp, out: &mut Vec<u8>) -> Result<Found> {
+/// Reads the newest committed version of `key` at or below `ts` into `out`.
+///
+/// The caller must check for locks before this call, and check the replicated GC threshold *after*
+/// it (invariant `gc-threshold`).
+pub fn get(engine: &dyn Engine, key: &[u8], ts: Timestamp, out: &mut Vec<u8>) -> Result<GetResult> {
     if engine.get(Cf::Data, key, out)? {
         let header = version::header(key, out)?;
         if header.ts <= ts {
@@ -210,7 +211,7 @@ pub fn get(engine: &dyn Engine, key: &[u8], ts: Timestamp, out: &mut Vec<u8>) ->
             } else {
                 out.drain(..HEADER_LEN);
             }
-            return Ok(Found { ts: header.ts, exists: !header.tombstone, newer: false });
+            return Ok(GetResult { ts: header.ts, exists: !header.tombstone, newer: false });
         }
         return get_in_history(engine, key, ts, true, out);
     }
@@ -218,53 +219,56 @@ pub fn get(engine: &dyn Engine, key: &[u8], ts: Timestamp, out: &mut Vec<u8>) ->
         return get_in_history(engine, key, ts, false, out);
     }
     out.clear();
-    Ok(Found::NOTHING)
+    Ok(GetResult::NOT_FOUND)
 }
 
-/// Reads the version of `key` at `ts` from `history`. `newer`: `data` has a newer one.
+/// Reads the version of `key` at `ts` from `history`. `newer` says whether `data` has a newer
+/// version.
 fn get_in_history(
     engine: &dyn Engine,
     key: &[u8],
     ts: Timestamp,
     newer: bool,
     out: &mut Vec<u8>,
-) -> Result<Found> {
+) -> Result<GetResult> {
     let mut iter = engine.iter(Cf::History, key, &crate::encoding::prefix_end(key))?;
     check_gc(engine, ts)?;
     out.clear();
     iter.seek(&version::history_key(key, ts));
-    let mut found = Found { newer, ..Found::NOTHING };
-    if let Some(past) = PastVersion::at(&*iter, key)? {
-        if past.superseded_at > ts {
-            out.extend_from_slice(past.payload);
-            return Ok(Found { ts: past.ts, exists: true, newer: true });
+    let mut found = GetResult { newer, ..GetResult::NOT_FOUND };
+    if let Some(old) = HistoryVersion::at(&*iter, key)? {
+        if old.superseded_at > ts {
+            out.extend_from_slice(old.payload);
+            return Ok(GetResult { ts: old.ts, exists: true, newer: true });
         }
-        found.ts = past.superseded_at; // a tombstone's
+        found.ts = old.superseded_at; // a tombstone's
     }
     if !newer {
-        // It may have been written later, deleted, and forgotten by `data`.
+        // The key may have been written and deleted after `ts`, and its tombstone dropped from
+        // `data`.
         iter.seek(&version::history_key(key, Timestamp::MAX));
-        found.newer = PastVersion::at(&*iter, key)?.is_some_and(|past| past.superseded_at > ts);
+        found.newer = HistoryVersion::at(&*iter, key)?.is_some_and(|old| old.superseded_at > ts);
     }
     Ok(found)
 }
 
-/// Fails when `history` may lack what a read at `ts` needs. Called after its iterator was opened.
+/// Fails if `history` may have lost versions that a read at `read_ts` needs. Must be called after
+/// opening the `history` iterator.
 fn check_gc(engine: &dyn Engine, read_ts: Timestamp) -> Result<()> {
     let threshold = engine.thresholds().gc;
     if read_ts < threshold { Err(Error::BelowGcThreshold { read_ts, threshold }) } else { Ok(()) }
 }
 
 /// A version in `history`.
-struct PastVersion<'a> {
+struct HistoryVersion<'a> {
     ts: Timestamp,
     superseded_at: Timestamp,
     payload: &'a [u8],
 }
 
-impl<'a> PastVersion<'a> {
-    /// The one that `iter` stands at, if it is one of `key`.
-    fn at(iter: &'a (dyn EngineIter + Send + '_), key: &[u8]) -> Result<Option<PastVersion<'a>>> {
+impl<'a> HistoryVersion<'a> {
+    /// Decodes the iterator's current entry, if it is a version of `key`.
+    fn at(iter: &'a (dyn EngineIter + Send + '_), key: &[u8]) -> Result<Option<HistoryVersion<'a>>> {
         if !iter.valid() {
             iter.status()?;
             return Ok(None);
@@ -274,12 +278,12 @@ impl<'a> PastVersion<'a> {
             return Ok(None);
         }
         let header = version::header(found, iter.value())?;
-        Ok(Some(PastVersion { ts, superseded_at: header.ts, payload: &iter.value()[HEADER_LEN..] }))
+        Ok(Some(HistoryVersion { ts, superseded_at: header.ts, payload: &iter.value()[HEADER_LEN..] }))
     }
 }
 
-/// The newest committed version of `key` without its value: timestamp (zero: none in `data`) and
-/// whether it is a value rather than a tombstone.
+/// Returns the timestamp of the newest committed version of `key` (zero if `data` has none), and
+/// true if that version is a value rather than a tombstone.
 pub fn newest(engine: &dyn Engine, key: &[u8]) -> Result<(Timestamp, bool)> {
     let mut out = Vec::new();
     if !engine.get(Cf::Data, key, &mut out)? {
@@ -289,10 +293,11 @@ pub fn newest(engine: &dyn Engine, key: &[u8]) -> Result<(Timestamp, bool)> {
     Ok((header.ts, !header.tombstone))
 }
 
-/// Whether `key` has, or had, a committed version newer than `seen` (a tombstone counts): what
-/// validation asks about a key that was read or locked at `seen`. Unlike [`newest`] it also knows
-/// of a version that was written after `seen` and deleted so long ago that `data` has forgotten
-/// the key. `scratch` is overwritten.
+/// Returns whether `key` has a committed version or tombstone above `seen`. Used to validate a key
+/// that was read or locked at `seen`.
+///
+/// Unlike [`newest`], this also detects a version written after `seen` whose tombstone has since
+/// been dropped from `data`. Overwrites `scratch`.
 pub fn changed_since(
     engine: &dyn Engine,
     key: &[u8],
@@ -303,7 +308,8 @@ pub fn changed_since(
     is_newer(engine, key, newest, seen)
 }
 
-/// [`changed_since`], where what `data` has of the key was just read, in its stored form.
+/// Like [`changed_since`], for a caller that has just read the key's raw `data` entry into
+/// `newest`.
 pub fn is_newer(engine: &dyn Engine, key: &[u8], newest: Option<&[u8]>, seen: Timestamp) -> Result<bool> {
     if let Some(newest) = newest {
         return Ok(version::header(key, newest)?.ts > seen);
@@ -314,13 +320,15 @@ pub fn is_newer(engine: &dyn Engine, key: &[u8], newest: Option<&[u8]>, seen: Ti
     let mut iter = engine.iter(Cf::History, key, &crate::encoding::prefix_end(key))?;
     check_gc(engine, seen)?;
     iter.seek(&version::history_key(key, Timestamp::MAX));
-    let newest = PastVersion::at(&*iter, key)?;
-    Ok(newest.is_some_and(|past| past.superseded_at > seen))
+    let newest = HistoryVersion::at(&*iter, key)?;
+    Ok(newest.is_some_and(|old| old.superseded_at > seen))
 }
 
-/// The first key in `[start, end)` that has a committed version (tombstones count) in
-/// `(after, upto]`: what a refresh looks for. `None`: nothing changed. A tombstone that was itself
-/// superseded, or that deleted nothing and is forgotten, changed no read and does not count.
+/// Returns the first key in `[start, end)` with a committed version or tombstone in
+/// `(after, upto]`, or `None` if nothing changed. Used by read refresh.
+///
+/// A tombstone that deleted nothing and has since been superseded or dropped is not reported. It
+/// cannot have changed any read.
 pub fn changed_in(
     engine: &dyn Engine,
     start: &[u8],
@@ -337,14 +345,14 @@ pub fn changed_in(
         let key = data.key();
         let newest = version::header(key, data.value())?.ts;
         if newest > after {
-            let hit = newest <= upto || {
+            let is_changed = newest <= upto || {
                 let history = match &mut history {
                     Some(history) => history,
                     None => history.insert(open_history(engine, start, end, after)?),
                 };
-                past_change(&mut **history, key, after, upto)?
+                changed_in_history(&mut **history, key, after, upto)?
             };
-            if hit {
+            if is_changed {
                 changed = Some(Bytes::copy_from_slice(key));
                 break;
             }
@@ -353,7 +361,8 @@ pub fn changed_in(
     }
     data.status()?;
     if merge {
-        // Keys that `data` has forgotten: any that changed before the one found?
+        // Check keys whose tombstones were dropped from `data`. One of them may precede the key
+        // found so far.
         let mut history = match history {
             Some(history) => history,
             None => open_history(engine, start, end, after)?,
@@ -366,7 +375,7 @@ pub fn changed_in(
                 break;
             }
             let superseded_at = version::header(key, history.value())?.ts;
-            if key >= start && touches(ts, superseded_at, after, upto) {
+            if key >= start && changes_within(ts, superseded_at, after, upto) {
                 return Ok(Some(Bytes::copy_from_slice(key)));
             }
             history.next();
@@ -388,21 +397,21 @@ fn open_history<'a>(
     Ok(iter)
 }
 
-/// Whether a past version began or ended in `(after, upto]`.
-fn touches(ts: Timestamp, superseded_at: Timestamp, after: Timestamp, upto: Timestamp) -> bool {
+/// Returns whether a version was created or superseded in `(after, upto]`.
+fn changes_within(ts: Timestamp, superseded_at: Timestamp, after: Timestamp, upto: Timestamp) -> bool {
     (ts > after && ts <= upto) || (superseded_at > after && superseded_at <= upto)
 }
 
-/// Whether a past version of `key` began or ended in `(after, upto]`.
-fn past_change(
+/// Returns whether a `history` version of `key` was created or superseded in `(after, upto]`.
+fn changed_in_history(
     history: &mut (dyn EngineIter + Send + '_),
     key: &[u8],
     after: Timestamp,
     upto: Timestamp,
 ) -> Result<bool> {
-    // The newest version at or below `upto` is the only one that can: an older one ends where a
-    // newer one begins, or at a tombstone below it.
+    // Checking the newest version at or below `upto` is enough. An older version ends no later than
+    // this one starts.
     history.seek(&version::history_key(key, upto));
-    let past = PastVersion::at(history, key)?;
-    Ok(past.is_some_and(|past| touches(past.ts, past.superseded_at, after, upto)))
+    let old = HistoryVersion::at(history, key)?;
+    Ok(old.is_some_and(|old| changes_within(old.ts, old.superseded_at, after, upto)))
 }

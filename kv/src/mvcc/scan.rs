@@ -1,18 +1,17 @@
-//! Scans at a timestamp.
+//! MVCC range scans at a timestamp, forward or in reverse.
 
-use super::{Gaps, PastVersion, Run, check_gc};
+use super::{HistoryVersion, TombstoneCache, TombstoneRun, check_gc};
 use crate::engine::{Cf, Engine, EngineIter};
 use crate::version::{self, HEADER_LEN, in_span, physical_end};
 use crate::{Result, Timestamp};
 
-/// Called with key, value and version timestamp of a row; says whether to go on.
+/// Receives a row's key, value and version timestamp. Returns whether to continue.
 pub type RowVisitor<'a> = dyn FnMut(&[u8], &[u8], Timestamp) -> bool + 'a;
 
-/// A scan over committed versions of `[start, end)` at `ts`, merging `data` and `history`.
+/// Scans the committed versions in `[start, end)` that are visible at `ts`.
 ///
-/// As long as `data` holds nothing newer than `ts` it is a plain scan of `data`; `history` is opened
-/// for the first key that has a newer version, and from the start when `ts` lies below the
-/// tombstone threshold.
+/// This is a plain scan of `data` as long as no key has a version above `ts`. `history` is opened
+/// at the first such key, or immediately if `ts` is below the tombstone threshold.
 pub struct Scanner<'a> {
     engine: &'a dyn Engine,
     start: Vec<u8>,
@@ -20,38 +19,39 @@ pub struct Scanner<'a> {
     ts: Timestamp,
     reverse: bool,
     data: Box<dyn EngineIter + Send + 'a>,
-    /// Where single keys are looked up.
+    /// Iterator for point lookups of old versions.
     history: Option<Box<dyn EngineIter + Send + 'a>>,
-    /// Below the tombstone threshold: walks the keys of `history` beside `data`.
-    forgotten: Option<Forgotten<'a>>,
-    /// What is known to be deleted, where that is remembered.
-    gaps: Option<&'a Gaps>,
-    /// The first key is deleted, as is all before it, from the start on.
-    begins_deleted: bool,
-    /// Deleted keys in a row that should be remembered.
-    run: Option<Run>,
+    /// Set below the tombstone threshold, where the keys of `history` are merged with those of
+    /// `data`.
+    history_keys: Option<HistoryKeys<'a>>,
+    tombstone_cache: Option<&'a TombstoneCache>,
+    /// True if the scan's first entry is a tombstone, so that a run can extend back to `start`.
+    starts_with_tombstone: bool,
+    /// A run of tombstones that is worth caching.
+    run: Option<TombstoneRun>,
     skipped: u64,
     scratch: Vec<u8>,
 }
 
-/// The keys of `history`, to find those that `data` has forgotten.
-struct Forgotten<'a> {
+/// Iterates over the user keys in `history`, to find keys whose tombstones were dropped from
+/// `data`.
+struct HistoryKeys<'a> {
     iter: Box<dyn EngineIter + Send + 'a>,
-    /// The user key whose entries `iter` stands at; empty at the end.
+    /// The user key at the iterator's position. Meaningless once `at_end` is set.
     key: Vec<u8>,
     at_end: bool,
 }
 
-/// Which side the next key in order comes from.
-enum Side {
+/// The column family that has the next key.
+enum KeySource {
     Data,
-    Forgotten,
+    History,
     End,
 }
 
 impl<'a> Scanner<'a> {
-    /// Opens the iterators, `data` before `history`. The caller checks the replicated GC threshold
-    /// after.
+    /// Opens the iterators, `data` before `history`. The caller must check the replicated GC
+    /// threshold afterwards.
     pub fn new(
         engine: &'a dyn Engine,
         start: &[u8],
@@ -73,9 +73,9 @@ impl<'a> Scanner<'a> {
             reverse,
             data,
             history: None,
-            forgotten: None,
-            gaps: None,
-            begins_deleted: false,
+            history_keys: None,
+            tombstone_cache: None,
+            starts_with_tombstone: false,
             run: None,
             skipped: 0,
             scratch: Vec::new(),
@@ -87,35 +87,34 @@ impl<'a> Scanner<'a> {
             } else {
                 iter.seek_to_first();
             }
-            let mut forgotten = Forgotten { iter, key: Vec::new(), at_end: false };
-            forgotten.settle(&scanner.start, &scanner.end, reverse)?;
-            scanner.forgotten = Some(forgotten);
+            let mut history_keys = HistoryKeys { iter, key: Vec::new(), at_end: false };
+            history_keys.load_key(&scanner.start, &scanner.end, reverse)?;
+            scanner.history_keys = Some(history_keys);
         }
         Ok(scanner)
     }
 
-    /// Calls `row` with key, value and version timestamp of each visible row in order until it
-    /// returns false or the span ends; returns whether the span ended. May be called again to go
-    /// on behind the last row shown.
+    /// Calls `row` for each visible row in order, until it returns false or the span ends. Returns
+    /// true if the span ended. Calling it again resumes after the last row.
     pub fn for_each(&mut self, row: &mut RowVisitor<'_>) -> Result<bool> {
-        if self.forgotten.is_some() {
+        if self.history_keys.is_some() {
             return self.for_each_merged(row);
         }
-        // The loop of a full scan: nothing but what a visible row needs.
+        // This is the hot loop of a full scan. Keep the path for visible rows minimal.
         while let Some((key, value)) = self.data.entry() {
             let header = version::header(key, value)?;
             let more = if header.ts <= self.ts && !header.tombstone {
                 row(key, &value[HEADER_LEN..], header.ts)
-            } else if let Some(gaps) = self.gaps
+            } else if let Some(cache) = self.tombstone_cache
                 && header.ts <= self.ts
             {
-                let bound = std::mem::take(&mut self.begins_deleted).then_some(&self.start[..]);
-                let (passed, run) = gaps.pass(&mut *self.data, self.ts, self.reverse, bound)?;
-                self.skipped += passed;
+                let bound = std::mem::take(&mut self.starts_with_tombstone).then_some(&self.start[..]);
+                let (visited, run) = cache.skip_tombstones(&mut *self.data, self.ts, self.reverse, bound)?;
+                self.skipped += visited;
                 self.run = self.run.take().or(run);
                 continue;
             } else {
-                self.show_data_row(row)?
+                self.visit_data_row(row)?
             };
             if self.reverse {
                 self.data.prev();
@@ -130,28 +129,31 @@ impl<'a> Scanner<'a> {
         Ok(true)
     }
 
-    /// The scan, which has yet to begin, goes over gaps.
-    pub fn go_over(&mut self, gaps: &'a Gaps) {
-        self.gaps = Some(gaps);
+    /// Makes the scan use a tombstone cache. Must be called before the first row is read.
+    pub fn use_tombstone_cache(&mut self, cache: &'a TombstoneCache) {
+        self.tombstone_cache = Some(cache);
         let first = self.data.entry().filter(|_| !self.reverse);
         let header = first.and_then(|(key, value)| version::header(key, value).ok());
-        self.begins_deleted = header.is_some_and(|header| header.tombstone && header.ts <= self.ts);
+        self.starts_with_tombstone = header.is_some_and(|header| header.tombstone && header.ts <= self.ts);
     }
 
-    /// Deleted keys in a row that it had to pass one by one: they are to be examined ([`Gaps::examine`]).
-    pub fn take_run(&mut self) -> Option<Run> {
+    /// Takes the run of tombstones that the scan stepped through, if any. The caller should pass it
+    /// to [`TombstoneCache::verify_and_insert`].
+    pub fn take_run(&mut self) -> Option<TombstoneRun> {
         self.run.take()
     }
 
-    /// How many keys this scan has passed that were not visible: tombstones, versions newer than
-    /// it, forgotten keys. A span where this is large wants compaction (R4).
+    /// Returns the number of invisible keys that the scan has visited: tombstones, keys with only
+    /// newer versions, and deleted keys in `history`. A high count means that the span needs
+    /// compaction (invariant `gc-threshold`).
     pub fn skipped(&self) -> u64 {
         self.skipped
     }
 
-    /// Shows the row that `data` stands at, if it is visible. Returns whether to go on.
-    fn show_data_row(&mut self, row: &mut RowVisitor<'_>) -> Result<bool> {
-        let (key, value) = self.data.entry().expect("data stands at a row");
+    /// Passes the current `data` key's visible version, if any, to `row`. Returns whether to
+    /// continue.
+    fn visit_data_row(&mut self, row: &mut RowVisitor<'_>) -> Result<bool> {
+        let (key, value) = self.data.entry().expect("the data iterator is valid");
         let header = version::header(key, value)?;
         if header.ts <= self.ts {
             if header.tombstone {
@@ -166,8 +168,8 @@ impl<'a> Scanner<'a> {
         let history = self.history.as_mut().expect("opened above");
         version::put_history_key(&mut self.scratch, key, self.ts);
         history.seek(&self.scratch);
-        match PastVersion::at(&**history, key)? {
-            Some(past) if past.superseded_at > self.ts => Ok(row(key, past.payload, past.ts)),
+        match HistoryVersion::at(&**history, key)? {
+            Some(old) if old.superseded_at > self.ts => Ok(row(key, old.payload, old.ts)),
             _ => {
                 self.skipped += 1;
                 Ok(true)
@@ -181,13 +183,13 @@ impl<'a> Scanner<'a> {
         Ok(iter)
     }
 
-    /// [`Scanner::for_each`] below the tombstone threshold.
+    /// Implements [`Scanner::for_each`] below the tombstone threshold.
     fn for_each_merged(&mut self, row: &mut RowVisitor<'_>) -> Result<bool> {
         loop {
-            let more = match self.next_side()? {
-                Side::End => return Ok(true),
-                Side::Data => {
-                    let more = self.show_data_row(row)?;
+            let more = match self.next_source()? {
+                KeySource::End => return Ok(true),
+                KeySource::Data => {
+                    let more = self.visit_data_row(row)?;
                     if self.reverse {
                         self.data.prev();
                     } else {
@@ -195,19 +197,19 @@ impl<'a> Scanner<'a> {
                     }
                     more
                 }
-                Side::Forgotten => {
-                    let forgotten = self.forgotten.as_mut().expect("merging");
-                    forgotten.iter.seek(&version::history_key(&forgotten.key, self.ts));
-                    let more = match PastVersion::at(&*forgotten.iter, &forgotten.key)? {
-                        Some(past) if past.superseded_at > self.ts => {
-                            row(&forgotten.key, past.payload, past.ts)
+                KeySource::History => {
+                    let history_keys = self.history_keys.as_mut().expect("merging");
+                    history_keys.iter.seek(&version::history_key(&history_keys.key, self.ts));
+                    let more = match HistoryVersion::at(&*history_keys.iter, &history_keys.key)? {
+                        Some(old) if old.superseded_at > self.ts => {
+                            row(&history_keys.key, old.payload, old.ts)
                         }
                         _ => {
                             self.skipped += 1;
                             true
                         }
                     };
-                    forgotten.pass(&self.start, &self.end, self.reverse)?;
+                    history_keys.advance(&self.start, &self.end, self.reverse)?;
                     more
                 }
             };
@@ -217,43 +219,44 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// Which side has the next key; where both have it, `data` decides and `history` moves on.
-    fn next_side(&mut self) -> Result<Side> {
-        let forgotten = self.forgotten.as_mut().expect("merging");
+    /// Returns which iterator has the next key. If both have it, `data` wins and the `history`
+    /// iterator advances.
+    fn next_source(&mut self) -> Result<KeySource> {
+        let history_keys = self.history_keys.as_mut().expect("merging");
         if !self.data.valid() {
             self.data.status()?;
-            return Ok(if forgotten.at_end { Side::End } else { Side::Forgotten });
+            return Ok(if history_keys.at_end { KeySource::End } else { KeySource::History });
         }
-        if forgotten.at_end {
-            return Ok(Side::Data);
+        if history_keys.at_end {
+            return Ok(KeySource::Data);
         }
-        let mut order = self.data.key().cmp(&forgotten.key[..]);
+        let mut order = self.data.key().cmp(&history_keys.key[..]);
         if self.reverse {
             order = order.reverse();
         }
         if order.is_eq() {
-            forgotten.pass(&self.start, &self.end, self.reverse)?;
+            history_keys.advance(&self.start, &self.end, self.reverse)?;
         }
-        Ok(if order.is_gt() { Side::Forgotten } else { Side::Data })
+        Ok(if order.is_gt() { KeySource::History } else { KeySource::Data })
     }
 }
 
-impl Forgotten<'_> {
-    /// Moves to the next user key in order.
-    fn pass(&mut self, start: &[u8], end: &[u8], reverse: bool) -> Result<()> {
+impl HistoryKeys<'_> {
+    /// Advances to the next user key in scan order.
+    fn advance(&mut self, start: &[u8], end: &[u8], reverse: bool) -> Result<()> {
         if reverse {
-            // Every entry of a key is longer than the key itself, which has none of this length.
+            // All entries of a key sort after the bare key, so this lands on the previous key.
             self.iter.seek_for_prev(&self.key);
         } else {
-            // Above the oldest entry that the key can have, below every other key's.
+            // This sorts after the key's oldest possible entry and before the next key's entries.
             self.iter.seek(&version::history_key(&self.key, Timestamp::ZERO));
         }
-        self.settle(start, end, reverse)
+        self.load_key(start, end, reverse)
     }
 
-    /// Takes up the user key that the iterator stands at, passing those outside the span: entries
-    /// of a bound's predecessor lie behind the bound.
-    fn settle(&mut self, start: &[u8], end: &[u8], reverse: bool) -> Result<()> {
+    /// Loads the user key at the iterator's position, skipping keys outside the span. Those can
+    /// occur because the entries of a bound's predecessor sort after the bound.
+    fn load_key(&mut self, start: &[u8], end: &[u8], reverse: bool) -> Result<()> {
         while self.iter.valid() {
             let (key, _) = version::parse_history_key(self.iter.key())?;
             if in_span(key, start, end) {

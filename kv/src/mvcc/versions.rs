@@ -1,4 +1,4 @@
-//! All versions of the keys of a span, newest first, for people who look into a store.
+//! Lists all versions of the keys in a span, newest first, for debugging tools.
 
 use bytes::Bytes;
 
@@ -11,24 +11,25 @@ use crate::{Result, Timestamp};
 pub struct Version {
     /// User key.
     pub key: Bytes,
-    /// When it was committed.
+    /// Commit timestamp.
     pub ts: Timestamp,
-    /// When the next one was, a deletion included.
+    /// Commit timestamp of the next version or deletion, if any.
     pub superseded_at: Option<Timestamp>,
-    /// The value; none: the key was deleted. Only a key's newest version can be a deletion (R3), and only for some
-    /// seconds.
+    /// The value, or `None` for a tombstone. Only a key's newest version can be a tombstone
+    /// (invariant `tombstone-threshold`), and tombstones become garbage within seconds.
     pub value: Option<Bytes>,
 }
 
-/// Passes the versions of the keys in `[start, end)` to `visit`, key by key, until it returns false at the end of a key.
-/// Returns where to go on. They are there as long as compaction has not dropped them, which may happen meanwhile.
+/// Passes the versions in `[start, end)` to `visit`, key by key. Stops if `visit` returns false for
+/// a key's last version, and returns the key to resume from. Compaction may drop old versions at
+/// any time.
 pub fn versions(
     engine: &dyn Engine,
     start: &[u8],
     end: &[u8],
     visit: &mut dyn FnMut(Version) -> bool,
 ) -> Result<Option<Bytes>> {
-    // In this order, since versions move from `data` to `history` (R4).
+    // Open `data` first, because versions move from `data` to `history` (invariant `gc-threshold`).
     let mut data = engine.iter(Cf::Data, start, end)?;
     let mut history = engine.iter(Cf::History, start, &physical_end(end))?;
     data.seek_to_first();
@@ -36,39 +37,39 @@ pub fn versions(
     loop {
         data.status()?;
         history.status()?;
-        let past = match history.entry() {
+        let history_key = match history.entry() {
             Some((stored, _)) => Some(version::parse_history_key(stored)?.0),
             None => None,
         };
-        if past.is_some_and(|key| !in_span(key, start, end)) {
+        if history_key.is_some_and(|key| !in_span(key, start, end)) {
             history.next();
             continue;
         }
         let newest = data.entry().map(|(key, _)| key);
-        let key = match (newest, past) {
+        let key = match (newest, history_key) {
             (None, None) => return Ok(None),
-            (Some(newest), Some(past)) => newest.min(past),
-            (one, other) => one.or(other).expect("one is there"),
+            (Some(newest), Some(history_key)) => newest.min(history_key),
+            (one, other) => one.or(other).expect("one iterator is valid"),
         };
         let key = Bytes::copy_from_slice(key);
-        let mut goes_on = true;
+        let mut proceed = true;
         if let Some((_, stored)) = data.entry().filter(|(newest, _)| *newest == key) {
             let header = version::header(&key, stored)?;
             let value = (!header.tombstone).then(|| Bytes::copy_from_slice(&stored[HEADER_LEN..]));
-            goes_on = visit(Version { key: key.clone(), ts: header.ts, superseded_at: None, value });
+            proceed = visit(Version { key: key.clone(), ts: header.ts, superseded_at: None, value });
             data.next();
         }
         while let Some((stored, value)) = history.entry() {
-            let (of, ts) = version::parse_history_key(stored)?;
-            if of != key {
+            let (user_key, ts) = version::parse_history_key(stored)?;
+            if user_key != key {
                 break;
             }
-            let superseded_at = Some(version::header(of, value)?.ts);
+            let superseded_at = Some(version::header(user_key, value)?.ts);
             let value = Some(Bytes::copy_from_slice(&value[HEADER_LEN..]));
-            goes_on = visit(Version { key: key.clone(), ts, superseded_at, value });
+            proceed = visit(Version { key: key.clone(), ts, superseded_at, value });
             history.next();
         }
-        if !goes_on {
+        if !proceed {
             return Ok(Some([&key[..], &[0]].concat().into()));
         }
     }

@@ -1,18 +1,18 @@
-//! Simulated time.
+//! The simulated clock: virtual monotonic time and a wall clock per machine.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
-use crate::seam::Clock;
+use crate::env::Clock;
 
 use super::trace::Trace;
 
-/// Where simulated wall clocks start: 2026-01-01 00:00:00 UTC.
+/// Initial time of simulated wall clocks: 2026-01-01 00:00:00 UTC.
 pub const EPOCH_MICROS: u64 = 1_767_225_600_000_000;
 
 /// Monotonic time is the executor's virtual time; wall time is that plus an offset that can jump.
 pub struct SimClock {
-    /// Shared by the machines of a world.
+    /// Shared by all machines in a simulation.
     nanos: Arc<AtomicU64>,
     wall_offset_micros: AtomicI64,
     trace: Trace,
@@ -23,8 +23,8 @@ impl SimClock {
         SimClock { nanos: Arc::default(), wall_offset_micros: AtomicI64::new(0), trace }
     }
 
-    /// The clock of another machine: the same virtual time, a wall clock of its own.
-    pub(super) fn beside(&self) -> SimClock {
+    /// Creates another machine's clock, with the same virtual time and an independent wall clock.
+    pub(super) fn for_new_machine(&self) -> SimClock {
         SimClock {
             nanos: Arc::clone(&self.nanos),
             wall_offset_micros: AtomicI64::new(0),
@@ -32,7 +32,7 @@ impl SimClock {
         }
     }
 
-    /// Virtual time, nanoseconds since the simulation began.
+    /// Returns the virtual time in nanoseconds since the simulation started.
     pub fn now_nanos(&self) -> u64 {
         self.nanos.load(Ordering::Relaxed)
     }

@@ -1,19 +1,19 @@
-//! A directory of files in memory that loses what a real disk may lose.
+//! A simulated in-memory disk that loses unsynced writes in a crash.
 //!
-//! Each file is what was synced plus the writes since. [`SimDisk::crash`] keeps the synced part
-//! and of every later write a seeded piece: all, nothing, a prefix cut at any byte, or some of its
-//! 512-byte sectors. Creations, renames and removals since [`Disk::sync_dir`] survive up to a
-//! seeded point in their order. A sync takes seeded virtual time and covers the writes that were
-//! made before it began, so that a crash can come in the middle of it.
+//! Each file consists of its synced contents plus later writes. [`SimDisk::crash`] keeps the synced
+//! contents and a random part of each later write: all, none, a prefix of any length, or a subset
+//! of its 512-byte sectors. Of the creations, renames and removals since [`Disk::sync_dir`], a
+//! random prefix survives. A sync takes a random amount of virtual time, so a crash can interrupt
+//! it, and covers only the writes made before it started.
 //!
-//! Handles belong to the node's incarnation that opened them: after a crash they fail.
+//! Handles belong to the incarnation that opened them and fail after a crash.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use crate::seam::{BoxFuture, Disk, DiskFile};
+use crate::env::{BoxFuture, Disk, DiskFile};
 use crate::{Error, Result};
 
 use super::executor::SimRuntime;
@@ -24,7 +24,7 @@ const SECTOR_BYTES: usize = 512;
 
 type FileId = u64;
 
-/// The simulated disk. Clones share it.
+/// The simulated disk. Clones refer to the same disk.
 #[derive(Clone)]
 pub struct SimDisk {
     shared: Arc<Shared>,
@@ -39,12 +39,12 @@ struct Shared {
 struct State {
     next_file: FileId,
     files: BTreeMap<FileId, File>,
-    /// The directory as processes see it.
+    /// The directory as the running process sees it.
     directory: BTreeMap<String, FileId>,
     /// The directory as of the last sync.
     synced_directory: BTreeMap<String, FileId>,
     unsynced_changes: Vec<DirectoryChange>,
-    faults: Faults,
+    faults: DiskFaults,
     sync_nanos: (u64, u64),
 }
 
@@ -52,18 +52,18 @@ struct State {
 struct File {
     content: Vec<u8>,
     synced: Vec<u8>,
-    unsynced: Vec<Write>,
+    unsynced: Vec<UnsyncedWrite>,
     next_write: u64,
 }
 
-struct Write {
-    /// Order among the file's writes.
+struct UnsyncedWrite {
+    /// Sequence number among the file's writes.
     number: u64,
-    change: Change,
+    change: FileChange,
 }
 
 #[derive(Clone)]
-enum Change {
+enum FileChange {
     Data { offset: usize, data: Vec<u8> },
     Length(usize),
 }
@@ -75,14 +75,14 @@ enum DirectoryChange {
     Remove(String),
 }
 
-/// Failures on demand.
+/// Disk errors to inject.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Faults {
-    /// Bytes that all files together may have; more is ENOSPC.
+pub struct DiskFaults {
+    /// Limit on the total size of all files. Exceeding it fails with ENOSPC.
     pub capacity_bytes: Option<u64>,
-    /// Writes until one fails with EIO (0: the next one).
+    /// Number of writes that succeed before one fails with EIO.
     pub write_error_after: Option<u64>,
-    /// Syncs until one fails with EIO; its writes stay unsynced.
+    /// Number of syncs that succeed before one fails with EIO, leaving its writes unsynced.
     pub sync_error_after: Option<u64>,
 }
 
@@ -94,28 +94,28 @@ impl SimDisk {
             directory: BTreeMap::new(),
             synced_directory: BTreeMap::new(),
             unsynced_changes: Vec::new(),
-            faults: Faults::default(),
+            faults: DiskFaults::default(),
             sync_nanos: (20_000, 400_000),
         };
         SimDisk { shared: Arc::new(Shared { rng, trace, state: Mutex::new(state) }) }
     }
 
-    /// The disk as the incarnation of `runtime` uses it.
+    /// Returns a handle that is valid for the incarnation of `runtime`.
     pub fn handle(&self, runtime: SimRuntime) -> Arc<dyn Disk> {
-        Arc::new(Handle { disk: self.clone(), runtime })
+        Arc::new(DiskHandle { disk: self.clone(), runtime })
     }
 
-    /// Failures from now on.
-    pub fn set_faults(&self, faults: Faults) {
+    pub fn set_faults(&self, faults: DiskFaults) {
         self.shared.state.lock().faults = faults;
     }
 
-    /// Virtual time that a sync takes, nanoseconds; `(0, 0)` makes it ready at once.
-    pub fn set_sync_nanos(&self, least: u64, most: u64) {
-        self.shared.state.lock().sync_nanos = (least, most);
+    /// Sets the range of sync latencies, in virtual nanoseconds. With `(0, 0)`, syncs complete
+    /// immediately.
+    pub fn set_sync_nanos(&self, min: u64, max: u64) {
+        self.shared.state.lock().sync_nanos = (min, max);
     }
 
-    /// The power fails: reverts to what was synced plus a seeded part of the rest.
+    /// Simulates a power failure: keeps the synced state and a random part of the unsynced changes.
     pub fn crash(&self) {
         let Shared { rng, trace, state } = &*self.shared;
         let mut state = state.lock();
@@ -157,14 +157,14 @@ impl SimDisk {
         Ok(())
     }
 
-    /// The files as a process would see them, by name: for tests that look at or plant bytes.
+    /// Returns the current contents of all files by name, for tests.
     pub fn contents(&self) -> BTreeMap<String, Vec<u8>> {
         let state = self.shared.state.lock();
         state.directory.iter().map(|(name, id)| (name.clone(), state.files[id].content.clone())).collect()
     }
 
-    /// Replaces a file's content, durably; creates it where it does not exist.
-    pub fn plant(&self, name: &str, content: &[u8]) {
+    /// Durably replaces a file's contents, creating the file if necessary.
+    pub fn overwrite_file(&self, name: &str, content: &[u8]) {
         let mut state = self.shared.state.lock();
         let id = match state.directory.get(name) {
             Some(id) => *id,
@@ -179,11 +179,13 @@ impl SimDisk {
             .insert(id, File { content: content.to_vec(), synced: content.to_vec(), ..File::default() });
     }
 
-    /// Bytes written and not yet synced.
+    /// Returns the number of bytes written but not yet synced.
     pub fn unsynced_bytes(&self) -> u64 {
         let state = self.shared.state.lock();
         let writes = state.files.values().flat_map(|f| &f.unsynced);
-        writes.map(|w| if let Change::Data { data, .. } = &w.change { data.len() as u64 } else { 0 }).sum()
+        writes
+            .map(|w| if let FileChange::Data { data, .. } = &w.change { data.len() as u64 } else { 0 })
+            .sum()
     }
 }
 
@@ -216,7 +218,7 @@ impl State {
         self.directory.iter().map(hash).fold(0, |all, one| all.wrapping_mul(31).wrapping_add(one))
     }
 
-    /// The requested failures, for a write that makes a file `grown` bytes longer.
+    /// Applies the injected faults to a write that extends a file by `grown` bytes.
     fn check_write(&mut self, name: &str, grown: u64) -> Result<()> {
         if self.faults.capacity_bytes.is_some_and(|capacity| self.bytes() + grown > capacity) {
             return Err(Error::Io(format!("{name}: no space left on device (ENOSPC)")));
@@ -228,7 +230,7 @@ impl State {
     }
 }
 
-/// Counts an operation; true when it is the one that fails.
+/// Decrements a fault countdown. Returns true if this operation must fail.
 fn count_down(left: &mut Option<u64>) -> bool {
     match left {
         Some(0) => {
@@ -244,10 +246,10 @@ fn count_down(left: &mut Option<u64>) -> bool {
 }
 
 impl File {
-    fn change(&mut self, change: Change, lasting: bool) {
+    fn change(&mut self, change: FileChange, can_persist: bool) {
         change.apply(&mut self.content);
-        if lasting {
-            self.unsynced.push(Write { number: self.next_write, change });
+        if can_persist {
+            self.unsynced.push(UnsyncedWrite { number: self.next_write, change });
             self.next_write += 1;
         }
     }
@@ -261,22 +263,22 @@ impl File {
     }
 }
 
-impl Change {
+impl FileChange {
     fn apply(&self, content: &mut Vec<u8>) {
         match self {
-            Change::Data { offset, data } => {
+            FileChange::Data { offset, data } => {
                 if content.len() < offset + data.len() {
                     content.resize(offset + data.len(), 0);
                 }
                 content[*offset..offset + data.len()].copy_from_slice(data);
             }
-            Change::Length(length) => content.resize(*length, 0),
+            FileChange::Length(length) => content.resize(*length, 0),
         }
     }
 
-    /// Applies a seeded part; returns the number of bytes lost.
+    /// Applies a random part of the change. Returns the number of bytes lost.
     fn apply_torn(self, content: &mut Vec<u8>, rng: &SimRng) -> u64 {
-        let Change::Data { offset, data } = self else {
+        let FileChange::Data { offset, data } = self else {
             if rng.one_in(2) {
                 self.apply(content);
             }
@@ -286,7 +288,7 @@ impl Change {
         let mut kept = 0;
         let mut keep = |from: usize, to: usize| {
             kept += to - from;
-            Change::Data { offset: offset + from, data: data[from..to].to_vec() }.apply(content);
+            FileChange::Data { offset: offset + from, data: data[from..to].to_vec() }.apply(content);
         };
         match rng.below(4) {
             0 => keep(0, length),
@@ -322,8 +324,8 @@ impl DirectoryChange {
     }
 }
 
-/// The disk in the hands of one incarnation.
-struct Handle {
+/// One incarnation's handle to the disk.
+struct DiskHandle {
     disk: SimDisk,
     runtime: SimRuntime,
 }
@@ -332,7 +334,7 @@ fn check_alive(runtime: &SimRuntime) -> Result<()> {
     if runtime.is_alive() { Ok(()) } else { Err(Error::Io("the node has crashed".into())) }
 }
 
-impl Disk for Handle {
+impl Disk for DiskHandle {
     fn list(&self) -> Result<Vec<String>> {
         check_alive(&self.runtime)?;
         Ok(self.disk.shared.state.lock().directory.keys().cloned().collect())
@@ -407,7 +409,7 @@ impl Disk for Handle {
             if self.runtime.operation() {
                 let mut state = self.disk.shared.state.lock();
                 let state = &mut *state;
-                // A sync of the directory that overlapped this one may have taken some already.
+                // A concurrent directory sync may already have applied some of the changes.
                 let covered = covered.min(state.unsynced_changes.len());
                 for change in state.unsynced_changes.drain(..covered) {
                     change.apply(&mut state.synced_directory);
@@ -421,10 +423,10 @@ impl Disk for Handle {
 
 impl SimDisk {
     fn sync_nanos(&self, state: &State) -> u64 {
-        let (least, most) = state.sync_nanos;
-        // One sync in a hundred is slow, as on real disks.
+        let (min, max) = state.sync_nanos;
+        // As on real disks, an occasional sync (1%) is much slower.
         let factor = if self.shared.rng.one_in(100) { 20 } else { 1 };
-        self.shared.rng.between(least, most) * factor
+        self.shared.rng.between(min, max) * factor
     }
 }
 
@@ -441,11 +443,11 @@ impl FileHandle {
         work(&mut self.disk.shared.state.lock())
     }
 
-    fn change(&self, change: Change, words: &[u64], line: impl FnOnce() -> String) -> Result<()> {
+    fn change(&self, change: FileChange, words: &[u64], line: impl FnOnce() -> String) -> Result<()> {
         self.with(|state| {
             let end = match &change {
-                Change::Data { offset, data } => offset + data.len(),
-                Change::Length(length) => *length,
+                FileChange::Data { offset, data } => offset + data.len(),
+                FileChange::Length(length) => *length,
             };
             let grown = end.saturating_sub(file(state, self.id).content.len()) as u64;
             state.check_write(&self.name, grown)?;
@@ -457,7 +459,7 @@ impl FileHandle {
     }
 }
 
-/// Files that were removed stay while they are open, as on Unix.
+/// Returns a file by id. As on Unix, an open file remains accessible after removal.
 fn file(state: &mut State, id: FileId) -> &mut File {
     state.files.entry(id).or_default()
 }
@@ -484,7 +486,7 @@ impl DiskFile for FileHandle {
 
     fn write_at(&self, offset: u64, data: &[u8]) -> Result<()> {
         let words = [hash_bytes(self.name.as_bytes()), offset, data.len() as u64, hash_bytes(data)];
-        let change = Change::Data { offset: offset as usize, data: data.to_vec() };
+        let change = FileChange::Data { offset: offset as usize, data: data.to_vec() };
         self.change(change, &words, || format!("write {} at {offset}, {} bytes", self.name, data.len()))
     }
 
@@ -513,6 +515,8 @@ impl DiskFile for FileHandle {
 
     fn set_len(&self, len: u64) -> Result<()> {
         let words = [hash_bytes(self.name.as_bytes()), len, 6];
-        self.change(Change::Length(len as usize), &words, || format!("set length of {} to {len}", self.name))
+        self.change(FileChange::Length(len as usize), &words, || {
+            format!("set length of {} to {len}", self.name)
+        })
     }
 }

@@ -1,9 +1,10 @@
-//! An engine whose operations are part of the trace.
+//! An engine wrapper that records operations in the simulation trace and provides crash points.
 
 use std::sync::Arc;
 
 use crate::engine::{
-    Cf, Engine, EngineIter, EngineSnapshot, EngineStats, Entries, SharedEngine, Stage, WriteBatch, WriteOp,
+    Cf, Engine, EngineIter, EngineSnapshot, EngineStats, EntrySource, SharedEngine, SstWriter, WriteBatch,
+    WriteOp,
 };
 use crate::thresholds::{FilterThresholds, Thresholds};
 use crate::{Error, Result};
@@ -11,9 +12,11 @@ use crate::{Error, Result};
 use super::executor::SimRuntime;
 use super::trace::{Digest, Trace, hash_bytes};
 
-/// Wraps an engine for one incarnation of a simulated node: folds every operation with its result
-/// into the trace, counts it for crashes at operations, and refuses writes once the incarnation is
-/// over (destructors that run during a crash must not reach the engine).
+/// Wraps an engine for one incarnation of a simulated node.
+///
+/// It hashes every operation and result into the trace, and counts operations for scheduled
+/// crashes. It rejects writes after the incarnation has ended, because destructors that run during
+/// a crash must not reach the engine.
 pub struct TracedEngine {
     inner: SharedEngine,
     runtime: SimRuntime,
@@ -21,12 +24,12 @@ pub struct TracedEngine {
 }
 
 impl TracedEngine {
-    /// Wraps `inner`.
     pub fn new(inner: SharedEngine, runtime: SimRuntime, trace: Trace) -> TracedEngine {
         TracedEngine { inner, runtime, trace }
     }
 
-    /// Counts the operation; whether it takes effect, or the error of a dead node.
+    /// Counts an operation and returns whether it may become durable. Fails if the node has
+    /// crashed.
     fn operation(&self) -> Result<bool> {
         if !self.runtime.is_alive() {
             return Err(Error::Io("the node has crashed".into()));
@@ -34,7 +37,7 @@ impl TracedEngine {
         Ok(self.runtime.operation())
     }
 
-    fn read(&self, what: &'static str, cf: Cf, key: &[u8], found: bool, out: &[u8]) {
+    fn trace_read(&self, what: &'static str, cf: Cf, key: &[u8], found: bool, out: &[u8]) {
         let value = if found { hash_bytes(out) } else { 0 };
         self.trace.event("engine", &[cf as u64, hash_bytes(key), u64::from(found), value], || {
             format!("{what} {} {} {found}", cf.name(), Hex(key))
@@ -45,13 +48,13 @@ impl TracedEngine {
 impl Engine for TracedEngine {
     fn get(&self, cf: Cf, key: &[u8], out: &mut Vec<u8>) -> Result<bool> {
         let found = self.inner.get(cf, key, out)?;
-        self.read("get", cf, key, found, out);
+        self.trace_read("get", cf, key, found, out);
         Ok(found)
     }
 
     fn get_flushed(&self, cf: Cf, key: &[u8], out: &mut Vec<u8>) -> Result<bool> {
         let found = self.inner.get_flushed(cf, key, out)?;
-        self.read("get flushed", cf, key, found, out);
+        self.trace_read("get flushed", cf, key, found, out);
         Ok(found)
     }
 
@@ -67,10 +70,10 @@ impl Engine for TracedEngine {
         self.operation()?;
         let mut digest = Digest::default();
         for op in &batch.ops {
-            fold(&mut digest, op);
+            hash_op(&mut digest, op);
         }
         self.trace.event("engine", &[batch.ops.len() as u64, digest.value().0], || {
-            let ops: Vec<String> = batch.ops.iter().map(show).collect();
+            let ops: Vec<String> = batch.ops.iter().map(format_op).collect();
             format!("write {}", ops.join("; "))
         });
         self.inner.write(batch)
@@ -115,13 +118,13 @@ impl Engine for TracedEngine {
         Arc::clone(&self.inner).snapshot()
     }
 
-    fn stage(&self, cf: Cf) -> Result<Box<dyn Stage>> {
-        let inner = self.inner.stage(cf)?;
-        Ok(Box::new(TracedStage { inner, runtime: self.runtime.clone(), trace: self.trace.clone() }))
+    fn create_sst(&self, cf: Cf) -> Result<Box<dyn SstWriter>> {
+        let inner = self.inner.create_sst(cf)?;
+        Ok(Box::new(TracedSstWriter { inner, runtime: self.runtime.clone(), trace: self.trace.clone() }))
     }
 
-    fn staged(&self) -> Result<Vec<String>> {
-        self.inner.staged()
+    fn staged_ssts(&self) -> Result<Vec<String>> {
+        self.inner.staged_ssts()
     }
 
     fn ingest(&self, cf: Cf, names: &[String]) -> Result<()> {
@@ -130,7 +133,7 @@ impl Engine for TracedEngine {
         if powered { self.inner.ingest(cf, names) } else { Ok(()) }
     }
 
-    fn load(&self, cf: Cf, entries: &mut Entries<'_>) -> Result<()> {
+    fn load(&self, cf: Cf, entries: &mut EntrySource<'_>) -> Result<()> {
         let powered = self.operation()?;
         let mut digest = Digest::default();
         entries(&mut |key, value| {
@@ -143,14 +146,14 @@ impl Engine for TracedEngine {
         if powered { self.inner.load(cf, entries) } else { Ok(()) }
     }
 
-    fn is_worth_a_load(&self, entries: usize, bytes: usize) -> bool {
-        self.inner.is_worth_a_load(entries, bytes)
+    fn should_bulk_load(&self, entries: usize, bytes: usize) -> bool {
+        self.inner.should_bulk_load(entries, bytes)
     }
 
-    fn discard(&self, name: &str) -> Result<()> {
+    fn discard_sst(&self, name: &str) -> Result<()> {
         let powered = self.operation()?;
         self.trace.event("engine", &[6, hash_bytes(name.as_bytes())], || format!("discard {name}"));
-        if powered { self.inner.discard(name) } else { Ok(()) }
+        if powered { self.inner.discard_sst(name) } else { Ok(()) }
     }
 
     fn approximate_size(&self, cf: Cf, start: &[u8], end: &[u8]) -> Result<u64> {
@@ -162,14 +165,14 @@ impl Engine for TracedEngine {
     }
 }
 
-/// A table of an incarnation: not finished once that is over.
-struct TracedStage {
-    inner: Box<dyn Stage>,
+/// An SST writer that cannot finish its file after the incarnation has ended.
+struct TracedSstWriter {
+    inner: Box<dyn SstWriter>,
     runtime: SimRuntime,
     trace: Trace,
 }
 
-impl Stage for TracedStage {
+impl SstWriter for TracedSstWriter {
     fn clear(&mut self, start: &[u8], end: &[u8]) -> Result<()> {
         self.inner.clear(start, end)
     }
@@ -188,7 +191,7 @@ impl Stage for TracedStage {
     }
 }
 
-/// Folds what an iterator shows; the sum enters the trace when the iterator ends.
+/// Hashes the entries that an iterator visits, and adds the hash to the trace when dropped.
 struct TracedIter<'a> {
     inner: Box<dyn EngineIter + Send + 'a>,
     seen: Digest,
@@ -196,7 +199,7 @@ struct TracedIter<'a> {
 }
 
 impl TracedIter<'_> {
-    fn moved(&mut self) {
+    fn hash_position(&mut self) {
         if self.inner.valid() {
             self.seen.bytes(self.inner.key());
             self.seen.bytes(self.inner.value());
@@ -209,37 +212,37 @@ impl TracedIter<'_> {
 impl EngineIter for TracedIter<'_> {
     fn seek(&mut self, key: &[u8]) {
         self.inner.seek(key);
-        self.moved();
+        self.hash_position();
     }
 
     fn seek_for_prev(&mut self, key: &[u8]) {
         self.inner.seek_for_prev(key);
-        self.moved();
+        self.hash_position();
     }
 
     fn seek_to_first(&mut self) {
         self.inner.seek_to_first();
-        self.moved();
+        self.hash_position();
     }
 
     fn seek_to_last(&mut self) {
         self.inner.seek_to_last();
-        self.moved();
+        self.hash_position();
     }
 
     fn next(&mut self) {
         self.inner.next();
-        self.moved();
+        self.hash_position();
     }
 
     fn next_key(&mut self) {
         self.inner.next_key();
-        self.moved();
+        self.hash_position();
     }
 
     fn prev(&mut self) {
         self.inner.prev();
-        self.moved();
+        self.hash_position();
     }
 
     fn valid(&self) -> bool {
@@ -266,7 +269,7 @@ impl Drop for TracedIter<'_> {
     }
 }
 
-fn fold(digest: &mut Digest, op: &WriteOp) {
+fn hash_op(digest: &mut Digest, op: &WriteOp) {
     match op {
         WriteOp::Put { cf, key, value } => {
             digest.word(*cf as u64);
@@ -285,7 +288,7 @@ fn fold(digest: &mut Digest, op: &WriteOp) {
     }
 }
 
-fn show(op: &WriteOp) -> String {
+fn format_op(op: &WriteOp) -> String {
     match op {
         WriteOp::Put { cf, key, value } => format!("put {} {} ({} bytes)", cf.name(), Hex(key), value.len()),
         WriteOp::Delete { cf, key } => format!("delete {} {}", cf.name(), Hex(key)),

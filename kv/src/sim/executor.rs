@@ -1,13 +1,13 @@
-//! One thread, virtual time, and a seed that chooses what runs next.
+//! The simulator's single-threaded executor. It runs in virtual time, and the seed picks the next
+//! task.
 //!
-//! Every task belongs to an *incarnation* of a node: what one process would run between a start
-//! and a crash. A crash drops an incarnation's tasks at whatever await they stand, and makes its
-//! [`SimRuntime`] inert: what a destructor still spawns never runs, its timers never fire. The nodes of
-//! one world share thread, time and schedule.
+//! Every task belongs to an *incarnation* of a node: one run of its process, from start to crash. A
+//! crash drops the incarnation's tasks at their current await points and disables its
+//! [`SimRuntime`], so tasks spawned by destructors never run and its timers never fire. All nodes
+//! in a simulation share the thread, the clock and the scheduler.
 //!
-//! Each poll moves virtual time on by some microseconds, so that clocks tick while a node is busy
-//! and timers expire among ready tasks, as they do on a real machine. When nothing is ready, time
-//! jumps to the next timer.
+//! Each poll advances virtual time by up to 4 µs, so that clocks tick and timers expire while a
+//! node is busy, as on a real machine. When no task is ready, time jumps to the next timer.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::seam::{BoxFuture, Runtime};
+use crate::env::{BoxFuture, Runtime};
 
 use super::clock::SimClock;
 use super::rng::SimRng;
@@ -27,35 +27,35 @@ use super::trace::{POLL, Trace};
 
 type TaskId = u64;
 
-/// The id of the future that [`SimExecutor::run`] itself drives.
+/// Task id of the future passed to [`SimExecutor::run`].
 const ROOT: TaskId = 0;
 
-/// No crash is planned at a poll.
+/// Value of `crash_at_poll` when no crash is scheduled.
 const NEVER: u64 = u64::MAX;
 
-/// Why [`SimExecutor::run`] ended before its future did.
+/// The reason why [`SimExecutor::run`] returned before its future completed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Stopped {
-    /// The requested crash happened.
+    /// A scheduled crash occurred.
     Crashed,
-    /// Nothing is ready and no timer is set: the names of the waiting tasks.
+    /// No task is ready and no timer is pending. Holds the names of the blocked tasks.
     Deadlock(Vec<&'static str>),
-    /// Virtual time passed the limit: the names of the waiting tasks.
+    /// Virtual time exceeded the limit. Holds the names of the remaining tasks.
     TimedOut(Vec<&'static str>),
 }
 
-/// The simulator's executor, as one node uses it. Clones share it.
+/// One node's handle to the shared executor.
 #[derive(Clone)]
 pub struct SimExecutor {
     shared: Arc<Shared>,
     node: Arc<Node>,
 }
 
-/// What the executor knows of a node.
+/// The executor's per-node state.
 struct Node {
     number: u32,
     incarnation: AtomicU64,
-    /// Operations until the power is cut; negative: no cut is planned.
+    /// Number of operations before the power is cut. Negative if no cut is scheduled.
     operations_left: AtomicI64,
     power_cut: AtomicBool,
     crash_at_poll: AtomicU64,
@@ -81,8 +81,8 @@ struct Shared {
     clock: Arc<SimClock>,
     rng: SimRng,
     trace: Trace,
-    /// Woken tasks. Apart from `state`, because destructors and wakers run under no lock of ours
-    /// but may be run by any.
+    /// Woken tasks. Kept outside `state` so that a waker can be called from any context, including
+    /// a destructor.
     ready: Arc<Mutex<Vec<TaskId>>>,
     state: Mutex<State>,
 }
@@ -99,9 +99,9 @@ struct State {
 
 struct Task {
     name: &'static str,
-    /// Number of the node whose it is.
+    /// Number of the node that owns the task.
     node: u32,
-    /// Absent while it is polled.
+    /// `None` while the task is being polled.
     future: Option<BoxFuture<'static, ()>>,
     wake: Arc<TaskWake>,
 }
@@ -140,8 +140,8 @@ impl SimExecutor {
         SimExecutor { shared: Arc::new(shared), node }
     }
 
-    /// The same executor for another node of this world, and the node's number.
-    pub(super) fn beside(&self) -> (SimExecutor, u32) {
+    /// Registers another node. Returns its handle to this executor and its number.
+    pub(super) fn add_node(&self) -> (SimExecutor, u32) {
         let mut state = self.shared.state.lock();
         let number = state.nodes.len() as u32;
         let node = Node::new(number);
@@ -149,51 +149,50 @@ impl SimExecutor {
         (SimExecutor { shared: Arc::clone(&self.shared), node }, number)
     }
 
-    /// The runtime of the present incarnation.
+    /// Returns the runtime of the current incarnation.
     pub fn runtime(&self) -> SimRuntime {
         SimRuntime { executor: self.clone(), incarnation: self.incarnation() }
     }
 
-    /// The present incarnation's number.
     pub fn incarnation(&self) -> u64 {
         self.node.incarnation.load(Ordering::SeqCst)
     }
 
-    /// Polls so far.
+    /// Returns the number of polls so far.
     pub fn polls(&self) -> u64 {
         self.shared.state.lock().polls
     }
 
-    /// Requests a crash instead of the poll that is `polls` further from here.
+    /// Schedules a crash in place of a task poll, `polls` polls from now.
     pub fn crash_after_polls(&self, polls: u64) {
         let now = self.polls();
         self.node.crash_at_poll.store(now + polls, Ordering::SeqCst);
     }
 
-    /// Requests a crash at the disk or engine operation that is `operations` further from here.
+    /// Schedules a crash at a disk or engine operation, `operations` operations from now.
     pub fn crash_after_operations(&self, operations: u32) {
         self.node.operations_left.store(i64::from(operations), Ordering::SeqCst);
     }
 
-    /// Whether the node still runs. False after the power was cut in the middle of a poll: what
-    /// the rest of that poll answers must not count as answered.
+    /// Returns false if the power was cut during the current poll. Responses produced in the rest
+    /// of that poll must not count as delivered.
     pub fn is_powered(&self) -> bool {
         !self.node.power_cut.load(Ordering::SeqCst)
     }
 
-    /// Whether a planned crash of this node has come and is not carried out yet.
+    /// Returns whether a scheduled crash of this node is due but has not been performed.
     pub(super) fn crash_is_due(&self) -> bool {
         self.node.crash_is_due(self.polls())
     }
 
-    /// Bounds how far virtual time may go from here on, or lifts the bound.
+    /// Limits how much more virtual time may pass. `None` removes the limit.
     pub fn set_time_limit(&self, limit: Option<Duration>) {
         let now = self.shared.clock.now_nanos();
         self.shared.state.lock().time_limit_nanos = limit.map(|d| now + d.as_nanos() as u64);
     }
 
-    /// Drives all tasks until `root` completes. After [`Stopped::Crashed`] `root` and the tasks
-    /// still exist: the caller makes disk and engine inert before it drops them.
+    /// Runs all tasks until `root` completes. After [`Stopped::Crashed`], `root` and the tasks
+    /// still exist, so that the caller can disable the disk and engine before dropping them.
     pub(super) fn run<F: Future>(&self, root: &mut Pin<Box<F>>) -> Result<F::Output, Stopped> {
         let shared = &*self.shared;
         let root_wake =
@@ -214,18 +213,18 @@ impl SimExecutor {
                 self.poll_task(id);
             }
         };
-        // A late wake of this root must not be taken for the next one's.
+        // A late wake-up of this root future must not wake the next one.
         root_wake.queued.store(true, Ordering::SeqCst);
         shared.ready.lock().retain(|id| *id != ROOT);
         result
     }
 
-    /// The node has crashed: from here on the runtimes of earlier incarnations are inert.
+    /// Starts a new incarnation after a crash, which disables the runtimes of earlier ones.
     pub(super) fn begin_incarnation(&self) {
         self.node.incarnation.fetch_add(1, Ordering::SeqCst);
     }
 
-    /// Drops the tasks and timers of the node's incarnation that is over; returns the number of tasks.
+    /// Drops the tasks and timers of the crashed incarnation. Returns the number of tasks.
     pub(super) fn drop_tasks(&self) -> usize {
         let number = self.node.number;
         let (tasks, timers) = {
@@ -240,16 +239,17 @@ impl SimExecutor {
             (tasks, timers)
         };
         let dropped = tasks.len();
-        // In the order of their creation; outside the lock, since destructors may spawn and wake.
+        // Drop in creation order, and outside the lock because destructors may spawn or wake tasks.
         drop(tasks);
         drop(timers);
-        // Also what destructors have woken of them is gone.
+        // Remove the dropped tasks from the ready list, including any that destructors woke.
         let state = self.shared.state.lock();
         self.shared.ready.lock().retain(|id| *id == ROOT || state.tasks.contains_key(id));
         dropped
     }
 
-    /// Whether a crash is due, time is up or nothing can run; else makes some task ready.
+    /// Advances time until a task is ready. Fails if a crash is due, the time limit has passed or
+    /// nothing can run.
     fn before_poll(&self) -> Result<(), Stopped> {
         let shared = &*self.shared;
         let mut due = Vec::new();
@@ -332,7 +332,7 @@ impl State {
     }
 }
 
-/// [`Runtime`] of one incarnation.
+/// The [`Runtime`] of one incarnation.
 #[derive(Clone)]
 pub struct SimRuntime {
     executor: SimExecutor,
@@ -340,18 +340,18 @@ pub struct SimRuntime {
 }
 
 impl SimRuntime {
-    /// Whether the incarnation still lives.
+    /// Returns whether this is still the node's current incarnation.
     pub fn is_alive(&self) -> bool {
         self.executor.incarnation() == self.incarnation
     }
 
-    /// Whether the incarnation lives and its power was not cut in the middle of the present poll.
+    /// Like [`SimRuntime::is_alive`], but also false if the power was cut during the current poll.
     pub fn is_running(&self) -> bool {
         self.is_alive() && self.executor.is_powered()
     }
 
-    /// Counts a disk or engine operation; returns whether it takes effect: false once the power is
-    /// cut, or the incarnation over.
+    /// Counts a disk or engine operation. Returns false if it must not take effect, because the
+    /// power was cut or the incarnation has ended.
     pub(super) fn operation(&self) -> bool {
         if !self.is_alive() {
             return false;
@@ -367,12 +367,12 @@ impl SimRuntime {
         self.executor.is_powered()
     }
 
-    /// A timer that fires `nanos` of virtual time from now; never, once the incarnation is over.
+    /// Returns a timer that fires after `nanos` of virtual time, unless the incarnation ends first.
     pub fn timer(&self, nanos: u64) -> Timer {
         Timer { runtime: self.clone(), deadline: self.now_nanos().saturating_add(nanos), entry: None }
     }
 
-    /// The time that timers go by.
+    /// Returns the virtual time.
     pub(super) fn now_nanos(&self) -> u64 {
         self.executor.shared.clock.now_nanos()
     }

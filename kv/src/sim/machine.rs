@@ -1,37 +1,35 @@
-//! A machine: what survives the crashes of a node on it.
+//! A simulated machine: the environment and storage engine that survive a node's crashes.
 
 use std::sync::Arc;
 
 use super::Env;
 use crate::engine::{MemEngine, SharedEngine};
 
-/// A simulated machine with an engine that reverts to its last flush at a crash.
+/// A simulated machine whose engine reverts to its last flush in a crash.
 pub struct Machine {
-    /// Time, tasks, disk.
     pub env: Env,
-    /// The state machine's storage, as it is without the trace.
+    /// The storage engine, without the tracing wrapper.
     pub engine: Arc<MemEngine>,
 }
 
 impl Machine {
-    /// A new machine.
     pub fn new(seed: u64) -> Machine {
-        Machine::of(Env::new(seed))
+        Machine::from_env(Env::new(seed))
     }
 
-    /// Another machine in the world of `env`.
-    pub fn beside(env: &Env) -> Machine {
-        Machine::of(env.beside())
+    /// Adds a machine to the simulation that `env` belongs to.
+    pub fn add_to(env: &Env) -> Machine {
+        Machine::from_env(env.add_machine())
     }
 
-    fn of(env: Env) -> Machine {
+    fn from_env(env: Env) -> Machine {
         let engine = Arc::new(MemEngine::new());
         let crashed = Arc::clone(&engine);
         env.on_crash(move |rng| crashed.crash(rng.draw()));
         Machine { env, engine }
     }
 
-    /// The engine for the present incarnation of the node, traced.
+    /// Returns the engine wrapped for the node's current incarnation.
     pub fn traced_engine(&self) -> SharedEngine {
         self.env.engine(Arc::clone(&self.engine) as SharedEngine)
     }

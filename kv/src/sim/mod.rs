@@ -1,32 +1,33 @@
-//! The simulator's seams: a whole node in one thread, from one seed.
+//! Deterministic simulation: an environment that runs whole nodes on one thread from one seed.
 //!
-//! [`Env`] holds virtual time, the executor, a disk that loses what disks lose, and the trace. As a
-//! test double it takes three lines:
+//! [`Env`] holds the virtual clock, the executor, a disk that loses unsynced writes, and the trace.
+//! A test sets it up in three lines:
 //!
 //! ```
-//! # use cairn_kv::{seam, sim};
-//! # async fn open_something(_seams: seam::Env) -> u64 { 7 }
-//! let env = sim::Env::new(42);
-//! let seams = env.seams(); // what Store::open and its like take
-//! let answer = env.block_on(async move { open_something(seams).await });
+//! # use cairn_kv::{env, sim};
+//! # async fn open_something(_env: env::Env) -> u64 { 7 }
+//! let node = sim::Env::new(42);
+//! let env = node.env(); // the argument for Store::open and similar functions
+//! let answer = node.block_on(async move { open_something(env).await });
 //! # assert_eq!(answer, 7);
 //! ```
 //!
-//! Crashes:
+//! There are two ways to crash a node:
 //!
-//! - [`Env::crash`] between two `block_on`s: disk and engine revert to what was durable (plus torn
-//!   pieces), every task of the node is dropped; `env.seams()` then gives the next incarnation's.
-//! - [`Env::crash_after_polls`] and [`Env::crash_after_operations`] plan one inside the next
-//!   [`Env::run`], which then returns [`Stopped::Crashed`] with the crash done.
+//! - Call [`Env::crash`] between two calls of `block_on`. The disk and engine revert to their
+//!   durable state, plus torn writes, and all of the node's tasks are dropped. [`Env::env`] then
+//!   returns the next incarnation's environment.
+//! - Schedule a crash with [`Env::crash_after_polls`] or [`Env::crash_after_operations`]. The next
+//!   [`Env::run`] performs it and returns [`Stopped::Crashed`].
 //!
-//! An engine is wrapped by [`Env::engine`]; what its memory loses at a crash is the engine's own
-//! business, so a crash runs the hook of [`Env::on_crash`], once for every crash.
+//! [`Env::engine`] wraps a storage engine. The engine must discard its own unflushed writes, which
+//! it can do in a hook registered with [`Env::on_crash`].
 //!
-//! Several machines: [`Env::beside`] adds one to a world, [`SimNetwork`] connects them, and
-//! [`Env::run_beside`] drives them all from a future of the first, which stands for the world outside: their
-//! crashes do not end it.
+//! To simulate a cluster, add machines with [`Env::add_machine`] and connect them with
+//! [`SimNetwork`]. [`Env::run_cluster`] runs them all from a future on the first machine, which
+//! represents the outside world and is not affected by their crashes.
 //!
-//! Nothing here reads a real clock or entropy: the same seed and the same code give the same
+//! Nothing here uses a real clock or entropy, so the same seed and code always produce the same
 //! [`Trace`].
 
 mod clock;
@@ -45,10 +46,10 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use crate::engine::SharedEngine;
-use crate::seam;
+use crate::env;
 
 pub use clock::{EPOCH_MICROS, SimClock};
-pub use disk::{Faults, SimDisk};
+pub use disk::{DiskFaults, SimDisk};
 pub use engine::TracedEngine;
 pub use executor::{SimExecutor, SimRuntime, Stopped, Timer};
 pub use machine::Machine;
@@ -58,17 +59,14 @@ pub use trace::{Digest, Timeline, Trace, hash_bytes};
 
 /// One simulated machine.
 pub struct Env {
-    /// What everything is drawn from.
+    /// The seed for all random choices.
     pub seed: u64,
-    /// Hash and timeline.
     pub trace: Trace,
-    /// Time; the wall clock can jump.
+    /// Virtual time. The wall clock can jump.
     pub clock: Arc<SimClock>,
-    /// Files.
     pub disk: SimDisk,
-    /// Tasks.
     pub executor: SimExecutor,
-    /// The node's randomness.
+    /// The random number generator exposed to the node.
     rng: Arc<SimRng>,
     crash_rng: SimRng,
     on_crash: Mutex<Vec<CrashHook>>,
@@ -77,7 +75,7 @@ pub struct Env {
 type CrashHook = Box<dyn FnMut(&SimRng) + Send>;
 
 impl Env {
-    /// A machine whose every choice is drawn from `seed`.
+    /// Creates a machine whose random choices all derive from `seed`.
     pub fn new(seed: u64) -> Env {
         let trace = Trace::new();
         let clock = Arc::new(SimClock::new(trace.clone()));
@@ -93,15 +91,15 @@ impl Env {
         }
     }
 
-    /// Another machine in the same world: time, schedule and trace are shared; wall clock, disk and
-    /// randomness are its own.
-    pub fn beside(&self) -> Env {
-        let (executor, number) = self.executor.beside();
+    /// Adds a machine to the same simulation. It shares virtual time, the scheduler and the trace,
+    /// and has its own wall clock, disk and random number generators.
+    pub fn add_machine(&self) -> Env {
+        let (executor, number) = self.executor.add_node();
         let stream = |name: &str| SimRng::stream(self.seed, &format!("{name} {number}"));
         Env {
             seed: self.seed,
             trace: self.trace.clone(),
-            clock: Arc::new(self.clock.beside()),
+            clock: Arc::new(self.clock.for_new_machine()),
             disk: SimDisk::new(stream("disk"), self.trace.clone()),
             executor,
             rng: Arc::new(stream("node")),
@@ -110,26 +108,27 @@ impl Env {
         }
     }
 
-    /// The seams of the present incarnation of the node, which has no peers. Those of an earlier one
-    /// are inert.
-    pub fn seams(&self) -> seam::Env {
-        self.seams_with(Arc::new(seam::NoPeers))
+    /// Returns the environment for the node's current incarnation, without peers. Environments of
+    /// earlier incarnations have no effect.
+    pub fn env(&self) -> env::Env {
+        self.env_with_transport(Arc::new(env::NoPeers))
     }
 
-    /// As [`Env::seams`], for a node with peers.
-    pub fn seams_with(&self, transport: Arc<dyn seam::Transport>) -> seam::Env {
+    /// Like [`Env::env`], but with a transport to other nodes.
+    pub fn env_with_transport(&self, transport: Arc<dyn env::Transport>) -> env::Env {
         let runtime = self.executor.runtime();
-        seam::Env {
+        env::Env {
             transport,
-            clock: Arc::clone(&self.clock) as Arc<dyn seam::Clock>,
-            rng: Arc::clone(&self.rng) as Arc<dyn seam::Rng>,
+            clock: Arc::clone(&self.clock) as Arc<dyn env::Clock>,
+            rng: Arc::clone(&self.rng) as Arc<dyn env::Rng>,
             disk: self.disk.handle(runtime.clone()),
             temporary: self.disk.handle(runtime.clone()),
             runtime: Arc::new(runtime),
         }
     }
 
-    /// `inner` as the present incarnation sees it: traced, and refusing writes after the crash.
+    /// Wraps `inner` for the current incarnation. The wrapper traces operations and rejects writes
+    /// after a crash.
     pub fn engine(&self, inner: SharedEngine) -> SharedEngine {
         Arc::new(TracedEngine::new(inner, self.executor.runtime(), self.trace.clone()))
     }
@@ -139,7 +138,8 @@ impl Env {
         self.on_crash.lock().push(Box::new(hook));
     }
 
-    /// Drives the node until `future` completes, or a planned crash, which is then carried out.
+    /// Runs the node until `future` completes or a scheduled crash occurs, in which case it
+    /// performs the crash.
     pub fn run<F: Future>(&self, future: F) -> Result<F::Output, Stopped> {
         let mut root = Box::pin(future);
         let result = self.executor.run(&mut root);
@@ -151,9 +151,9 @@ impl Env {
         result
     }
 
-    /// Drives this machine, which must not crash, and the `others` of its world until `future`
-    /// completes. Planned crashes of the others are carried out; `crashed` is told which.
-    pub fn run_beside<F: Future>(
+    /// Runs this machine and `others` until `future` completes. This machine must not crash.
+    /// Performs the scheduled crashes of the others and calls `crashed` with the machine's index.
+    pub fn run_cluster<F: Future>(
         &self,
         others: &[&Env],
         mut crashed: impl FnMut(usize),
@@ -173,7 +173,7 @@ impl Env {
         }
     }
 
-    /// Like [`Env::run`] where neither crash nor deadlock is expected: panics on them.
+    /// Like [`Env::run`], but panics on a crash or deadlock.
     pub fn block_on<F: Future>(&self, future: F) -> F::Output {
         match self.run(future) {
             Ok(output) => output,
@@ -181,28 +181,29 @@ impl Env {
         }
     }
 
-    /// Crashes now.
+    /// Crashes the node immediately.
     pub fn crash(&self) {
         self.cut_power();
         self.drop_tasks();
     }
 
-    /// Plans a crash in place of the poll that is `polls` further from here.
+    /// Schedules a crash in place of a task poll, `polls` polls from now.
     pub fn crash_after_polls(&self, polls: u64) {
         self.executor.crash_after_polls(polls);
     }
 
-    /// Plans a crash at the disk or engine operation that is `operations` further from here.
+    /// Schedules a crash at a disk or engine operation, `operations` operations from now.
     pub fn crash_after_operations(&self, operations: u32) {
         self.executor.crash_after_operations(operations);
     }
 
-    /// Lets `duration` of virtual time pass.
-    pub fn pass(&self, duration: Duration) {
+    /// Runs the simulation for `duration` of virtual time.
+    pub fn run_for(&self, duration: Duration) {
         self.block_on(self.executor.runtime().timer(duration.as_nanos() as u64));
     }
 
-    /// From here on nothing the old incarnation does has an effect.
+    /// Ends the current incarnation, so that its later actions have no effect, and reverts the
+    /// durable state.
     fn cut_power(&self) {
         self.executor.begin_incarnation();
         self.disk.crash();

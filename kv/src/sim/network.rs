@@ -1,4 +1,5 @@
-//! A network that loses, delays, reorders and repeats what is sent over it, and can be cut one way.
+//! A simulated network that drops, delays, reorders and duplicates frames, and supports one-way
+//! partitions.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
@@ -8,25 +9,26 @@ use std::task::{Poll, Waker};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::seam::{BoxFuture, Channel, NodeId, Runtime, Transport};
+use crate::env::{BoxFuture, Channel, NodeId, Runtime, Transport};
 
 use super::Env;
 use super::executor::SimRuntime;
 use super::rng::SimRng;
 use super::trace::{Trace, hash_bytes};
 
-/// How one direction between two nodes behaves.
+/// The behaviour of one direction of the connection between two nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Link {
-    /// Nothing passes.
+    /// Drops all frames.
     pub cut: bool,
-    /// Frames lost, of a thousand.
+    /// Frames dropped, per 1000.
     pub lost_per_mille: u64,
-    /// Frames that arrive twice, of a thousand.
+    /// Frames delivered twice, per 1000.
     pub repeated_per_mille: u64,
-    /// Least and greatest delay, nanoseconds. Frames overtake one another within it.
+    /// Minimum and maximum delay. Different delays reorder frames.
     pub delay_nanos: (u64, u64),
-    /// What sending takes. Frames of one channel queue up for it; zero: none waits.
+    /// Transmission time. Frames on the same channel queue behind each other. Zero means unlimited
+    /// bandwidth.
     pub nanos_per_byte: u64,
 }
 
@@ -42,7 +44,7 @@ impl Default for Link {
     }
 }
 
-/// The network of a world. Clones share it.
+/// The network of a simulation. Clones refer to the same network.
 #[derive(Clone)]
 pub struct SimNetwork {
     shared: Arc<Shared>,
@@ -51,7 +53,7 @@ pub struct SimNetwork {
 struct Shared {
     rng: SimRng,
     trace: Trace,
-    /// Of the world, not of a node: what is on its way arrives whatever becomes of its sender.
+    /// The first machine's runtime, so that frames in flight arrive even if their sender crashes.
     runtime: SimRuntime,
     state: Mutex<State>,
 }
@@ -60,19 +62,20 @@ struct Shared {
 struct State {
     links: BTreeMap<(NodeId, NodeId), Link>,
     inboxes: BTreeMap<(NodeId, Channel), Inbox>,
-    /// When all that is queued up for a slow link will have been sent.
-    sent_nanos: BTreeMap<(NodeId, NodeId, Channel), u64>,
+    /// For each slow link and channel, the time at which its queued frames will have been
+    /// transmitted.
+    busy_until_nanos: BTreeMap<(NodeId, NodeId, Channel), u64>,
 }
 
 struct Inbox {
-    /// Of the incarnation that reads it.
+    /// Runtime of the incarnation that owns the inbox.
     runtime: SimRuntime,
     frames: VecDeque<(NodeId, Bytes)>,
     waker: Option<Waker>,
 }
 
 impl SimNetwork {
-    /// The network of the world whose first machine, which does not crash, is `env`.
+    /// Creates a network. `env` is the simulation's first machine, which must never crash.
     pub fn new(env: &Env) -> SimNetwork {
         let shared = Shared {
             rng: SimRng::stream(env.seed, "network"),
@@ -83,25 +86,25 @@ impl SimNetwork {
         SimNetwork { shared: Arc::new(shared) }
     }
 
-    /// How the direction from `from` to `to` behaves from now on.
+    /// Configures the direction from `from` to `to`.
     pub fn set_link(&self, from: NodeId, to: NodeId, link: Link) {
         self.shared.trace.event("network", &[from, to], || format!("{from} → {to}: {link:?}"));
         self.shared.state.lock().links.insert((from, to), link);
     }
 
-    /// How the direction from `from` to `to` behaves.
+    /// Returns the configuration of the direction from `from` to `to`.
     pub fn link(&self, from: NodeId, to: NodeId) -> Link {
         self.shared.state.lock().links.get(&(from, to)).copied().unwrap_or_default()
     }
 
-    /// All directions are as at the beginning.
+    /// Resets all links to the default.
     pub fn heal(&self) {
         self.shared.trace.event("network", &[], || "healed".into());
         self.shared.state.lock().links.clear();
     }
 
-    /// The transport of node `node` for the present incarnation of the machine `env`. Frames that
-    /// earlier ones have not taken are gone.
+    /// Returns the transport of `node` for the current incarnation of the machine `env`. Discards
+    /// frames that earlier incarnations did not receive.
     pub fn endpoint(&self, node: NodeId, env: &Env) -> Arc<dyn Transport> {
         let runtime = env.executor.runtime();
         let mut state = self.shared.state.lock();
@@ -114,13 +117,13 @@ impl SimNetwork {
 }
 
 impl Shared {
-    /// In how many nanoseconds a frame will have been sent that takes `nanos` by itself.
-    fn queue(&self, way: (NodeId, NodeId, Channel), nanos: u64) -> u64 {
+    /// Queues a frame that takes `nanos` to transmit. Returns the time until its transmission ends.
+    fn queue(&self, route: (NodeId, NodeId, Channel), nanos: u64) -> u64 {
         if nanos == 0 {
             return 0;
         }
         let (now, mut state) = (self.runtime.now_nanos(), self.state.lock());
-        let sent = state.sent_nanos.entry(way).or_default();
+        let sent = state.busy_until_nanos.entry(route).or_default();
         *sent = now.max(*sent) + nanos;
         *sent - now
     }
@@ -149,7 +152,7 @@ struct Endpoint {
 
 impl Transport for Endpoint {
     fn send(&self, to: NodeId, channel: Channel, frame: Bytes) {
-        // A node whose power was cut in the middle of a poll says nothing any more.
+        // A node whose power was cut during the current poll sends nothing more.
         if !self.runtime.is_running() {
             return;
         }

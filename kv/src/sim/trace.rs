@@ -1,7 +1,7 @@
-//! What a simulation did, as a running hash and, on demand, as lines to read.
+//! The simulation trace: a running hash of all events and, optionally, a readable timeline.
 //!
-//! Two runs of one seed are the same run exactly when their hashes are equal: every scheduling
-//! choice, disk operation and engine operation is folded in with its virtual time.
+//! Every scheduling decision, disk operation and engine operation is hashed with its virtual time.
+//! Comparing the hashes of two runs with the same seed therefore checks determinism.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -10,14 +10,14 @@ use std::sync::atomic::{AtomicU8, Ordering};
 
 use parking_lot::Mutex;
 
-/// Hash of a byte string, for traces (not keyed, not for hash tables).
+/// Hashes a byte string for the trace. The hash is unkeyed and not suitable for hash tables.
 pub fn hash_bytes(data: &[u8]) -> u64 {
     let mut digest = Digest::default();
     digest.bytes(data);
     digest.value().0
 }
 
-/// A running hash of 128 bits: two multiplicative lanes with different constants.
+/// A 128-bit running hash, made of two multiplicative lanes with different constants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Digest {
     a: u64,
@@ -31,13 +31,13 @@ impl Default for Digest {
 }
 
 impl Digest {
-    /// Folds one word in.
+    /// Adds one word to the hash.
     pub fn word(&mut self, word: u64) {
         self.a = (self.a.rotate_left(5) ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         self.b = (self.b ^ word).wrapping_mul(0xc2b2_ae3d_27d4_eb4f).rotate_left(29);
     }
 
-    /// Folds a byte string in, its length included.
+    /// Adds a byte string and its length to the hash.
     pub fn bytes(&mut self, data: &[u8]) {
         self.word(data.len() as u64);
         let (words, rest) = data.as_chunks::<8>();
@@ -49,7 +49,6 @@ impl Digest {
         self.word(u64::from_le_bytes(last));
     }
 
-    /// The hash so far.
     pub fn value(&self) -> (u64, u64) {
         (self.a, self.b)
     }
@@ -61,25 +60,26 @@ impl fmt::Display for Digest {
     }
 }
 
-/// How much of the timeline is kept.
+/// How much of the readable timeline to keep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Timeline {
     /// Only the hash.
     Off = 0,
-    /// The last lines, for the report of a failure, without the choices of tasks: those are most, and say least.
+    /// Keep the last lines for a failure report. Omits scheduling decisions, which are numerous and
+    /// rarely useful.
     Tail = 1,
-    /// Every line is printed as it happens.
+    /// Print every line immediately.
     Print = 2,
 }
 
-/// The kind of event that a task was chosen to run.
+/// Event kind for a scheduling decision.
 pub(super) const POLL: &str = "poll";
 
-/// Lines kept for the report of a failure.
+/// Number of lines kept for a failure report.
 const TAIL_LINES: usize = 400;
 
-/// Hash and timeline of one simulation. Clones share it.
+/// The hash and timeline of one simulation. Clones refer to the same trace.
 #[derive(Clone)]
 pub struct Trace {
     shared: Arc<Shared>,
@@ -98,7 +98,6 @@ struct State {
 }
 
 impl Trace {
-    /// An empty trace.
     pub fn new() -> Trace {
         let state = State { digest: Digest::default(), events: 0, now_nanos: 0, tail: VecDeque::new() };
         Trace {
@@ -106,17 +105,16 @@ impl Trace {
         }
     }
 
-    /// How much of the timeline to keep from now on.
     pub fn set_timeline(&self, level: Timeline) {
         self.shared.level.store(level as u8, Ordering::Relaxed);
     }
 
-    /// Virtual time, for the events that follow.
+    /// Sets the virtual time of subsequent events.
     pub(super) fn set_now(&self, nanos: u64) {
         self.shared.state.lock().now_nanos = nanos;
     }
 
-    /// Folds an event in. `line` is called only where the timeline is kept.
+    /// Adds an event to the hash. Calls `line` only if the timeline is kept.
     pub fn event(&self, kind: &'static str, words: &[u64], line: impl FnOnce() -> String) {
         let mut state = self.shared.state.lock();
         let now = state.now_nanos;
@@ -129,20 +127,20 @@ impl Trace {
         self.push_line(&mut state, kind, line);
     }
 
-    /// A line that is no event: what the harness wants to see between them.
+    /// Adds a line to the timeline without affecting the hash.
     pub fn note(&self, kind: &'static str, line: impl FnOnce() -> String) {
         if self.shared.level.load(Ordering::Relaxed) != Timeline::Off as u8 {
             self.push_line(&mut self.shared.state.lock(), kind, line);
         }
     }
 
-    /// The hash so far and the number of events in it.
+    /// Returns the current hash and the number of events.
     pub fn digest(&self) -> (Digest, u64) {
         let state = self.shared.state.lock();
         (state.digest, state.events)
     }
 
-    /// The last lines of the timeline, where it is kept.
+    /// Returns the last lines of the timeline, if it is kept.
     pub fn tail(&self) -> Vec<String> {
         self.shared.state.lock().tail.iter().cloned().collect()
     }

@@ -1,5 +1,7 @@
-//! The state machine: committed entries take effect in the engine, in the order of the log, and alike on every replica. A command
-//! does only under the lease that it was evaluated under, and only once (R7).
+//! Applies committed entries to the engine, in log order and identically on every replica.
+//!
+//! A command takes effect only under the lease that it was evaluated under, and at most once
+//! (invariant `apply-at-most-once`).
 
 use cairn_kv::effects::{Applier, Effects, ThresholdUpdate};
 use cairn_kv::engine::{Cf, Engine};
@@ -10,42 +12,44 @@ use prost::Message as _;
 use raft::eraftpb::{Entry, EntryType};
 
 use super::Replica;
-use super::proposals::Pending;
+use super::proposals::PendingProposal;
 use crate::command::{Body, LOCAL_FORMAT, Payload, is_command, is_merge, lease_position};
 use crate::store::{Applied, ProposeError};
 
-/// What closes an engine batch: a replay has far more to apply than one batch should hold.
+/// Size limits for one engine batch. Log replay applies far more than one batch should hold.
 const BATCH_OPERATIONS: usize = 4096;
 const BATCH_BYTES: usize = 4 << 20;
 
-/// Rows that resolution has put into tables count for one written key: so much less a replay has to do for each.
-const LOADED_FOR_A_KEY: usize = 4;
+/// For the flush trigger, this many ingested rows count as one written key, because they are that
+/// much cheaper to replay.
+const INGESTED_ROWS_PER_KEY: usize = 4;
 
-/// What a replica knows of its keys without a look at the engine.
+/// Cached facts about a replica's data.
 #[derive(Default)]
-pub(super) struct Content {
-    /// The highest timestamp committed among what was applied in this life.
-    pub(super) committed: Timestamp,
-    /// The same of the range that this one was split from, up to then.
-    pub(super) inherited: Timestamp,
-    /// The range's thresholds of garbage collection, once they were asked for.
+pub(super) struct MvccInfo {
+    /// The highest commit timestamp applied since the replica was opened.
+    pub(super) max_commit_ts: Timestamp,
+    /// The highest commit timestamp of the range that this one was split from, or of ranges merged
+    /// into it.
+    pub(super) inherited_commit_ts: Timestamp,
+    /// The range's garbage collection thresholds, loaded on demand.
     pub(super) thresholds: Option<Thresholds>,
 }
 
-/// What became of an entry.
-pub(super) enum Outcome {
-    Nothing,
+/// The result of applying one entry.
+pub(super) enum ApplyOutcome {
+    NoOp,
     Applied,
     Rejected,
-    /// Another range has its keys by now.
-    Outside,
-    Lease,
-    Members,
-    /// The range has gone to another crew.
-    Crew,
+    /// The command's keys have moved to another range.
+    RangeKeyMismatch,
+    LeaseChanged,
+    DescriptorChanged,
+    /// The range has moved to another shard.
+    ShardChanged,
 }
 
-/// What applying amounted to.
+/// A summary of the entries applied in one call.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct ApplyStats {
     pub(crate) entries: u64,
@@ -53,7 +57,7 @@ pub(crate) struct ApplyStats {
     pub(crate) bytes: u64,
     pub(crate) lease_changed: bool,
     pub(crate) members_changed: bool,
-    pub(crate) crew_changed: bool,
+    pub(crate) shard_changed: bool,
 }
 
 impl std::ops::AddAssign for ApplyStats {
@@ -63,43 +67,46 @@ impl std::ops::AddAssign for ApplyStats {
         self.bytes += other.bytes;
         self.lease_changed |= other.lease_changed;
         self.members_changed |= other.members_changed;
-        self.crew_changed |= other.crew_changed;
+        self.shard_changed |= other.shard_changed;
     }
 }
 
 impl Replica {
-    /// The highest timestamp that a commit to its keys was applied at in this life, whatever range they belonged to.
-    pub(crate) fn committed(&self) -> Timestamp {
-        self.content.committed.max(self.content.inherited)
+    /// Returns the highest commit timestamp applied to the range's keys since the store opened,
+    /// including before splits and merges.
+    pub(crate) fn max_commit_ts(&self) -> Timestamp {
+        self.mvcc_info.max_commit_ts.max(self.mvcc_info.inherited_commit_ts)
     }
 
-    /// The range's thresholds of garbage collection.
+    /// Returns the range's garbage collection thresholds.
     pub(crate) fn thresholds(&mut self, engine: &dyn Engine) -> Result<Thresholds> {
-        let known = match self.content.thresholds {
-            Some(known) => known,
-            None => thresholds::of_range(engine, &self.descriptor.start)?,
+        let cached = match self.mvcc_info.thresholds {
+            Some(cached) => cached,
+            None => thresholds::read_for_range(engine, &self.descriptor.start)?,
         };
-        self.content.thresholds = Some(known);
-        Ok(known)
+        self.mvcc_info.thresholds = Some(cached);
+        Ok(cached)
     }
 
-    /// Applies committed entries in order, many to one engine batch, and answers their proposers, but for those who have changed the
-    /// descriptor ([`Replica::takes_unpublished`]). An error stops the node: the state machine must not go on without an entry.
+    /// Applies committed entries in order, many per engine batch, and replies to their proposers.
+    /// Replies to descriptor changes are deferred ([`Replica::take_deferred_replies`]). An error is
+    /// fatal to the node, because the state machine must not skip an entry.
     pub(crate) fn apply(
         &mut self,
         engine: &dyn Engine,
         committed: &[Entry],
         hlc: &Hlc,
     ) -> Result<ApplyStats> {
-        // Behind a merge all waits for the other range.
-        let merges = |entry: &Entry| {
+        // A merge and all later entries must wait for the right-hand side.
+        let is_merge_entry = |entry: &Entry| {
             let payload = self.raw.store().payload(entry.index);
             entry.entry_type == EntryType::EntryNormal as i32
                 && payload.is_some_and(|(payload, _)| is_merge(payload))
         };
-        let held_from = if self.held.is_empty() { committed.iter().position(merges) } else { Some(0) };
-        let (committed, held) = committed.split_at(held_from.unwrap_or(committed.len()));
-        self.held.extend_from_slice(held);
+        let blocked_from =
+            if self.blocked_entries.is_empty() { committed.iter().position(is_merge_entry) } else { Some(0) };
+        let (committed, blocked) = committed.split_at(blocked_from.unwrap_or(committed.len()));
+        self.blocked_entries.extend_from_slice(blocked);
         self.apply_in_order(engine, committed, hlc)
     }
 
@@ -111,7 +118,7 @@ impl Replica {
     ) -> Result<ApplyStats> {
         let mut stats = ApplyStats::default();
         let mut applier = Applier::new(engine);
-        let (mut bytes, mut answers) = (0, Vec::new());
+        let (mut bytes, mut replies) = (0, Vec::new());
         for (i, entry) in committed.iter().enumerate() {
             assert_eq!(entry.index, self.state.index + 1, "committed entries come in order");
             let pending = self.take_pending(entry.index, entry.term);
@@ -121,33 +128,36 @@ impl Replica {
             self.state.index = entry.index;
             self.state.term = entry.term;
             stats.entries += 1;
-            stats.lease_changed |= matches!(outcome, Outcome::Lease);
-            stats.members_changed |= matches!(outcome, Outcome::Members | Outcome::Crew);
-            stats.crew_changed |= matches!(outcome, Outcome::Crew);
-            answers.extend(pending.map(|pending| (pending, outcome)));
+            stats.lease_changed |= matches!(outcome, ApplyOutcome::LeaseChanged);
+            stats.members_changed |=
+                matches!(outcome, ApplyOutcome::DescriptorChanged | ApplyOutcome::ShardChanged);
+            stats.shard_changed |= matches!(outcome, ApplyOutcome::ShardChanged);
+            replies.extend(pending.map(|pending| (pending, outcome)));
 
             let operations = applier.batch().ops.len();
             if i + 1 == committed.len() || operations >= BATCH_OPERATIONS || bytes >= BATCH_BYTES {
-                stats.keys += (operations + applier.loaded() / LOADED_FOR_A_KEY) as u64;
+                stats.keys += (operations + applier.ingested_rows() / INGESTED_ROWS_PER_KEY) as u64;
                 applier.batch().put(Cf::Local, self.state_key.clone(), self.state.encode_to_vec());
-                self.growth += applier.growth();
+                self.stats_delta += applier.stats_delta();
                 let batch = std::mem::replace(&mut applier, Applier::new(engine)).into_batch();
                 stats.bytes += batch.bytes() as u64;
                 engine.write(&batch)?;
                 bytes = 0;
-                for (pending, outcome) in answers.drain(..) {
-                    let Pending { index, effects, reply, .. } = pending;
-                    if matches!(outcome, Outcome::Members | Outcome::Crew) {
-                        self.proposals.unpublished.push((reply, Applied { index }));
+                for (pending, outcome) in replies.drain(..) {
+                    let PendingProposal { index, effects, reply, .. } = pending;
+                    if matches!(outcome, ApplyOutcome::DescriptorChanged | ApplyOutcome::ShardChanged) {
+                        self.proposals.deferred_replies.push((reply, Applied { index }));
                         continue;
                     }
                     reply.send(match outcome {
-                        // An entry without content in a proposal's place is a change that raft-rs has refused.
-                        Outcome::Rejected | Outcome::Nothing => Err(ProposeError::Unavailable(format!(
-                            "the lease of range {} changed before the command applied",
-                            self.range
-                        ))),
-                        Outcome::Outside => Err(ProposeError::Outside(Box::new(effects))),
+                        // An empty entry at a proposal's index is a configuration change that
+                        // raft-rs rejected.
+                        ApplyOutcome::Rejected | ApplyOutcome::NoOp => Err(ProposeError::Unavailable(
+                            format!("the lease of range {} changed before the command applied", self.range),
+                        )),
+                        ApplyOutcome::RangeKeyMismatch => {
+                            Err(ProposeError::RangeKeyMismatch(Box::new(effects)))
+                        }
                         _ => Ok(Applied { index }),
                     });
                 }
@@ -162,25 +172,25 @@ impl Replica {
     fn apply_entry(
         &mut self,
         entry: &Entry,
-        pending: Option<&Pending>,
+        pending: Option<&PendingProposal>,
         (engine, hlc): (&dyn Engine, &Hlc),
         applier: &mut Applier<'_>,
-    ) -> Result<Outcome> {
+    ) -> Result<ApplyOutcome> {
         if entry.entry_type != EntryType::EntryNormal as i32 {
             return self.apply_change(entry, applier);
         }
         let (payload, _) =
             self.raw.store().payload(entry.index).expect("entries above the applied index are in memory");
         if payload.is_empty() {
-            return Ok(Outcome::Nothing);
+            return Ok(ApplyOutcome::NoOp);
         }
-        // The proposer's own effects spare decoding the payload; they are what it encoded.
+        // The proposer still has the effects that it encoded, so it need not decode the payload.
         let decoded;
         let effects = match pending {
             Some(pending) if is_command(payload) => {
                 let (sequence, index) = lease_position(payload)?;
-                if !self.admits(sequence, index) {
-                    return Ok(Outcome::Rejected);
+                if !self.passes_lease_check(sequence, index) {
+                    return Ok(ApplyOutcome::Rejected);
                 }
                 self.state.lease_index = index;
                 &pending.effects
@@ -191,25 +201,33 @@ impl Replica {
                     Body::Lease(grant) => {
                         return Ok(self.apply_lease(payload.lease_sequence, grant, entry.term));
                     }
-                    Body::Command(effects) if self.admits(payload.lease_sequence, payload.lease_index) => {
+                    Body::Command(effects)
+                        if self.passes_lease_check(payload.lease_sequence, payload.lease_index) =>
+                    {
                         self.state.lease_index = payload.lease_index;
                         decoded = effects;
                         &decoded
                     }
-                    Body::Split(split) if self.admits(payload.lease_sequence, payload.lease_index) => {
+                    Body::Split(split)
+                        if self.passes_lease_check(payload.lease_sequence, payload.lease_index) =>
+                    {
                         self.state.lease_index = payload.lease_index;
                         return self.apply_split(split, entry.term, applier);
                     }
-                    Body::Merge(merge) if self.admits(payload.lease_sequence, payload.lease_index) => {
+                    Body::Merge(merge)
+                        if self.passes_lease_check(payload.lease_sequence, payload.lease_index) =>
+                    {
                         self.state.lease_index = payload.lease_index;
                         return self.apply_merge(merge, applier);
                     }
-                    Body::Mark(mark) if self.admits(payload.lease_sequence, payload.lease_index) => {
+                    Body::DescriptorUpdate(mark)
+                        if self.passes_lease_check(payload.lease_sequence, payload.lease_index) =>
+                    {
                         self.state.lease_index = payload.lease_index;
-                        return Ok(self.apply_mark(mark, applier));
+                        return Ok(self.apply_descriptor_update(mark, applier));
                     }
-                    Body::Command(_) | Body::Split(_) | Body::Merge(_) | Body::Mark(_) => {
-                        return Ok(Outcome::Rejected);
+                    Body::Command(_) | Body::Split(_) | Body::Merge(_) | Body::DescriptorUpdate(_) => {
+                        return Ok(ApplyOutcome::Rejected);
                     }
                     Body::Descriptor(_) => {
                         let what = format!("range {} entry {}: a descriptor", self.range, entry.index);
@@ -218,45 +236,48 @@ impl Replica {
                 }
             }
         };
-        if !self.has_keys_of(effects)? {
-            return Ok(Outcome::Outside);
+        if !self.contains_keys_of(effects)? {
+            return Ok(ApplyOutcome::RangeKeyMismatch);
         }
-        let own;
+        let adjusted;
         let effects = match &effects.thresholds {
             None => effects,
             Some(update) => {
-                // Before the batch is visible: a reader that sees its effects sees the threshold (R4).
+                // Raise the threshold before the batch is visible, so that a reader that sees its
+                // effects also sees the threshold (invariant `gc-threshold`).
                 engine.raise_thresholds(update.thresholds());
-                self.content.thresholds = None;
+                self.mvcc_info.thresholds = None;
                 if update.start == self.descriptor.start {
                     effects
                 } else {
-                    // It was meant for a range that this one has taken in since.
+                    // The update was meant for a range that has since been merged into this one.
                     let update = ThresholdUpdate { start: self.descriptor.start.clone(), ..update.clone() };
-                    own = Effects { thresholds: Some(update), ..effects.clone() };
-                    &own
+                    adjusted = Effects { thresholds: Some(update), ..effects.clone() };
+                    &adjusted
                 }
             }
         };
-        // Before it, too, so that what is drawn here later lies above every commit that is visible here.
+        // Also advance the clock first, so that every later local timestamp is above all locally
+        // visible commits.
         let committed = highest_commit(effects);
         if !injected!(self.faults, hlc_back_after_restart) {
             hlc.observe(committed);
         }
-        self.content.committed = self.content.committed.max(committed);
+        self.mvcc_info.max_commit_ts = self.mvcc_info.max_commit_ts.max(committed);
         applier.apply(effects)?;
-        Ok(Outcome::Applied)
+        Ok(ApplyOutcome::Applied)
     }
 
-    /// R7: a command applies only under the lease it was evaluated under and only once.
-    pub(super) fn admits(&self, lease_sequence: u64, lease_index: u64) -> bool {
+    /// Returns whether a command may apply: it must carry the current lease and must not be a
+    /// duplicate (invariant `apply-at-most-once`).
+    pub(super) fn passes_lease_check(&self, lease_sequence: u64, lease_index: u64) -> bool {
         injected!(self.faults, forward_proposals)
             || lease_sequence == self.state.lease_sequence
                 && (lease_index > self.state.lease_index || injected!(self.faults, propose_twice))
     }
 }
 
-/// The highest timestamp at which a command makes something visible.
+/// Returns the highest timestamp at which a command makes data visible.
 fn highest_commit(effects: &Effects) -> Timestamp {
     let written = effects.writes.iter().map(|write| write.ts);
     let resolved = effects.resolves.iter().map(|span| span.commit_ts);

@@ -1,39 +1,44 @@
-//! A range's own lease: an entry of its log grants it to who leads, for that term. For how long it may be served under is told in
-//! [`crate::fortify`], and which one stands for a crew in [`crate::together`].
+//! A range's own lease. A log entry grants it to the leader for the current term.
+//!
+//! [`crate::fortification`] determines how long reads may be served under it, and
+//! [`crate::colocation`] explains how one lease covers a shard.
 
-use cairn_kv::seam::NodeId;
+use cairn_kv::env::NodeId;
 use cairn_kv::{Error, Result, Timestamp, injected};
 use raft::eraftpb::Entry;
 
-use super::{Outcome, Replica, tell};
+use super::{ApplyOutcome, Replica, log_event};
 use crate::command::{LeaseGrant, encode_lease};
 use crate::store::Lease;
 
-/// How far a replica has come with a lease of its own.
-pub(super) struct Leasing {
-    /// The term in which it last proposed a lease for itself.
+/// A replica's progress in acquiring its lease.
+pub(super) struct LeaseState {
+    /// The term in which the replica last proposed a lease for itself.
     proposed_in: u64,
-    /// The term of the entry that granted the lease in force.
+    /// The term of the entry that granted the current lease to this replica, or zero.
     granted_in: u64,
-    /// Whether its lease may be another since it was last published.
-    pub(super) is_due: bool,
+    /// Whether the lease may have changed since it was last published.
+    pub(super) needs_publish: bool,
 }
 
-impl Leasing {
-    /// Of a replica that begins with a lease of this term; zero: without one.
-    pub(super) fn new(granted_in: u64) -> Leasing {
-        Leasing { proposed_in: granted_in, granted_in, is_due: false }
+impl LeaseState {
+    /// Creates the state of a replica that starts with a lease granted in this term, or without one
+    /// if it is zero.
+    pub(super) fn new(granted_in: u64) -> LeaseState {
+        LeaseState { proposed_in: granted_in, granted_in, needs_publish: false }
     }
 }
 
 impl Replica {
-    /// The lease, if this replica leads and has applied the one it was given in this term: with an
-    /// older one, another leader's may still stand in the log behind what is applied.
+    /// Returns the lease if this replica leads and has applied a lease granted in its current term.
+    /// A lease from an earlier term is not enough, because another leader's lease may follow in the
+    /// unapplied log.
     pub(crate) fn lease(&self) -> Option<Lease> {
-        let serves = self.leads()
+        let serves = self.is_leader()
             && self.state.lease_sequence > 0
-            && !self.has_ceded()
-            && (self.leasing.granted_in == self.raw.raft.term || injected!(self.faults, lease_of_older_term))
+            && !self.has_started_transfer()
+            && (self.lease_state.granted_in == self.raw.raft.term
+                || injected!(self.faults, lease_of_older_term))
             && self.state.lease_holder == self.id;
         serves.then_some(Lease {
             sequence: self.state.lease_sequence,
@@ -41,59 +46,64 @@ impl Replica {
         })
     }
 
-    /// The same where it stands for a crew.
-    pub(crate) fn crew_lease(&self) -> Option<Lease> {
-        self.lease().filter(|_| self.is_captain())
+    /// Like [`Replica::lease`], but only for a lease range.
+    pub(crate) fn shard_lease(&self) -> Option<Lease> {
+        self.lease().filter(|_| self.is_lease_range())
     }
 
-    /// The store whose lease was applied last, be it in force or not.
+    /// Returns the store that holds the last applied lease, even if that lease has ended.
     pub(crate) fn last_holder(&self) -> Option<NodeId> {
         let holder = self.state.lease_holder;
         if holder == self.id { Some(self.store) } else { self.store_of(holder) }
     }
 
-    /// Whether the lease that others see may have changed; asked once.
-    pub(crate) fn takes_lease_due(&mut self) -> bool {
-        std::mem::take(&mut self.leasing.is_due)
+    /// Returns and clears the flag that the published lease may be out of date.
+    pub(crate) fn take_needs_publish(&mut self) -> bool {
+        std::mem::take(&mut self.lease_state.needs_publish)
     }
 
-    /// Whether it leads a term for which it has not proposed a lease, or has given that up. It has applied an entry of that
-    /// term first, and all that it has proposed: before, another leader's lease may stand in the log, and this one would not
-    /// follow on it.
+    /// Returns whether this leader should propose a lease, because it has not done so in this term
+    /// or has given it up.
+    ///
+    /// It must first have applied an entry of this term and all of its own proposals. Otherwise
+    /// another leader's lease could still be in the log, and the new lease would not be its
+    /// successor.
     pub(crate) fn wants_lease(&self) -> bool {
         let term = self.raw.raft.term;
-        self.leads()
+        self.is_leader()
             && self.state.term == term
-            && self.leasing.proposed_in < term
-            && self.is_at_rest()
-            && !self.has_ceded()
+            && self.lease_state.proposed_in < term
+            && self.is_fully_applied()
+            && !self.has_started_transfer()
     }
 
-    /// Gives its lease up, also one that is on its way, and leads on: it wants another one.
-    pub(crate) fn gives_lease_up(&mut self) {
-        (self.leasing.granted_in, self.leasing.proposed_in) = (0, 0);
+    /// Gives up the lease, including one still being proposed. The replica remains leader and will
+    /// propose a new lease.
+    pub(crate) fn relinquish_lease(&mut self) {
+        (self.lease_state.granted_in, self.lease_state.proposed_in) = (0, 0);
     }
 
-    /// What its next lease has to begin above: the start of the last one, whoever had it, and what another crew has served.
+    /// Returns the timestamp that the next lease must start above: the start of the previous lease,
+    /// or the highest timestamp that a previous shard served.
     pub(crate) fn lease_floor(&self) -> Timestamp {
-        Timestamp(self.state.lease_start.max(self.descriptor.since))
+        Timestamp(self.state.lease_start.max(self.descriptor.reassigned_at))
     }
 
-    /// Proposes a lease for this replica, which leads.
+    /// Proposes a lease for this replica, which must be the leader.
     pub(crate) fn propose_lease(&mut self, start: Timestamp) -> Result<()> {
-        self.leasing.proposed_in = self.raw.raft.term;
+        self.lease_state.proposed_in = self.raw.raft.term;
         let grant = LeaseGrant { sequence: self.state.lease_sequence + 1, holder: self.id, start: start.0 };
         let data = encode_lease(self.state.lease_sequence, &grant);
         self.step_proposal(vec![Entry { data, ..Entry::default() }])
             .map_err(|e| Error::Io(format!("range {} does not accept its lease: {e}", self.range)))
     }
 
-    pub(super) fn apply_lease(&mut self, previous: u64, grant: LeaseGrant, term: u64) -> Outcome {
+    pub(super) fn apply_lease(&mut self, previous: u64, grant: LeaseGrant, term: u64) -> ApplyOutcome {
         if previous != self.state.lease_sequence || grant.sequence <= previous {
-            return Outcome::Rejected;
+            return ApplyOutcome::Rejected;
         }
         assert!(
-            Timestamp(grant.start) > self.content.committed,
+            Timestamp(grant.start) > self.mvcc_info.max_commit_ts,
             "a lease begins above every commit under earlier ones (R10)"
         );
         self.state.lease_sequence = grant.sequence;
@@ -101,11 +111,11 @@ impl Replica {
         self.state.lease_holder = grant.holder;
         self.state.lease_start = grant.start;
         self.proposals.last_lease_index = 0;
-        self.leasing.granted_in = if self.leasing.proposed_in == term { term } else { 0 };
+        self.lease_state.granted_in = if self.lease_state.proposed_in == term { term } else { 0 };
         let (range, sequence, replica) = (self.range, grant.sequence, grant.holder);
         if !self.is_only_voter() {
-            tell!(self, range, sequence, replica, start = %Timestamp(grant.start), "a lease is granted");
+            log_event!(self, range, sequence, replica, start = %Timestamp(grant.start), "applied a new lease");
         }
-        Outcome::Lease
+        ApplyOutcome::LeaseChanged
     }
 }

@@ -1,161 +1,189 @@
-//! How two ranges become one.
+//! Range merges.
 //!
-//! An entry of the left one's log says so, as with a split: what stands behind it belongs to the whole, and the right one ends. Both are
-//! of one crew, which knows in memory of all its keys alike: so reads, locks and latches notice nothing ([`crate::together`]). Both have replicas on
-//! the same stores. Each of these needs to have all of the right one when it applies the entry, which is no matter of luck:
+//! A merge is an entry in the left range's log. Later entries belong to the merged range, and the
+//! right range ceases to exist. Both ranges are in the same shard, whose in-memory state is keyed
+//! by user key, so reads, locks and latches are unaffected ([`crate::colocation`]). Both have
+//! replicas on the same stores. Each store must have the complete right range when it applies the
+//! merge. Two rules guarantee this:
 //!
-//! - Whoever leads both proposes the merge when nothing of the right range is under way, and *all* its replicas have its log to the end.
-//!   The merge names that end. So it stands in the logs of every store before the merge does, and is committed: where a replica has
-//!   not heard that, the merge tells it (R24).
-//! - From then on the leader holds back what is proposed to the right range, until it is known whether the merge has come about. Then that
-//!   goes to the whole range, or on its way. Nobody else can add anything of consequence to that log: commands, splits and changes of replicas need the lease
-//!   of the crew's captain, which another one gets only when he has applied all that there can be in the logs of the crew, the merge with it.
+//! - The leader of both ranges proposes the merge only when the right range has nothing in flight
+//!   and *all* of its replicas have its entire log. The merge names the last entry of that log.
+//!   That entry is therefore committed, and is in every store's log before the merge is. A replica
+//!   that has not learned that it is committed learns it from the merge (invariant
+//!   `merge-after-freeze`).
+//! - From then on, the leader holds back proposals to the right range until the merge's outcome is
+//!   known. They are then either rerouted to the merged range or released. No other store can add
+//!   an entry with any effect to that log. Commands, splits and membership changes need the shard's
+//!   lease, and another store gets that only after applying everything that can be in the shard's
+//!   logs, including the merge.
 //!
-//! | step | a crash after it |
+//! | step | effect of a crash after this step |
 //! |---|---|
-//! | the entry is synced in the log, by a quorum | whoever leads next applies it |
-//! | the right replica has applied its log up to the end that the merge names, and neither of the two is in the midst of a snapshot or has one that is not flushed | recovery does the same, as the right one's log is still there |
-//! | the merge is applied: the descriptor of the whole, and that the right range was taken in, are in one batch with the applied index | the engine has flushed less: recovery begins with two ranges, and applies it again |
-//! | the engine flushes | recovery finds that the range is no more, and forgets its log |
-//! | a record says that the right range's log has ended | its segments may be recycled |
+//! | a quorum syncs the merge entry | the next leader applies it |
+//! | the right replica applies its log up to the named entry, and neither replica has an unfinished or unflushed snapshot | recovery does the same, because the right range's log still exists |
+//! | the merge is applied: one batch holds the merged descriptor, the right range's final state and the applied index | the batch is lost; recovery starts with two ranges and applies the merge again |
+//! | the engine flushes | recovery sees that the right range was merged and discards its log |
+//! | a log record ends the right range's log | its segments can be recycled |
 //!
-//! **A store whose log of the left range does not go back far enough** gets a snapshot of the whole. What it has of ranges that were taken in is
-//! removed right before it goes over to that ([`RangeDescriptor::succeeds`]). Where the whole was split at the same key again, that snapshot
-//! ends there, and the store still has a range that nobody else knows. Whoever gets a message of its replica answers which range has taken it in: if that
-//! one is past the merge here, too, the replica goes ([`Core::hears_of_merge`]). Until then it must not pass for the range that has its keys, so it must have no
-//! lease there: what it had goes with that snapshot ([`Core::doubt_next`]), and there is no quorum for another. For a quorum has the second split, and
-//! knows with it that the merge is committed; and a replica says nothing any more from then on, however long the merge waits ([`Core::is_ending`]).
+//! # Stores that miss the merge
+//!
+//! A store that needs truncated entries of the left range gets a snapshot of the merged range. It
+//! removes its replicas of the absorbed ranges just before installing the snapshot
+//! ([`RangeDescriptor::supersedes`]).
+//!
+//! If the merged range was split again at the same key, the snapshot ends at that key, and the
+//! store keeps a stale replica of the old right range. Any store that gets a message from that
+//! replica responds with the range that absorbed it. The stale replica is removed once the local
+//! replica of that range is also past the merge ([`RaftLoop::handle_merge_notice`]).
+//!
+//! Until then, the stale replica must not pass for the range that owns its keys, so it must not
+//! hold a lease. It loses any lease when the snapshot is installed
+//! ([`RaftLoop::revalidate_right_neighbor`]), and it cannot find a quorum for a new one. A quorum
+//! has the second split and therefore knows that the merge is committed, and from that point a
+//! right-hand replica stops responding, however long the merge waits
+//! ([`RaftLoop::is_being_merged`]).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cairn_kv::effects::Applier;
 use cairn_kv::engine::{Cf, Engine};
-use cairn_kv::growth::Growth;
 use cairn_kv::hlc::Hlc;
+use cairn_kv::stats::StatsDelta;
 use cairn_kv::{Error, Result, Timestamp, injected, local_keys};
 use prost::Message as _;
 use raft::StateRole;
 
-use super::{ApplyStats, Outcome, Replica};
+use super::{ApplyOutcome, ApplyStats, Replica};
 use crate::RangeId;
-use crate::command::{Body, Boundary, Merge, Payload, RangeDescriptor, RangeState, encode_merge, is_merge};
-use crate::driver::Core;
-use crate::entries::RangeLog;
+use crate::colocation::is_supported;
+use crate::command::{
+    Body, Merge, Payload, RangeDescriptor, RangeState, SplitReason, encode_merge, is_merge,
+};
+use crate::driver::RaftLoop;
 use crate::membership::is_joint;
 use crate::message::RangeMessage;
-use crate::store::{Inner, Lease, ProposeError};
-use crate::together::is_supported;
+use crate::range_log::RangeLog;
+use crate::store::{Lease, ProposeError, StoreInner};
 use crate::waiter::Reply;
 
-/// What is left of a range that another one takes in.
-pub(super) struct Taken {
-    /// As far as it had come.
+/// The final state of the right-hand side of a merge.
+pub(super) struct SubsumedRange {
+    /// The applied state.
     state: RangeState,
-    /// [`Replica::committed`].
-    committed: Timestamp,
-    /// What nobody has asked for yet.
-    growth: Growth,
+    /// See [`Replica::max_commit_ts`].
+    max_commit_ts: Timestamp,
+    /// The size change that has not been reported yet.
+    stats_delta: StatsDelta,
 }
 
-/// A merge that was proposed here, until it is known what comes of it.
-pub(crate) struct Merging {
+/// A merge proposed by this store whose outcome is not yet known.
+pub(crate) struct PendingMerge {
     left: RangeId,
     right: RangeId,
-    /// The merge in the left range's log.
+    /// Index and term of the merge entry in the left range's log.
     index: u64,
     term: u64,
 }
 
-/// The log of a range that is no more: recovery needs it until the merge is flushed.
-pub(crate) struct Ended {
+/// The log of a range that was merged away. Recovery needs it until the merge is flushed.
+pub(crate) struct MergedRangeLog {
     pub(crate) log: RangeLog,
-    /// The merge, by range and index; `None`: it is flushed.
+    /// The left range and the index of the merge entry, or `None` if the merge is flushed.
     pub(crate) merge: Option<(RangeId, u64)>,
 }
 
-impl Ended {
-    /// Whether the log is needed no more, where so much of each range is flushed.
+impl MergedRangeLog {
+    /// Returns whether the log can be dropped, given each range's flushed index.
     pub(crate) fn is_flushed(&self, flushed: &[(RangeId, u64)]) -> bool {
-        // A flush may have begun before there was a range that the merge belongs to: it knows nothing of that one.
+        // A range may be missing from `flushed` if it was created after the flush started.
         self.merge
             .is_none_or(|(into, at)| flushed.iter().any(|(range, index)| *range == into && *index >= at))
     }
 }
 
-/// What becomes of the merge behind which a replica's entries wait.
-pub(crate) enum Next {
-    /// There is none.
+/// The result of trying to apply a replica's pending merge.
+pub(crate) enum MergeStep {
+    /// No merge is pending.
     Nothing,
-    /// The other range is not here yet.
+    /// The right range has no local replica yet.
     Missing(RangeId),
-    /// The other range has to apply more first.
-    Lacks(RangeId),
-    /// The replica has gone on; with the range that it has taken in, the merge's index, and its generation from then on.
+    /// The right range must apply more entries first.
+    RightLagging(RangeId),
+    /// The merge entry was processed. Unless it was rejected, includes the absorbed replica, the
+    /// entry's index and the merged range's generation.
     Done(ApplyStats, Option<(Box<Replica>, u64, u64)>),
 }
 
-/// Has the replica of `left` go on behind a merge, if the other range is here and has applied all.
-pub(crate) fn next_merge(
+/// Applies the pending merge of `left` and the entries after it, if the right range is present and
+/// fully applied.
+pub(crate) fn try_apply_merge(
     replicas: &mut BTreeMap<RangeId, Replica>,
     left: RangeId,
     engine: &dyn Engine,
     hlc: &Hlc,
-) -> Result<Next> {
-    let Some(replica) = replicas.get_mut(&left).filter(|replica| replica.waits_to_merge()) else {
-        return Ok(Next::Nothing);
+) -> Result<MergeStep> {
+    let Some(replica) = replicas.get_mut(&left).filter(|replica| replica.has_pending_merge()) else {
+        return Ok(MergeStep::Nothing);
     };
-    let Some(merge) = replica.held_merge()? else {
-        return Ok(Next::Done(replica.pass_merge(None, engine, hlc)?, None));
+    let Some(merge) = replica.pending_merge()? else {
+        return Ok(MergeStep::Done(replica.apply_blocked_entries(None, engine, hlc)?, None));
     };
     let range = merge.right.range;
-    let Some(right) = replicas.get_mut(&range) else { return Ok(Next::Missing(range)) };
-    if right.lacks(merge.index, merge.term)? {
-        return Ok(Next::Lacks(range));
+    let Some(right) = replicas.get_mut(&range) else { return Ok(MergeStep::Missing(range)) };
+    if right.commit_for_merge(merge.index, merge.term)? {
+        return Ok(MergeStep::RightLagging(range));
     }
-    let right = Box::new(replicas.remove(&range).expect("it was just there"));
-    let replica = replicas.get_mut(&left).expect("it waits");
+    let right = Box::new(replicas.remove(&range).expect("the right replica exists"));
+    let replica = replicas.get_mut(&left).expect("the left replica exists");
     let index = replica.state.index + 1;
-    let taken = Taken { state: right.state, committed: right.committed(), growth: right.growth };
-    let stats = replica.pass_merge(Some(taken), engine, hlc)?;
-    Ok(Next::Done(stats, Some((right, index, merge.whole.generation))))
+    let subsumed = SubsumedRange {
+        state: right.state,
+        max_commit_ts: right.max_commit_ts(),
+        stats_delta: right.stats_delta,
+    };
+    let stats = replica.apply_blocked_entries(Some(subsumed), engine, hlc)?;
+    Ok(MergeStep::Done(stats, Some((right, index, merge.merged.generation))))
 }
 
 impl Replica {
-    /// Whether a merge is committed that waits for the other range.
-    pub(crate) fn waits_to_merge(&self) -> bool {
-        !self.held.is_empty()
+    /// Returns whether a committed merge is waiting for the right range.
+    pub(crate) fn has_pending_merge(&self) -> bool {
+        !self.blocked_entries.is_empty()
     }
 
-    /// The merge that waits; `None`: it is void.
-    fn held_merge(&self) -> Result<Option<Merge>> {
-        let index = self.held[0].index;
+    /// Decodes the pending merge. Returns `None` if apply will reject it.
+    fn pending_merge(&self) -> Result<Option<Merge>> {
+        let index = self.blocked_entries[0].index;
         let payload = self.raw.store().payload(index).expect("entries above the applied index are in memory");
         let Payload { lease_sequence, lease_index, body: Body::Merge(merge) } = Payload::decode(payload.0)?
         else {
-            unreachable!("a merge is waited for")
+            unreachable!("the first blocked entry is a merge")
         };
-        Ok(Some(merge).filter(|merge| self.admits(lease_sequence, lease_index) && self.is_left_of(merge)))
+        Ok(Some(merge)
+            .filter(|merge| self.passes_lease_check(lease_sequence, lease_index) && self.is_left_of(merge)))
     }
 
-    /// Whether a merge that waits, or one behind it, names a range as the one to take in.
-    fn holds_merge_of(&self, range: RangeId) -> bool {
-        let payloads = self.held.iter().filter_map(|entry| self.raw.store().payload(entry.index));
+    /// Returns whether any blocked entry is a merge that absorbs `range`.
+    fn has_pending_merge_of(&self, range: RangeId) -> bool {
+        let payloads = self.blocked_entries.iter().filter_map(|entry| self.raw.store().payload(entry.index));
         payloads.filter(|(payload, _)| is_merge(payload)).any(|(payload, _)| {
             matches!(Payload::decode(payload), Ok(Payload { body: Body::Merge(merge), .. }) if merge.right.range == range)
         })
     }
 
-    /// Whether the range is as it was when the merge was proposed, and has a replica here that stays.
+    /// Returns whether the descriptor is unchanged since the merge was proposed, and this replica
+    /// is still a member.
     fn is_left_of(&self, merge: &Merge) -> bool {
-        let RangeDescriptor { format, generation, since, .. } = *self.descriptor;
+        let RangeDescriptor { format, generation, reassigned_at, .. } = *self.descriptor;
         let end = merge.right.start.clone();
-        let before = RangeDescriptor { format, end, generation, since, ..merge.whole.clone() };
+        let before = RangeDescriptor { format, end, generation, reassigned_at, ..merge.merged.clone() };
         before == *self.descriptor && self.is_member()
     }
 
-    /// Another range's log says that an entry is committed. Whether this replica has not applied it yet.
-    fn lacks(&mut self, index: u64, term: u64) -> Result<bool> {
+    /// Marks an entry as committed, based on a merge in the left range's log. Returns whether this
+    /// replica has yet to apply it.
+    fn commit_for_merge(&mut self, index: u64, term: u64) -> Result<bool> {
         if self.state.index >= index {
             return Ok(false);
         }
@@ -163,7 +191,7 @@ impl Replica {
         if log.committed < index {
             if !log.match_term(index, term) {
                 return Err(Error::Corruption(format!(
-                    "range {} is to end behind entry {index} of term {term}, which is not here",
+                    "range {} lacks entry {index} of term {term}, which its merge requires",
                     self.range
                 )));
             }
@@ -172,51 +200,58 @@ impl Replica {
         Ok(true)
     }
 
-    /// Applies the merge that waits, with what it takes in if it is not void, and what is behind it, up to the next merge.
-    fn pass_merge(&mut self, taken: Option<Taken>, engine: &dyn Engine, hlc: &Hlc) -> Result<ApplyStats> {
-        let held = std::mem::take(&mut self.held);
-        let (merge, behind) = held.split_at(1);
-        self.taken = taken;
+    /// Applies the pending merge entry and the entries after it, up to the next merge. `subsumed`
+    /// is `None` if the merge is rejected.
+    fn apply_blocked_entries(
+        &mut self,
+        subsumed: Option<SubsumedRange>,
+        engine: &dyn Engine,
+        hlc: &Hlc,
+    ) -> Result<ApplyStats> {
+        let blocked = std::mem::take(&mut self.blocked_entries);
+        let (merge, following) = blocked.split_at(1);
+        self.subsumed = subsumed;
         let mut stats = self.apply_in_order(engine, merge, hlc)?;
-        stats += self.apply(engine, behind, hlc)?;
+        stats += self.apply(engine, following, hlc)?;
         Ok(stats)
     }
 
-    /// Applies a merge.
-    pub(super) fn apply_merge(&mut self, merge: Merge, applier: &mut Applier<'_>) -> Result<Outcome> {
-        let Some(Taken { state, committed, growth }) = self.taken.take() else {
-            return Ok(Outcome::Rejected);
+    pub(super) fn apply_merge(&mut self, merge: Merge, applier: &mut Applier<'_>) -> Result<ApplyOutcome> {
+        let Some(SubsumedRange { state, max_commit_ts, stats_delta }) = self.subsumed.take() else {
+            return Ok(ApplyOutcome::Rejected);
         };
-        let Merge { whole, right, .. } = merge;
-        applier.merge_thresholds(&whole.start, &right.start)?;
+        let Merge { merged, right, .. } = merge;
+        applier.merge_thresholds(&merged.start, &right.start)?;
         let batch = applier.batch();
         batch.delete(Cf::Local, local_keys::range_descriptor(&right.start));
-        batch.put(Cf::Local, local_keys::range_descriptor(&whole.start), whole.encode_to_vec());
-        let ended = RangeState { taken_in_by: self.range, taken_in_at: whole.generation, ..state };
+        batch.put(Cf::Local, local_keys::range_descriptor(&merged.start), merged.encode_to_vec());
+        let ended = RangeState { merged_into: self.range, merge_generation: merged.generation, ..state };
         batch.put(Cf::Local, local_keys::range_state(right.range), ended.encode_to_vec());
-        self.content.inherited = self.content.inherited.max(committed);
-        self.growth += growth;
-        self.content.thresholds = None;
-        self.take_descriptor(whole);
-        Ok(Outcome::Members)
+        self.mvcc_info.inherited_commit_ts = self.mvcc_info.inherited_commit_ts.max(max_commit_ts);
+        self.stats_delta += stats_delta;
+        self.mvcc_info.thresholds = None;
+        self.set_descriptor(merged);
+        Ok(ApplyOutcome::DescriptorChanged)
     }
 
-    /// Whether it can have other bounds now: it has a lease that is supported, and nothing else of that kind is under way.
-    fn may_merge(&self, is_supported: bool) -> std::result::Result<(), String> {
+    /// Checks that this replica holds a supported lease and has no other descriptor change in
+    /// progress.
+    fn check_can_merge(&self, is_supported: bool) -> std::result::Result<(), String> {
         let refusal = |what: &str| Err(format!("range {}: {what}", self.range));
         if self.lease().is_none() || !is_supported {
             return refusal("it has no lease here");
         }
-        if is_joint(&self.descriptor) || self.raw.raft.has_pending_conf() || self.changes_bounds() {
+        if is_joint(&self.descriptor) || self.raw.raft.has_pending_conf() || self.is_changing_descriptor() {
             return refusal("its replicas or bounds are about to change");
         }
         Ok(())
     }
 
-    /// Index and term of the last entry, if nothing is under way and all replicas have it.
-    fn end_everywhere(&self) -> std::result::Result<(u64, u64), String> {
+    /// Returns the index and term of the last entry. Fails if proposals are in flight or some
+    /// replica lacks that entry.
+    fn fully_replicated_end(&self) -> std::result::Result<(u64, u64), String> {
         let index = self.state.index;
-        if !self.is_at_rest() || self.proposals.has_gathered() {
+        if !self.is_fully_applied() || self.proposals.has_queued() {
             return Err(format!("range {}: it is being written to", self.range));
         }
         let progress = self.raw.raft.prs();
@@ -227,219 +262,237 @@ impl Replica {
         }
     }
 
-    /// It is no more: answers who waits here, and gives its log.
-    fn ends(self) -> RangeLog {
-        self.proposals.end(self.range);
+    /// Destroys a replica that was merged away. Fails its pending proposals and returns its log.
+    fn into_merged_log(self) -> RangeLog {
+        self.proposals.fail_after_merge(self.range);
         self.raw.raft.r.raft_log.store
     }
 }
 
-impl Core {
-    /// Has the range `left` take in `right`, which is behind it, under `lease`. What was asked for goes only where that `is_asked`, too.
+impl RaftLoop {
+    /// Proposes merging `right` into its left neighbour `left` under `lease`. Only a manual merge
+    /// may remove a manual split.
     pub(crate) fn merge(
         &mut self,
-        inner: &Inner,
-        (left, right, is_asked): (RangeId, RangeId, bool),
+        inner: &StoreInner,
+        (left, right, is_manual): (RangeId, RangeId, bool),
         lease: Lease,
         reply: Reply,
         now: Timestamp,
     ) {
         let merge = match self.plan_merge(inner, (left, right), lease, now) {
-            Ok(merge) if is_asked || merge.right.boundary() != Boundary::Asked => merge,
+            Ok(merge) if is_manual || merge.right.split_reason() != SplitReason::Manual => merge,
             Ok(_) => {
-                return reply.send(Err(ProposeError::Unavailable(format!("range {right} was asked for"))));
+                return reply
+                    .send(Err(ProposeError::Unavailable(format!("range {right} starts at a manual split"))));
             }
             Err(refusal) => return reply.send(Err(refusal)),
         };
-        let replica = self.touch(left).expect("it was looked at");
+        let replica = self.touch(left).expect("plan_merge checked the replica");
         let encode = |sequence, index| encode_merge(sequence, index, &merge);
-        if let Some((index, term)) = replica.propose_bounds(encode, reply) {
-            self.touch(right).expect("it was looked at").is_frozen =
+        if let Some((index, term)) = replica.propose_descriptor_change(encode, reply) {
+            self.touch(right).expect("plan_merge checked the replica").is_frozen =
                 !injected!(inner.config.faults, merge_unfrozen);
-            self.merges.push(Merging { left, right, index, term });
+            self.merges.push(PendingMerge { left, right, index, term });
         }
     }
 
     fn plan_merge(
         &self,
-        inner: &Inner,
+        inner: &StoreInner,
         (left, right): (RangeId, RangeId),
         lease: Lease,
         now: Timestamp,
     ) -> std::result::Result<Merge, ProposeError> {
-        // They are looked for anew.
-        let changed = || ProposeError::Outside(Box::default());
+        // The caller looks up the ranges again.
+        let changed = || ProposeError::RangeKeyMismatch(Box::default());
         let replica = |range: &RangeId| self.replicas.get(range).ok_or_else(changed);
         let (first, second) = (replica(&left)?, replica(&right)?);
-        let (before, behind) = (first.descriptor(), second.descriptor());
-        if before.end != behind.start || before.end.is_empty() {
+        let (before, following) = (first.descriptor(), second.descriptor());
+        if before.end != following.start || before.end.is_empty() {
             return Err(changed());
         }
         let check = || {
-            if before.captain() != behind.captain() {
-                return Err(format!("range {right} is led apart from range {left}"));
+            if before.lease_range() != following.lease_range() {
+                return Err(format!("range {right} is not in the same shard as range {left}"));
             }
-            self.check_crew(inner, right, now)?;
-            // The next tenure has to pay what is owed before thresholds of two ranges become one.
-            if self.replicas.get(&behind.captain()).and_then(Replica::crew_lease) != Some(lease) {
+            self.check_shard_lease(inner, right, now)?;
+            // Require the caller's lease. Under a new lease, pending secondary writes must be
+            // rolled forward before the two ranges' thresholds are combined.
+            if self.replicas.get(&following.lease_range()).and_then(Replica::shard_lease) != Some(lease) {
                 return Err(format!("lease {} is not in force here", lease.sequence));
             }
             if [left, right].iter().any(|range| self.markers.contains_key(range)) {
-                // Where nothing is written none would come.
+                // Start a flush, because an idle store would never trigger one.
                 inner.flush_in_background();
                 return Err(format!("range {left} or {right} has a snapshot that is not flushed"));
             }
-            first.may_merge(is_supported(inner, first, now))?;
-            second.may_merge(is_supported(inner, second, now))?;
-            if before.members() != behind.members() {
+            first.check_can_merge(is_supported(inner, first, now))?;
+            second.check_can_merge(is_supported(inner, second, now))?;
+            if before.members() != following.members() {
                 return Err(format!(
                     "ranges {left} and {right} do not have their replicas on the same nodes"
                 ));
             }
-            second.end_everywhere()
+            second.fully_replicated_end()
         };
         let (index, term) = check().map_err(ProposeError::Unavailable)?;
-        let whole = RangeDescriptor {
-            end: behind.end.clone(),
-            generation: before.generation.max(behind.generation) + 1,
-            format: if behind.since == 0 { before.format } else { behind.format },
-            since: before.since.max(behind.since),
+        let merged = RangeDescriptor {
+            end: following.end.clone(),
+            generation: before.generation.max(following.generation) + 1,
+            format: if following.reassigned_at == 0 { before.format } else { following.format },
+            reassigned_at: before.reassigned_at.max(following.reassigned_at),
             ..(**before).clone()
         };
-        Ok(Merge { whole, right: (**behind).clone(), index, term })
+        Ok(Merge { merged, right: (**following).clone(), index, term })
     }
 
-    /// Has ranges go on behind merges, as far as the others are ready, and those take commands again whose merges have come to nothing.
-    /// False if there was nothing to do.
-    pub(crate) fn go_on_merging(&mut self, inner: &Inner) -> Result<bool> {
+    /// Applies pending merges whose right range is ready, and unfreezes ranges whose merge has
+    /// failed. Returns false if there was nothing to do.
+    pub(crate) fn advance_merges(&mut self, inner: &StoreInner) -> Result<bool> {
         let mut any = false;
         for left in std::mem::take(&mut self.to_merge) {
-            any |= self.merge_next(inner, left)?;
+            any |= self.advance_merge(inner, left)?;
         }
-        for Merging { left, right, index, term } in std::mem::take(&mut self.merges) {
-            let is_open = |left: &Replica| left.state.index < index && left.state.term <= term;
+        for PendingMerge { left, right, index, term } in std::mem::take(&mut self.merges) {
+            let is_undecided = |left: &Replica| left.state.index < index && left.state.term <= term;
             if !self.replicas.contains_key(&right) {
                 continue;
             }
-            if self.replicas.get(&left).is_some_and(is_open) {
-                self.merges.push(Merging { left, right, index, term });
+            if self.replicas.get(&left).is_some_and(is_undecided) {
+                self.merges.push(PendingMerge { left, right, index, term });
             } else if let Some(right) = self.touch(right) {
                 right.is_frozen = false;
-                any |= right.step_gathered();
+                any |= right.step_queued();
             }
         }
         Ok(any)
     }
 
-    fn merge_next(&mut self, inner: &Inner, left: RangeId) -> Result<bool> {
-        // Recovery would go back to a snapshot, and to the time before the merge with it, though that is flushed.
+    fn advance_merge(&mut self, inner: &StoreInner, left: RangeId) -> Result<bool> {
+        // Wait for open redo markers to end. Recovery would otherwise go back to the snapshot, and
+        // so to before a merge that is already flushed.
         let has_marker = |range: RangeId| self.markers.contains_key(&range);
-        let held = self.replicas.get(&left).filter(|replica| replica.waits_to_merge());
-        let merge = held.map(Replica::held_merge).transpose()?.flatten();
+        let blocked = self.replicas.get(&left).filter(|replica| replica.has_pending_merge());
+        let merge = blocked.map(Replica::pending_merge).transpose()?.flatten();
         if merge.is_some_and(|merge| has_marker(left) || has_marker(merge.right.range)) {
             self.to_merge.insert(left);
-            // After a crash none is under way, and nobody can write until this range goes on.
+            // After a crash no flush is running, and no write can trigger one while this range is
+            // blocked.
             inner.flush_in_background();
             return Ok(false);
         }
-        match next_merge(&mut self.replicas, left, &*inner.engine, &inner.hlc)? {
-            Next::Nothing => Ok(false),
-            Next::Missing(right) if self.unborn.contains_key(&right) => {
-                // In recovery: a split that makes it is still to be applied.
+        match try_apply_merge(&mut self.replicas, left, &*inner.engine, &inner.hlc)? {
+            MergeStep::Nothing => Ok(false),
+            MergeStep::Missing(right) if self.uninitialized.contains_key(&right) => {
+                // During recovery, the split that creates the right range has yet to be replayed.
                 self.to_merge.insert(left);
                 Ok(false)
             }
-            Next::Missing(right) => {
-                let what = format!("range {left} is to take in range {right}, which is not here");
+            MergeStep::Missing(right) => {
+                let what =
+                    format!("range {left} cannot merge range {right}: it has no replica on this store");
                 Err(Error::Corruption(what))
             }
-            Next::Lacks(right) => {
+            MergeStep::RightLagging(right) => {
                 self.to_merge.insert(left);
                 Ok(self.touch(right).is_some_and(|right| right.raw.has_ready()))
             }
-            Next::Done(stats, taken) => {
+            MergeStep::Done(stats, subsumed) => {
                 self.touch(left);
-                if let Some((right, index, generation)) = taken {
-                    self.gone.insert(right.range, (left, generation));
-                    self.end_range(inner, *right, (left, index));
+                if let Some((right, index, generation)) = subsumed {
+                    self.merged_into.insert(right.range, (left, generation));
+                    self.retire_merged_replica(inner, *right, (left, index));
                 }
-                let mut made = Vec::new();
-                self.has_applied(inner, left, stats, &mut made);
-                self.end_step(inner, made)?;
+                let mut new_ranges = Vec::new();
+                self.after_apply(inner, left, stats, &mut new_ranges);
+                self.end_step(inner, new_ranges)?;
                 Ok(true)
             }
         }
     }
 
-    /// Whether a merge is committed, and waits here, that may end a range. That one has all that it needs, and must stay as it is.
-    pub(crate) fn is_ending(&self, range: RangeId) -> bool {
-        self.to_merge.iter().filter_map(|left| self.replicas.get(left)).any(|left| left.holds_merge_of(range))
+    /// Returns whether a committed merge that may absorb `range` is pending locally. That replica
+    /// already has everything it needs and must not change.
+    pub(crate) fn is_being_merged(&self, range: RangeId) -> bool {
+        self.to_merge
+            .iter()
+            .filter_map(|left| self.replicas.get(left))
+            .any(|left| left.has_pending_merge_of(range))
     }
 
-    /// A snapshot of a range is in place, which may have taken in the one behind it meanwhile, and been split there again: that one has to be
-    /// elected anew to be led here. It asks at once: while it follows somebody it would say nothing for seconds, and keep the other one out.
-    pub(crate) fn doubt_next(&mut self, inner: &Inner, end: &[u8]) {
+    /// Revalidates the right neighbour of a newly installed snapshot, which ends at `end`.
+    ///
+    /// The snapshot's range may have absorbed that neighbour and then been split at the same key.
+    /// The neighbour therefore steps down and must win a new election to lead. It also queries its
+    /// membership immediately, because as a follower it would stay silent for seconds and block the
+    /// range that replaces it.
+    pub(crate) fn revalidate_right_neighbor(&mut self, inner: &StoreInner, end: &[u8]) {
         let ranges = inner.ranges();
-        let next = ranges.find(end).filter(|next| next.start == end && !next.is_captain());
+        let next = ranges.find(end).filter(|next| next.start == end && !next.is_lease_range());
         let Some(range) = next.map(|next| next.range) else { return };
-        self.ask_whether_it_is(range);
+        self.query_membership(range);
         if let Some(next) = self.touch(range).filter(|next| next.raw.raft.state != StateRole::Follower) {
-            next.steps_down(&inner.cluster.terms.read());
+            next.step_down(&inner.cluster.liveness.read());
             self.leadership_changed(inner, range);
         }
     }
 
-    /// Has the replica of a range ask the others whether it still is one.
-    pub(crate) fn ask_whether_it_is(&mut self, range: RangeId) {
+    /// Asks a replica's peers whether it is still a member.
+    pub(crate) fn query_membership(&mut self, range: RangeId) {
         let Some(replica) = self.replicas.get(&range) else { return };
         for store in replica.peers() {
-            self.outgoing.entry(store).or_default().push(RangeMessage::ask(range, replica.id()));
+            self.outgoing.entry(store).or_default().push(RangeMessage::membership_query(range, replica.id()));
         }
     }
 
-    /// What a store is answered that has a replica, of this number, of a range that is no more; `None`: the range may be there.
-    pub(crate) fn tells_of_merge(&self, range: RangeId, replica: u64) -> Option<RangeMessage> {
-        let mut last = self.gone.get(&range)?;
-        // That one may have been taken in since.
-        while let Some(next) = self.gone.get(&last.0) {
+    /// Builds the notice for a replica of a range that was merged away. Returns `None` if no such
+    /// merge is known.
+    pub(crate) fn merge_notice(&self, range: RangeId, replica: u64) -> Option<RangeMessage> {
+        let mut last = self.merged_into.get(&range)?;
+        // The absorbing range may itself have been merged since.
+        while let Some(next) = self.merged_into.get(&last.0) {
             last = next;
         }
-        let (taken_in_by, taken_in_at) = *last;
-        Some(RangeMessage { taken_in_by, taken_in_at, ..RangeMessage::removed(range, replica) })
+        let (merged_into, merge_generation) = *last;
+        Some(RangeMessage { merged_into, merge_generation, ..RangeMessage::removed(range, replica) })
     }
 
-    /// Hears that the range of a replica here is no more. It may only lag: then the one that takes it in still needs it, unless that has lost
-    /// its replica here since.
-    pub(crate) fn hears_of_merge(&mut self, inner: &Inner, told: &RangeMessage) {
-        let is_past = |into: &RangeDescriptor| into.generation >= told.taken_in_at;
+    /// Handles a notice that a local replica's range was merged away, and removes the replica if
+    /// that is safe. If this store is merely lagging, the absorbing range still needs the replica,
+    /// unless that range no longer has a replica here.
+    pub(crate) fn handle_merge_notice(&mut self, inner: &StoreInner, notice: &RangeMessage) {
+        let is_past = |into: &RangeDescriptor| into.generation >= notice.merge_generation;
         let is_elsewhere = |into: &Arc<RangeDescriptor>| {
             is_past(into) && !into.members().contains_key(&inner.identity.store)
         };
-        let goes = match self.replicas.get(&told.taken_in_by) {
+        let should_remove = match self.replicas.get(&notice.merged_into) {
             Some(into) => is_past(into.descriptor()),
-            // By its keys: that one may have been taken in, too.
+            // Look up by key, because the absorbing range may itself have been merged.
             None => {
-                let Some(own) = self.replicas.get(&told.range) else { return };
-                let (known, start) = (inner.known(), &own.descriptor().start);
-                // Or it is still to be split from a neighbour that lags, and has given these keys away again since.
+                let Some(own) = self.replicas.get(&notice.range) else { return };
+                let (cached, start) = (inner.cached_ranges(), &own.descriptor().start);
+                // The absorbing range may also have yet to be split from a lagging neighbour, and
+                // may have given up these keys again since.
                 let lags = |left: &Replica| left.descriptor().end == *start && !is_past(left.descriptor());
-                known.find(start).is_some_and(is_elsewhere) && !self.replicas.values().any(lags)
+                cached.find(start).is_some_and(is_elsewhere) && !self.replicas.values().any(lags)
             }
         };
-        if goes {
-            self.removals.push(told.range);
+        if should_remove {
+            self.removals.push(notice.range);
         }
     }
 
-    /// A range has been taken in by another one, by the merge that stands there.
-    fn end_range(&mut self, inner: &Inner, right: Replica, merge: (RangeId, u64)) {
+    /// Retires the right-hand replica of an applied merge. `merge` is the left range and the index
+    /// of the merge entry.
+    fn retire_merged_replica(&mut self, inner: &StoreInner, right: Replica, merge: (RangeId, u64)) {
         let (range, into) = (right.range, merge.0);
-        tracing::debug!(range, into, "a range is taken in");
-        let whole = Arc::clone(self.replicas[&into].descriptor());
-        inner.publish_descriptors([(into, Some(whole)), (range, None)]);
-        inner.pasts.exchange(range);
+        tracing::debug!(range, into, "merged a range");
+        let merged = Arc::clone(self.replicas[&into].descriptor());
+        inner.publish_descriptors([(into, Some(merged)), (range, None)]);
+        inner.closed_timestamps.invalidate(range);
         self.leadership_changed(inner, range);
-        self.ended.insert(range, Ended { log: right.ends(), merge: Some(merge) });
+        self.merged_logs.insert(range, MergedRangeLog { log: right.into_merged_log(), merge: Some(merge) });
     }
 }
 
@@ -449,8 +502,8 @@ mod tests {
     use crate::log::LiveSegments;
 
     #[test]
-    fn a_log_is_kept_until_the_merge_is_flushed() {
-        let ended = |merge| Ended { log: RangeLog::new(7, LiveSegments::default()), merge };
+    fn log_is_kept_until_the_merge_is_flushed() {
+        let ended = |merge| MergedRangeLog { log: RangeLog::new(7, LiveSegments::default()), merge };
         let flushes: [&[(RangeId, u64)]; 3] = [&[], &[(1, 20)], &[(1, 20), (5, 8)]];
         for flushed in flushes {
             assert!(!ended(Some((5, 9))).is_flushed(flushed), "{flushed:?}");

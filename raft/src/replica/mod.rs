@@ -1,83 +1,91 @@
-//! A replica of a range: its Raft group and its state machine.
+//! A replica of a range: its raft-rs node and its state machine.
 //!
-//! A step function without I/O of its own: the [`driver`](crate::driver) feeds it [`proposals`], makes
-//! durable what it is ready with, and has it [`apply`] what that commits. Here it hears other replicas, and time passes. Whom it votes for
-//! and follows is told in [`voting`], how it comes by its lease in [`lease`], what it knows of those that follow it in [`followers`], how it
-//! brings up those that the log does not help any more in [`shipments`], how its range gets other replicas in [`changes`], becomes two in
-//! [`split`], and two ranges one in [`merge`], why it begins where it does in [`boundary`], how it goes to another crew in [`regroup`].
+//! A replica does no log or network I/O. The [`driver`](crate::driver) gives it proposals, persists
+//! its `Ready` state, and has it apply committed entries. This file handles incoming messages and
+//! ticks. The submodules cover:
+//!
+//! - [`proposals`] and [`apply`]: the path of a command.
+//! - [`election`]: elections, fortification promises and leadership transfer.
+//! - [`lease`]: acquiring the range's lease.
+//! - [`followers`]: follower progress and log retention.
+//! - [`outgoing_snapshots`]: snapshots for followers that need truncated entries.
+//! - [`conf_change`]: membership changes.
+//! - [`split`], [`merge`] and [`split_reason`]: changes to the range's bounds and split reason.
+//! - [`reassign`]: moving the range to another shard.
 
 mod apply;
-mod boundary;
-mod changes;
+mod conf_change;
+mod election;
 mod followers;
 mod lease;
 mod merge;
+mod outgoing_snapshots;
 mod proposals;
-mod regroup;
-mod shipments;
+mod reassign;
 mod split;
-mod voting;
+mod split_reason;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_kv::growth::Growth;
-use cairn_kv::seam::NodeId;
+use cairn_kv::env::NodeId;
+use cairn_kv::stats::StatsDelta;
 use cairn_kv::{Error, Result, Timestamp, injected, local_keys};
 use raft::eraftpb::{Entry, Message, MessageType};
 use raft::{Progress, RawNode, StateRole};
 
 pub(crate) use self::apply::ApplyStats;
-use self::apply::{Content, Outcome};
-use self::changes::Turnover;
+use self::apply::{ApplyOutcome, MvccInfo};
+use self::conf_change::TransientPeers;
+use self::election::ElectionState;
+pub(crate) use self::election::{CampaignPriority, TRANSFER_CONTEXT};
 use self::followers::Followers;
-use self::lease::Leasing;
-use self::merge::Taken;
-pub(crate) use self::merge::{Ended, Merging, Next, next_merge};
+use self::lease::LeaseState;
+use self::merge::SubsumedRange;
+pub(crate) use self::merge::{MergeStep, MergedRangeLog, PendingMerge, try_apply_merge};
+use self::outgoing_snapshots::OutgoingSnapshot;
 use self::proposals::Proposals;
-pub(crate) use self::regroup::Regrouping;
-use self::shipments::Shipment;
-pub(crate) use self::split::Made;
-use self::voting::Voting;
-pub(crate) use self::voting::{TRANSFER, Turn};
+pub(crate) use self::reassign::Reassignment;
+pub(crate) use self::split::NewRange;
 use crate::RangeId;
-use crate::closed::Closing;
+use crate::closed_timestamp::PendingClose;
 use crate::command::{RangeDescriptor, RangeState};
-use crate::entries::{FIRST_TERM, RangeLog};
-use crate::fortify::{Following, Fortification};
-use crate::liveness::{Now, Terms};
+use crate::fortification::{FollowerAck, Fortification};
+use crate::liveness::{ClockReading, StoreLiveness};
 use crate::membership::{conf_state, is_joint, next_replica};
-use crate::store::{Faults, Lease};
+use crate::range_log::{FIRST_TERM, RangeLog};
+use crate::store::{Lease, StoreTestingKnobs};
 
-/// Says what becomes of a range. Others go with their captain, so theirs is for who looks closely.
-macro_rules! tell {
+/// Logs a range event, at info level for a lease range and at debug level for the ranges that
+/// follow it.
+macro_rules! log_event {
     ($replica:expr, $($what:tt)*) => {
-        if $replica.is_captain() {
+        if $replica.is_lease_range() {
             tracing::info!($($what)*);
         } else {
             tracing::debug!($($what)*);
         }
     };
 }
-use tell;
+use log_event;
 
-/// A follower that no store's support speaks for is asked at every so manieth tick: it is probably not there.
-const ASK_THE_SILENT: u64 = 16;
+/// A follower whose store does not support this one is probably down. It gets a heartbeat only once
+/// per this many ticks.
+const UNRESPONSIVE_PROBE_TICKS: u64 = 16;
 
-/// A message of another replica.
-pub(crate) struct Received {
-    /// Its store, in its life `incarnation`.
+/// A decoded Raft message from another replica.
+pub(crate) struct ReceivedMessage {
+    /// The sender's store. `incarnation` is that store's incarnation.
     pub(crate) from: NodeId,
     pub(crate) incarnation: u64,
-    /// The epoch in which the sender follows this store.
-    pub(crate) follows_in: u64,
-    /// What all followers have passed, from a leader.
-    pub(crate) passed: u64,
+    /// The support epoch in which the sender follows this replica, or zero.
+    pub(crate) follow_epoch: u64,
+    /// From a leader: the index that all of its followers have reached.
+    pub(crate) min_follower_index: u64,
     pub(crate) message: Message,
 }
 
-/// A replica.
 pub(crate) struct Replica {
     pub(crate) range: RangeId,
     pub(crate) raw: RawNode<RangeLog>,
@@ -87,57 +95,59 @@ pub(crate) struct Replica {
     state: RangeState,
     state_key: bytes::Bytes,
     descriptor: Arc<RangeDescriptor>,
-    /// The other replicas' stores.
+    /// The stores of the other replicas, by replica id.
     peers: BTreeMap<u64, NodeId>,
-    /// The stores of each quorum's voters.
+    /// The voters' stores: one set, or two in a joint configuration.
     voters: Vec<Vec<NodeId>>,
-    turnover: Turnover,
+    transient_peers: TransientPeers,
     store: NodeId,
-    faults: Faults,
+    faults: StoreTestingKnobs,
     proposals: Proposals,
-    content: Content,
-    /// What was applied since it was last asked.
-    pub(crate) growth: Growth,
-    /// Leading: who follows. Made anew in each term.
+    mvcc_info: MvccInfo,
+    /// Size change since it was last taken.
+    pub(crate) stats_delta: StatsDelta,
+    /// While leading: the term and its fortification.
     leadership: Option<(u64, Arc<Fortification>)>,
-    leasing: Leasing,
-    voting: Voting,
+    lease_state: LeaseState,
+    election: ElectionState,
     followers: Followers,
-    /// Leading: followers that are brought up by a snapshot.
-    shipments: BTreeMap<u64, Shipment>,
+    /// While leading: snapshots being sent, by follower.
+    outgoing_snapshots: BTreeMap<u64, OutgoingSnapshot>,
     ticks: u64,
-    /// What is closed once it is applied.
-    pub(crate) closing: Closing,
-    /// Ranges that were made by splits, and have no replica here yet.
-    made: Vec<Made>,
-    /// A merge that is committed, and what is behind it: it waits for the other range.
-    held: Vec<Entry>,
-    /// What is left of the range that the merge takes in which is about to be applied.
-    taken: Option<Taken>,
-    /// Leading: a merge is proposed that ends this range. It takes no commands until it is known what comes of that.
+    /// A closed timestamp that is waiting for its index to be applied.
+    pub(crate) pending_close: PendingClose,
+    /// Ranges created by applied splits whose replicas have not been started yet.
+    new_ranges: Vec<NewRange>,
+    /// A committed merge that is waiting for the right-hand side, followed by the entries after it.
+    blocked_entries: Vec<Entry>,
+    /// The final state of the right-hand side of the merge that is about to be applied.
+    subsumed: Option<SubsumedRange>,
+    /// While leading: true if a merge that absorbs this range has been proposed. Commands are held
+    /// back until its outcome is known.
     is_frozen: bool,
-    /// The driver's present batch has to do with it.
+    /// True if the replica is part of the current batch.
     pub(crate) is_touched: bool,
 }
 
 impl Replica {
-    /// A replica over what recovery found in log and engine.
+    /// Creates a replica from its applied state and log.
     pub(crate) fn new(
         descriptor: &RangeDescriptor,
         store: NodeId,
         id: u64,
         state: RangeState,
         mut log: RangeLog,
-        faults: Faults,
+        faults: StoreTestingKnobs,
     ) -> Result<Replica> {
         let (peers, voters) = members(descriptor, id);
         let conf = conf_state(descriptor);
         log.start(conf, state.index, state.first_leader());
-        // The first term of a range that a split has made comes with its lease, save where that is to stand for a crew.
-        let has_lease = state.first_leader().is_some() && !descriptor.is_captain();
+        // A range created by a split has a lease in its first term, unless it is a new shard's
+        // lease range.
+        let has_lease = state.first_leader().is_some() && !descriptor.is_lease_range();
         let lease_granted_in = if has_lease { FIRST_TERM } else { 0 };
-        // raft-rs draws the election timeout from the thread's entropy; with this there is
-        // nothing to draw (R1).
+        // raft-rs randomizes the election timeout with the thread's generator. A timeout range with
+        // a single value keeps it deterministic (invariant `injected-environment`).
         const ELECTION_TICKS: usize = 10;
         let config = raft::Config {
             id,
@@ -155,145 +165,154 @@ impl Replica {
         let mut raw = RawNode::new(&config, log, &crate::logger::logger()).map_err(|e| {
             Error::Corruption(format!("range {}: raft does not start: {e}", descriptor.range))
         })?;
-        // Followers learn of a commit with the next entries, or a heartbeat when none follow soon.
+        // Followers learn the commit index from the next append, or from a heartbeat if none
+        // follows soon.
         raw.skip_bcast_commit(true);
         Ok(Replica {
             range: descriptor.range,
             raw,
             id,
-            proposals: Proposals::behind(state.lease_index),
+            proposals: Proposals::new(state.lease_index),
             state,
             state_key: local_keys::range_state(descriptor.range),
             faults,
             descriptor: Arc::new(descriptor.clone()),
             peers,
-            turnover: Turnover::default(),
+            transient_peers: TransientPeers::default(),
             voters,
             store,
-            content: Content::default(),
-            growth: Growth::default(),
+            mvcc_info: MvccInfo::default(),
+            stats_delta: StatsDelta::default(),
             leadership: None,
-            leasing: Leasing::new(lease_granted_in),
-            voting: Voting::default(),
+            lease_state: LeaseState::new(lease_granted_in),
+            election: ElectionState::default(),
             followers: Followers::default(),
-            shipments: BTreeMap::new(),
+            outgoing_snapshots: BTreeMap::new(),
             ticks: 0,
-            closing: Closing::default(),
-            made: Vec::new(),
-            held: Vec::new(),
-            taken: None,
+            pending_close: PendingClose::default(),
+            new_ranges: Vec::new(),
+            blocked_entries: Vec::new(),
+            subsumed: None,
             is_frozen: false,
             is_touched: false,
         })
     }
 
-    /// Its number in its range.
     pub(crate) fn id(&self) -> u64 {
         self.id
     }
 
-    /// The range's descriptor as applied here.
+    /// Returns the applied descriptor.
     pub(crate) fn descriptor(&self) -> &Arc<RangeDescriptor> {
         &self.descriptor
     }
 
-    /// The range whose lease stands for this one.
-    pub(crate) fn captain(&self) -> RangeId {
-        self.descriptor.captain()
+    /// Returns the range whose lease covers this one.
+    pub(crate) fn lease_range(&self) -> RangeId {
+        self.descriptor.lease_range()
     }
 
-    /// Whether its lease stands for others, too.
-    pub(crate) fn is_captain(&self) -> bool {
-        self.descriptor.is_captain()
+    /// Returns whether this range's lease covers its shard.
+    pub(crate) fn is_lease_range(&self) -> bool {
+        self.descriptor.is_lease_range()
     }
 
-    /// Whether it is one of the range's replicas, as far as it has applied.
+    /// Returns whether the applied descriptor includes this replica.
     pub(crate) fn is_member(&self) -> bool {
         self.descriptor.replicas.iter().any(|r| r.replica == self.id)
     }
 
-    /// Whether the replica of that number was one, and is no more.
+    /// Returns whether the given replica id was once a member and has been removed.
     pub(crate) fn was_removed(&self, replica: u64) -> bool {
         replica < next_replica(&self.descriptor)
             && self.descriptor.replicas.iter().all(|r| r.replica != replica)
     }
 
-    /// The stores that have the other replicas.
+    /// Returns the stores of the other replicas.
     pub(crate) fn peers(&self) -> impl Iterator<Item = NodeId> {
         self.peers.values().copied()
     }
 
-    pub(crate) fn leads(&self) -> bool {
+    pub(crate) fn is_leader(&self) -> bool {
         self.raw.raft.state == StateRole::Leader
     }
 
-    /// Whether all that stands in its log is applied: nothing that was proposed is under way.
-    pub(crate) fn is_at_rest(&self) -> bool {
+    /// Returns whether the whole log is applied, so that no proposal is in flight.
+    pub(crate) fn is_fully_applied(&self) -> bool {
         self.raw.raft.raft_log.last_index() == self.state.index
     }
 
-    /// Whether it may elect itself without asking anyone.
+    /// Returns whether this replica can elect itself without other votes.
     pub(crate) fn is_only_voter(&self) -> bool {
         self.raw.raft.prs().is_singleton() && self.raw.raft.promotable()
     }
 
-    /// The store of the replica that leads or was told to take over, as far as this one knows.
+    /// Returns the store of the known leader, or the target of a leadership transfer in progress.
     pub(crate) fn leader(&self) -> Option<NodeId> {
-        match self.gives_way_to() {
+        match self.transfer_target() {
             Some(next) => Some(next),
-            None if self.leads() => Some(self.store),
+            None if self.is_leader() => Some(self.store),
             None => self.store_of(self.raw.raft.leader_id),
         }
     }
 
-    /// Steps a message of another replica. What does not belong here is dropped: messages may be late, repeated, or
-    /// for a replica that was here before.
-    pub(crate) fn receive(&mut self, received: Received, terms: &Terms, now: Now) -> Result<()> {
-        let Received { from, incarnation, follows_in, passed, message } = received;
-        if message.to != self.id || !self.is_on(message.from, from) {
+    /// Steps a message from another replica. Drops messages that do not apply, since they may be
+    /// late, duplicated or addressed to an earlier replica on this store.
+    pub(crate) fn receive(
+        &mut self,
+        received: ReceivedMessage,
+        liveness: &StoreLiveness,
+        now: ClockReading,
+    ) -> Result<()> {
+        let ReceivedMessage { from, incarnation, follow_epoch, min_follower_index, message } = received;
+        if message.to != self.id || !self.verify_sender(message.from, from) {
             return Ok(());
         }
         let (term, kind, sender) = (message.term, message.msg_type(), message.from);
         match kind {
             MessageType::MsgHeartbeat if message.commit > self.raw.raft.raft_log.last_index() => {
-                // It was acknowledged by a replica that has lost its log. raft-rs would panic.
+                // This replica acknowledged entries and then lost its log. raft-rs would panic.
                 tracing::error!(
                     range = self.range,
                     from,
-                    "a leader believes that this replica has more than it has"
+                    "dropped a heartbeat whose commit index is beyond this replica's log"
                 );
                 return Ok(());
             }
-            MessageType::MsgHeartbeat if self.stands_against(from, term, terms) => return Ok(()),
+            MessageType::MsgHeartbeat if self.is_campaigning_against(from, term, liveness) => return Ok(()),
             MessageType::MsgAppend
             | MessageType::MsgHeartbeat
             | MessageType::MsgRequestVoteResponse
             | MessageType::MsgRequestPreVoteResponse => {}
-            // The driver has brought this replica over to it, or it is not needed.
+            // The Raft loop has already installed this snapshot, or it is not needed.
             MessageType::MsgSnapshot if self.covers(message.get_snapshot()) || term < self.raw.raft.term => {}
             MessageType::MsgAppendResponse | MessageType::MsgHeartbeatResponse => {
-                if self.leads() {
-                    self.followers.answers.insert(sender, now.nanos);
+                if self.is_leader() {
+                    self.followers.last_response.insert(sender, now.nanos);
                 }
-                if let Some((of_term, fortification)) = &self.leadership
-                    && *of_term == term
+                if let Some((leader_term, fortification)) = &self.leadership
+                    && *leader_term == term
                 {
-                    fortification.follows(from, Following { incarnation, epoch: follows_in }, terms);
+                    fortification.record_ack(
+                        from,
+                        FollowerAck { incarnation, epoch: follow_epoch },
+                        liveness,
+                    );
                 }
             }
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote => {
-                if !self.may_vote_for(from, &message, terms, now) {
+                if !self.may_vote_for(from, &message, liveness, now) {
                     return Ok(());
                 }
-                self.hears_candidate(from, &message, terms, now);
+                self.on_vote_request(from, &message, liveness, now);
             }
             MessageType::MsgTimeoutNow => {
                 if term != self.raw.raft.term || self.raw.raft.leader_id != sender {
                     return Ok(());
                 }
             }
-            MessageType::MsgPropose if injected!(self.faults, forward_proposals) && self.leads() => {}
-            // Forwarded proposals among them (R7).
+            MessageType::MsgPropose if injected!(self.faults, forward_proposals) && self.is_leader() => {}
+            // This includes forwarded proposals (invariant `apply-at-most-once`).
             _ => return Ok(()),
         }
         match self.raw.step(message) {
@@ -302,15 +321,16 @@ impl Replica {
                 return Err(Error::Io(format!("range {}: {error}", self.range)));
             }
             Err(error) => {
-                tracing::debug!(range = self.range, from, ?kind, %error, "a Raft message is not taken");
+                tracing::debug!(range = self.range, from, ?kind, %error, "dropped a Raft message");
             }
         }
-        let of_leader =
+        let is_from_leader =
             matches!(kind, MessageType::MsgAppend | MessageType::MsgHeartbeat | MessageType::MsgSnapshot);
-        // Not what it has said in an earlier term: a late request of its election would then end the promise.
-        let is_present = (self.raw.raft.leader_id, self.raw.raft.term) == (sender, term);
-        if of_leader && is_present && self.hears_leader(from, term, terms, now) {
-            self.followers.passed = passed;
+        // Ignore messages from the leader's earlier terms. Otherwise a late vote request from its
+        // election would end the fortification promise.
+        let is_current = (self.raw.raft.leader_id, self.raw.raft.term) == (sender, term);
+        if is_from_leader && is_current && self.on_leader_message(from, term, liveness, now) {
+            self.followers.min_index = min_follower_index;
         }
         Ok(())
     }
@@ -319,49 +339,57 @@ impl Replica {
         self.peers.iter().find(|(_, of)| **of == store).map(|(replica, _)| *replica)
     }
 
-    /// Time passes: campaigns where there is no leader, and keeps followers in touch that lack something.
-    /// `sync_nanos` is what a sync took lately, `draw` gives 64 random bits. Whether there was nothing to do, and nothing but a message or the end of a promise
-    /// can change that.
+    /// Runs timers. A follower may campaign, and a leader sends heartbeats to followers that need
+    /// them. `sync_nanos` is the recent sync latency, and `random` returns 64 random bits.
+    ///
+    /// Returns true if the replica is idle, and only a message or a withdrawal of support can
+    /// change that.
     pub(crate) fn tick(
         &mut self,
-        terms: &Terms,
-        now: Now,
-        silence: Duration,
+        liveness: &StoreLiveness,
+        now: ClockReading,
+        leader_timeout: Duration,
         sync_nanos: u64,
-        turn: Turn,
-        draw: impl Fn() -> u64,
+        priority: CampaignPriority,
+        random: impl Fn() -> u64,
     ) -> Result<bool> {
         self.ticks += 1;
-        if self.leads() {
-            let mut is_quiet =
-                self.gives_way_to().is_none() && self.shipments.is_empty() && !is_joint(&self.descriptor);
-            if !self.stops_waiting(now, sync_nanos) {
-                self.tell_again(now);
-                self.complete_change(terms, now);
-                is_quiet &= !self.speak(terms, now);
+        if self.is_leader() {
+            let mut is_idle = self.transfer_target().is_none()
+                && self.outgoing_snapshots.is_empty()
+                && !is_joint(&self.descriptor);
+            if !self.check_transfer_timeout(now, sync_nanos) {
+                self.tick_snapshots(now);
+                self.maybe_leave_joint(liveness, now);
+                is_idle &= !self.send_heartbeats(liveness, now);
             }
-            return Ok(is_quiet);
+            return Ok(is_idle);
         }
-        self.consider_campaign(terms, now, silence, sync_nanos, turn, draw)
+        self.maybe_campaign(liveness, now, leader_timeout, sync_nanos, priority, random)
     }
 
-    /// From which monotonic time on a tick may find something to do for one that is quiet, if nothing happens to it, and no support
-    /// begins or ends.
-    pub(crate) fn next_sweep(&self, terms: &Terms) -> Option<u64> {
-        if !self.leads() {
-            return Some(self.asks_at());
+    /// Returns the monotonic time at which an idle replica next needs a tick, assuming no activity
+    /// and no change in support.
+    pub(crate) fn next_sweep(&self, liveness: &StoreLiveness) -> Option<u64> {
+        if !self.is_leader() {
+            return Some(self.next_membership_query());
         }
-        let lacks = |(replica, store): (&u64, &NodeId)| {
-            self.raw.raft.prs().get(*replica).is_some_and(|progress| self.is_lacking(*store, progress, terms))
+        let needs_heartbeat = |(replica, store): (&u64, &NodeId)| {
+            self.raw
+                .raft
+                .prs()
+                .get(*replica)
+                .is_some_and(|progress| self.needs_heartbeat(*store, progress, liveness))
         };
-        self.peers.iter().any(lacks).then_some(0)
+        self.peers.iter().any(needs_heartbeat).then_some(0)
     }
 
-    /// Whether the follower on `store` lacks entries, does not know what is committed, or has to say that it follows.
-    fn is_lacking(&self, store: NodeId, progress: &Progress, terms: &Terms) -> bool {
+    /// Returns whether the follower on `store` lacks entries, has a stale commit index, or has yet
+    /// to fortify this leader.
+    fn needs_heartbeat(&self, store: NodeId, progress: &Progress, liveness: &StoreLiveness) -> bool {
         let follows = match &self.leadership {
             Some((_, fortification)) => {
-                terms.got(store).is_none() || fortification.is_followed_by(store, terms)
+                liveness.support_from(store).is_none() || fortification.is_followed_by(store, liveness)
             }
             None => true,
         };
@@ -369,19 +397,21 @@ impl Replica {
         progress.matched < log.last_index() || progress.committed_index < log.committed || !follows
     }
 
-    /// Sends a heartbeat to followers that lack something: they answer, and get it. One that is not there is not told at every
-    /// tick. Whether there is such a follower.
-    fn speak(&mut self, terms: &Terms, now: Now) -> bool {
+    /// Sends heartbeats to the followers that need one. Their responses trigger any missing
+    /// appends. Unresponsive followers are probed less often. Returns whether the replica must keep
+    /// ticking.
+    fn send_heartbeats(&mut self, liveness: &StoreLiveness, now: ClockReading) -> bool {
         let raft = &self.raw.raft;
         let (committed, term) = (raft.raft_log.committed, raft.term);
-        let (mut heartbeats, mut is_lacking) = (Vec::new(), false);
+        let (mut heartbeats, mut keep_ticking) = (Vec::new(), false);
         for (&replica, &store) in &self.peers {
             let Some(progress) = raft.prs().get(replica) else { continue };
-            let lacks = self.is_lacking(store, progress, terms);
-            let is_there = terms.got(store).is_some_and(|got| got.until > now.hlc);
-            // Support begins anew where that one comes back, and wakes all ranges: until then these need not stay awake.
-            is_lacking |= lacks && (is_there || self.is_captain());
-            if lacks && (is_there || self.ticks.is_multiple_of(ASK_THE_SILENT)) {
+            let needs_heartbeat = self.needs_heartbeat(store, progress, liveness);
+            let is_reachable = liveness.support_from(store).is_some_and(|support| support.until > now.hlc);
+            // When an unresponsive store returns, its new support wakes all ranges. Only the lease
+            // range must keep ticking until then.
+            keep_ticking |= needs_heartbeat && (is_reachable || self.is_lease_range());
+            if needs_heartbeat && (is_reachable || self.ticks.is_multiple_of(UNRESPONSIVE_PROBE_TICKS)) {
                 heartbeats.push((replica, progress.matched.min(committed)));
             }
         }
@@ -395,79 +425,79 @@ impl Replica {
                 ..Message::default()
             });
         }
-        is_lacking
+        keep_ticking
     }
 
-    /// Nothing commits at or below `upto` any more, nor is anything on its way that does. Returns the entry
-    /// that was applied last: what it made is all.
-    pub(crate) fn closes(&mut self, upto: Timestamp) -> u64 {
-        self.closing.hear(self.state.index, upto);
+    /// Closes `upto` on the leaseholder. No commit at or below it may be in flight or occur later.
+    /// Returns the applied index, which covers all such commits.
+    pub(crate) fn close_timestamp(&mut self, upto: Timestamp) -> u64 {
+        self.pending_close.offer(self.state.index, upto);
         self.state.index
     }
 
-    /// Whether the entry at `index` is applied.
     pub(crate) fn has_applied(&self, index: u64) -> bool {
         index <= self.state.index
     }
 
-    /// What is closed here since this was last asked.
-    pub(crate) fn takes_closed(&mut self) -> Option<Timestamp> {
-        self.closing.take(if injected!(self.faults, close_early) { u64::MAX } else { self.state.index })
+    /// Takes the pending closed timestamp if its index has been applied.
+    pub(crate) fn take_closed_timestamp(&mut self) -> Option<Timestamp> {
+        self.pending_close.take(if injected!(self.faults, close_early) { u64::MAX } else { self.state.index })
     }
 
-    /// Takes the place of an earlier state of the same replica: keeps what its store has promised.
-    pub(crate) fn takes_over(&mut self, earlier: &Replica) {
-        self.voting.takes_over(&earlier.voting);
-        self.followers.passed = earlier.followers.passed;
+    /// Carries over the fortification promise from the instance of this replica that a snapshot
+    /// replaces.
+    pub(crate) fn inherit_from(&mut self, previous: &Replica) {
+        self.election.inherit_from(&previous.election);
+        self.followers.min_index = previous.followers.min_index;
     }
 
-    /// What raft-rs has become, after anything that can change it (a campaign, a message, a tick): a leader
-    /// keeps count of its followers, another one does not.
-    pub(crate) fn settle_leadership(&mut self, terms: &Terms) {
+    /// Starts or ends fortification to match the raft-rs role. Call this after any campaign,
+    /// message or tick.
+    pub(crate) fn sync_leadership(&mut self, liveness: &StoreLiveness) {
         let term = self.raw.raft.term;
-        if self.leads() {
-            if self.leadership.as_ref().is_none_or(|(of_term, _)| *of_term != term) {
+        if self.is_leader() {
+            if self.leadership.as_ref().is_none_or(|(leader_term, _)| *leader_term != term) {
                 if !self.is_only_voter() {
-                    tell!(self, range = self.range, term, "leads");
+                    log_event!(self, range = self.range, term, "leads");
                 }
-                let fortification = Fortification::new(self.store, self.voters.clone(), terms);
+                let fortification = Fortification::new(self.store, self.voters.clone(), liveness);
                 self.leadership = Some((term, Arc::new(fortification)));
-                self.voting.leads();
-                // What an earlier lead has proposed is over, or is applied before anything new.
-                self.proposals.bounds_at = 0;
+                self.election.on_became_leader();
+                // Proposals from an earlier term are either lost or applied before any new one.
+                self.proposals.descriptor_change_index = 0;
                 self.forget_followers();
             }
-            self.settle_snapshots();
-        } else if let Some((of_term, fortification)) = self.leadership.take() {
-            tell!(self, range = self.range, of_term, term, "leads no longer");
+            self.clear_served_requests();
+        } else if let Some((leader_term, fortification)) = self.leadership.take() {
+            log_event!(self, range = self.range, leader_term, term, "lost leadership");
             fortification.end();
             self.forget_followers();
         }
     }
 
-    /// Until when a quorum supports this replica's lead, as was last looked.
+    /// Returns the cached time until which a quorum supports this leader.
     pub(crate) fn supported_until(&self) -> Timestamp {
         self.leadership.as_ref().map_or(Timestamp::ZERO, |(_, fortification)| fortification.until())
     }
 
-    /// Whether a quorum supports this replica's lead at `now`. What is known of that is brought up to date only when it is
-    /// asked for: there may be very many ranges.
-    pub(crate) fn is_supported(&self, terms: &Terms, now: Timestamp) -> bool {
+    /// Returns whether a quorum supports this leader at `now`. The expiration is recomputed only on
+    /// demand, because there may be very many ranges.
+    pub(crate) fn is_supported(&self, liveness: &StoreLiveness, now: Timestamp) -> bool {
         self.leadership.as_ref().is_some_and(|(_, fortification)| {
             if fortification.until() <= now {
-                fortification.update(terms);
+                fortification.update(liveness);
             }
             fortification.until() > now
         })
     }
 
-    /// The present lease and how long it lasts, if this replica has it and leads.
+    /// Returns the current lease and its fortification, if this replica holds the lease.
     pub(crate) fn leadership(&self) -> Option<(Lease, Arc<Fortification>)> {
         Some((self.lease()?, Arc::clone(&self.leadership.as_ref()?.1)))
     }
 }
 
-/// The stores of the replicas besides `id`, and those of each quorum's voters.
+/// Returns the stores of all replicas other than `id`, and the stores of each voter set.
 fn members(descriptor: &RangeDescriptor, id: u64) -> (BTreeMap<u64, NodeId>, Vec<Vec<NodeId>>) {
     let mut stores: BTreeMap<u64, NodeId> =
         descriptor.replicas.iter().map(|r| (r.replica, r.store)).collect();
@@ -487,45 +517,52 @@ mod tests {
     use crate::liveness::LivenessConfig;
 
     #[test]
-    fn late_messages_of_a_leader_that_was_elected_again_end_no_promise() {
+    fn late_messages_from_reelected_leader_keep_the_promise() {
         let replicas = [1, 2, 3]
             .map(|id| ReplicaDescriptor { replica: id, store: id, role: ReplicaRole::Voter as i32 })
             .to_vec();
         let descriptor = RangeDescriptor { format: 1, range: 1, replicas, ..RangeDescriptor::default() };
         let (state, log) = (RangeState::default(), RangeLog::new(1, Default::default()));
-        let mut replica = Replica::new(&descriptor, 2, 2, state, log, Faults::default()).expect("starts");
-        let at = |micros: u64| Now {
+        let mut replica =
+            Replica::new(&descriptor, 2, 2, state, log, StoreTestingKnobs::default()).expect("starts");
+        let at = |micros: u64| ClockReading {
             hlc: Timestamp::from_micros(micros),
             wall_micros: micros,
             nanos: micros * 1000,
         };
-        let begin = || Terms::begin(None, LivenessConfig::default(), at(0)).expect("new");
-        let (mut terms, now) = (begin(), at(1_000_000));
-        terms.receive(1, &begin().ask(2, now), now);
-        assert!(terms.is_free(now) && terms.supports(1) == Some(1));
+        let begin = || StoreLiveness::recover(None, LivenessConfig::default(), at(0)).expect("new");
+        let (mut liveness, now) = (begin(), at(1_000_000));
+        liveness.receive(1, &begin().request(2, now), now);
+        assert!(liveness.may_vote_after_restart(now) && liveness.supports(1) == Some(1));
         for (from, kind, term) in [
             (1, MessageType::MsgHeartbeat, 3),
-            // Overtaken by that.
+            // These two were delayed and arrive after the first heartbeat.
             (1, MessageType::MsgHeartbeat, 2),
             (1, MessageType::MsgRequestPreVote, 3),
             (3, MessageType::MsgRequestVote, 4),
         ] {
             let message = Message { msg_type: kind as i32, from, to: 2, term, ..Message::default() };
-            let received = Received { from, incarnation: 1, follows_in: 0, passed: 0, message };
-            replica.receive(received, &terms, now).expect("taken");
+            let received =
+                ReceivedMessage { from, incarnation: 1, follow_epoch: 0, min_follower_index: 0, message };
+            replica.receive(received, &liveness, now).expect("taken");
         }
-        assert_eq!((replica.raw.raft.term, replica.follows_in(1)), (3, 1), "the first still counts on it");
+        assert_eq!(
+            (replica.raw.raft.term, replica.follow_epoch(1)),
+            (3, 1),
+            "replica 1 still relies on the promise"
+        );
     }
 
     #[test]
-    fn the_heartbeat_of_a_leader_without_support_ends_no_candidacy() {
+    fn heartbeat_from_unsupported_leader_keeps_candidacy() {
         let replicas = [1, 2, 3]
             .map(|id| ReplicaDescriptor { replica: id, store: id, role: ReplicaRole::Voter as i32 })
             .to_vec();
         let descriptor = RangeDescriptor { format: 1, range: 1, replicas, ..RangeDescriptor::default() };
         let (state, log) = (RangeState::default(), RangeLog::new(1, Default::default()));
-        let mut replica = Replica::new(&descriptor, 2, 2, state, log, Faults::default()).expect("starts");
-        let at = |micros: u64| Now {
+        let mut replica =
+            Replica::new(&descriptor, 2, 2, state, log, StoreTestingKnobs::default()).expect("starts");
+        let at = |micros: u64| ClockReading {
             hlc: Timestamp::from_micros(micros),
             wall_micros: micros,
             nanos: micros * 1000,
@@ -533,45 +570,48 @@ mod tests {
         let heartbeat = || {
             let msg_type = MessageType::MsgHeartbeat as i32;
             let message = Message { msg_type, from: 1, to: 2, term: 3, ..Message::default() };
-            Received { from: 1, incarnation: 1, follows_in: 0, passed: 0, message }
+            ReceivedMessage { from: 1, incarnation: 1, follow_epoch: 0, min_follower_index: 0, message }
         };
-        let begin = || Terms::begin(None, LivenessConfig::default(), at(0)).expect("new");
-        let (mut terms, now, later) = (begin(), at(1_000_000), at(2_000_000));
-        terms.receive(1, &begin().ask(2, now), now);
-        replica.receive(heartbeat(), &terms, now).expect("taken");
-        assert!(terms.withdraw(later));
-        replica.campaign().expect("it stands");
-        replica.receive(heartbeat(), &terms, later).expect("taken");
+        let begin = || StoreLiveness::recover(None, LivenessConfig::default(), at(0)).expect("new");
+        let (mut liveness, now, later) = (begin(), at(1_000_000), at(2_000_000));
+        liveness.receive(1, &begin().request(2, now), now);
+        replica.receive(heartbeat(), &liveness, now).expect("taken");
+        assert!(liveness.withdraw(later));
+        replica.campaign().expect("campaigns");
+        replica.receive(heartbeat(), &liveness, later).expect("taken");
         assert_eq!(replica.raw.raft.state, StateRole::PreCandidate);
     }
 
     #[test]
-    fn a_voter_that_has_missed_a_leader_is_not_bound_to_the_one_before() {
+    fn later_term_entry_releases_promise_to_old_leader() {
         let replicas = [1, 2, 3]
             .map(|id| ReplicaDescriptor { replica: id, store: id, role: ReplicaRole::Voter as i32 })
             .to_vec();
         let descriptor = RangeDescriptor { format: 1, range: 1, replicas, ..RangeDescriptor::default() };
         let (state, log) = (RangeState::default(), RangeLog::new(1, Default::default()));
-        let mut replica = Replica::new(&descriptor, 2, 2, state, log, Faults::default()).expect("starts");
-        let at = |micros: u64| Now {
+        let mut replica =
+            Replica::new(&descriptor, 2, 2, state, log, StoreTestingKnobs::default()).expect("starts");
+        let at = |micros: u64| ClockReading {
             hlc: Timestamp::from_micros(micros),
             wall_micros: micros,
             nanos: micros * 1000,
         };
-        let begin = || Terms::begin(None, LivenessConfig::default(), at(0)).expect("new");
-        let (mut terms, now) = (begin(), at(1_000_000));
-        terms.receive(1, &begin().ask(2, now), now);
-        for (from, kind, term, log_term, then) in [
+        let begin = || StoreLiveness::recover(None, LivenessConfig::default(), at(0)).expect("new");
+        let (mut liveness, now) = (begin(), at(1_000_000));
+        liveness.receive(1, &begin().request(2, now), now);
+        for (from, kind, term, log_term, expected) in [
             (1, MessageType::MsgHeartbeat, 3, 0, (3, 0)),
             (3, MessageType::MsgRequestVote, 4, 3, (3, 0)),
-            // Somebody has led term 4, and may have taken the first one's vote, whose store stays.
+            // Term 4 had a leader, which may have demoted replica 1 while its store stays
+            // supported.
             (3, MessageType::MsgRequestVote, 5, 4, (5, 3)),
         ] {
             let message = Message { msg_type: kind as i32, from, to: 2, term, ..Message::default() };
             let message = Message { log_term, index: log_term, ..message };
-            let received = Received { from, incarnation: 1, follows_in: 0, passed: 0, message };
-            replica.receive(received, &terms, now).expect("taken");
-            assert_eq!((replica.raw.raft.term, replica.raw.raft.vote), then, "asked for term {term}");
+            let received =
+                ReceivedMessage { from, incarnation: 1, follow_epoch: 0, min_follower_index: 0, message };
+            replica.receive(received, &liveness, now).expect("taken");
+            assert_eq!((replica.raw.raft.term, replica.raw.raft.vote), expected, "asked for term {term}");
         }
     }
 }

@@ -1,5 +1,7 @@
-//! What is proposed at a replica, until its proposer is answered: it is gathered, stepped with the rest of its batch, and
-//! pending until its place in the log is applied ([`super::apply`]).
+//! Tracks a replica's proposals until their callers get a reply.
+//!
+//! A proposal is first queued, then stepped into Raft with the rest of its batch. It remains
+//! pending until its log index is applied ([`super::apply`]).
 
 use std::collections::VecDeque;
 
@@ -14,52 +16,51 @@ use crate::command::{Body, Payload, encode_command, is_command, lease_position, 
 use crate::store::{Applied, ProposeError};
 use crate::waiter::Reply;
 
-/// A proposal for the next step.
-struct Gathered {
+/// A proposal that has not been stepped into Raft yet.
+struct QueuedProposal {
     payload: Vec<u8>,
     effects: Effects,
     reply: Reply,
 }
 
-/// A proposal on its way to be applied here.
-pub(super) struct Pending {
+/// A proposal that is in the Raft log but has not been applied locally.
+pub(super) struct PendingProposal {
     pub(super) index: u64,
     pub(super) term: u64,
     pub(super) effects: Effects,
     pub(super) reply: Reply,
 }
 
-/// What was proposed at a replica.
+/// A replica's outstanding proposals.
 #[derive(Default)]
 pub(super) struct Proposals {
-    /// Those in Raft's log that are not applied, by index.
-    pub(super) pending: VecDeque<Pending>,
-    /// Gathered for the next step.
-    gathered: Vec<Gathered>,
-    /// Lease index of the last one.
+    /// Unapplied proposals in the Raft log, in index order.
+    pub(super) pending: VecDeque<PendingProposal>,
+    /// Proposals for the next step.
+    queued: Vec<QueuedProposal>,
+    /// Lease index of the most recent proposal.
     pub(super) last_lease_index: u64,
-    /// Where the last split, merge or mark was proposed.
-    pub(super) bounds_at: u64,
-    /// Answers to those that have changed the descriptor, which is not published yet.
-    pub(super) unpublished: Vec<(Reply, Applied)>,
+    /// Log index of the most recently proposed split, merge or descriptor update.
+    pub(super) descriptor_change_index: u64,
+    /// Replies to descriptor changes, held until the new descriptor is published.
+    pub(super) deferred_replies: Vec<(Reply, Applied)>,
 }
 
 impl Proposals {
-    /// None yet, of a replica that has applied this place in the lease.
-    pub(super) fn behind(last_lease_index: u64) -> Proposals {
+    /// Creates an empty set for a replica that has applied up to `last_lease_index`.
+    pub(super) fn new(last_lease_index: u64) -> Proposals {
         Proposals { last_lease_index, ..Proposals::default() }
     }
 
-    /// Whether any waits for the next step.
-    pub(super) fn has_gathered(&self) -> bool {
-        !self.gathered.is_empty()
+    pub(super) fn has_queued(&self) -> bool {
+        !self.queued.is_empty()
     }
 
-    /// Their range was taken in by another one: answers who waits.
-    pub(super) fn end(self, range: RangeId) {
-        for gathered in self.gathered {
-            // The whole range has its keys.
-            gathered.reply.send(Err(ProposeError::Outside(Box::new(gathered.effects))));
+    /// Fails all proposals after their range was merged away.
+    pub(super) fn fail_after_merge(self, range: RangeId) {
+        for queued in self.queued {
+            // The caller can reroute the command to the merged range.
+            queued.reply.send(Err(ProposeError::RangeKeyMismatch(Box::new(queued.effects))));
         }
         for pending in self.pending {
             pending.reply.send(Err(superseded(range)));
@@ -68,10 +69,13 @@ impl Proposals {
 }
 
 impl Replica {
-    /// Gathers a proposal for [`Replica::step_gathered`]. What this replica cannot propose is
-    /// answered at once: on a non-leader it must never reach raft-rs, which would forward it (R7).
-    /// Without support ([`Replica::is_supported`]) it could wait for ever: whoever would have to agree may follow another.
-    pub(crate) fn gather(
+    /// Queues a proposal for [`Replica::step_queued`], or rejects it immediately if this replica
+    /// cannot propose it.
+    ///
+    /// On a non-leader, a proposal must never reach raft-rs, which would forward it (invariant
+    /// `apply-at-most-once`). Without quorum support ([`Replica::is_supported`]) it could wait
+    /// forever, because the voters may already follow another leader.
+    pub(crate) fn queue_proposal(
         &mut self,
         mut payload: Vec<u8>,
         effects: Effects,
@@ -83,41 +87,41 @@ impl Replica {
             reply.send(Err(ProposeError::Unavailable(reason)));
             return;
         };
-        if let Ok(false) = self.has_keys_of(&effects) {
-            reply.send(Err(ProposeError::Outside(Box::new(effects))));
+        if let Ok(false) = self.contains_keys_of(&effects) {
+            reply.send(Err(ProposeError::RangeKeyMismatch(Box::new(effects))));
             return;
         }
         self.proposals.last_lease_index += 1;
         set_lease_position(&mut payload, lease.sequence, self.proposals.last_lease_index);
-        self.proposals.gathered.push(Gathered { payload, effects, reply });
+        self.proposals.queued.push(QueuedProposal { payload, effects, reply });
     }
 
-    /// Steps what was gathered; whether that was anything.
-    pub(crate) fn step_gathered(&mut self) -> bool {
-        if self.proposals.gathered.is_empty() || self.is_frozen && self.leads() {
+    /// Steps the queued proposals into Raft. Returns whether any were processed.
+    pub(crate) fn step_queued(&mut self) -> bool {
+        if self.proposals.queued.is_empty() || self.is_frozen && self.is_leader() {
             return false;
         }
-        let gathered = std::mem::take(&mut self.proposals.gathered);
-        // A message of the same batch may have ended its leadership.
-        if !self.leads() {
-            for Gathered { reply, .. } in gathered {
-                let reason = format!("this replica of range {} leads no longer", self.range);
+        let queued = std::mem::take(&mut self.proposals.queued);
+        // A message in the same batch may have ended this replica's leadership.
+        if !self.is_leader() {
+            for QueuedProposal { reply, .. } in queued {
+                let reason = format!("this replica of range {} is no longer the leader", self.range);
                 reply.send(Err(ProposeError::Unavailable(reason)));
             }
             return true;
         }
         let (mut index, term) = (self.raw.raft.raft_log.last_index(), self.raw.raft.term);
         let before = self.proposals.pending.len();
-        let mut entries = Vec::with_capacity(gathered.len());
+        let mut entries = Vec::with_capacity(queued.len());
         let repeated = self.earlier_proposal(index);
-        for Gathered { payload, effects, reply } in gathered {
+        for QueuedProposal { payload, effects, reply } in queued {
             index += 1;
             entries.push(Entry { data: payload, ..Entry::default() });
             if injected!(self.faults, answer_before_quorum) {
                 reply.send(Ok(Applied { index }));
                 continue;
             }
-            self.proposals.pending.push_back(Pending { index, term, effects, reply });
+            self.proposals.pending.push_back(PendingProposal { index, term, effects, reply });
         }
         entries.extend(repeated);
         if let Err(error) = self.step_proposal(entries) {
@@ -129,7 +133,8 @@ impl Replica {
         true
     }
 
-    /// The planted bug of forwarding: raft-rs sends it to whoever leads, as far as this replica knows.
+    /// Implements the injected bug `forward_proposals`: raft-rs forwards the command to the known
+    /// leader.
     fn forward(&mut self, effects: &Effects) {
         let entries =
             vec![Entry { data: encode_command(self.state.lease_sequence, effects), ..Entry::default() }];
@@ -138,7 +143,8 @@ impl Replica {
         let _ = self.raw.step(Message { msg_type: propose, from: self.id, entries, ..Message::default() });
     }
 
-    /// The planted bug of proposing twice: a command a few entries before `index`.
+    /// Implements the injected bug `propose_twice`: returns a copy of the command 3 entries before
+    /// `index`.
     fn earlier_proposal(&self, index: u64) -> Option<Entry> {
         if !injected!(self.faults, propose_twice) {
             return None;
@@ -159,33 +165,35 @@ impl Replica {
         })
     }
 
-    /// Whether an entry that is durable is a command that is certain to take effect next, and whose proposer wants to know:
-    /// he is told.
-    pub(crate) fn tells(&self, entry: &Entry) -> bool {
+    /// Notifies the proposer of a durable entry early, if it asked for that and the command is
+    /// certain to be applied next. Returns whether it did.
+    pub(crate) fn notify_if_committed(&self, entry: &Entry) -> bool {
         let only = self
             .proposals
             .pending
             .front()
             .filter(|own| own.index == entry.index && self.proposals.pending.len() == 1);
         let Some(pending) = only else { return false };
-        let Some(certainty) = pending.reply.waiter().certainty() else { return false };
-        let admits = |(sequence, index)| self.admits(sequence, index);
+        let Some(notifier) = pending.reply.waiter().notifier() else { return false };
+        let passes_check = |(sequence, index)| self.passes_lease_check(sequence, index);
         let is_certain = self.is_only_voter()
             && self.state.index + 1 == entry.index
             && is_command(&entry.data)
-            && lease_position(&entry.data).is_ok_and(admits)
-            && matches!(self.has_keys_of(&pending.effects), Ok(true));
+            && lease_position(&entry.data).is_ok_and(passes_check)
+            && matches!(self.contains_keys_of(&pending.effects), Ok(true));
         if is_certain {
-            certainty.tell();
+            notifier.set_committed();
         }
         is_certain
     }
 
-    /// The proposal that was made here and is the entry at `index`, of `term`, which is committed. Those of
-    /// earlier terms, and of this place, are certainly not committed, and never will be: committed entries'
-    /// terms do not fall. Until then nothing is certain, also where another leader's entries replace them
-    /// here: a later leader may still have them.
-    pub(super) fn take_pending(&mut self, index: u64, term: u64) -> Option<Pending> {
+    /// Takes the local proposal, if any, that matches the committed entry at `index` and `term`.
+    ///
+    /// Also fails other proposals from earlier terms or at this index. They can never commit,
+    /// because the terms of committed entries never decrease. A proposal cannot be failed any
+    /// sooner, even if another leader overwrites it locally, because a later leader may still have
+    /// it.
+    pub(super) fn take_pending(&mut self, index: u64, term: u64) -> Option<PendingProposal> {
         while let Some(front) = self.proposals.pending.front() {
             if front.term == term && front.index > index {
                 return None;
@@ -195,7 +203,7 @@ impl Replica {
             if (pending.term, pending.index) == (term, index) {
                 return Some(pending);
             }
-            if injected!(self.faults, forward_proposals) && !self.leads() {
+            if injected!(self.faults, forward_proposals) && !self.is_leader() {
                 self.forward(&pending.effects);
             }
             pending.reply.send(Err(superseded(self.range)));
@@ -203,12 +211,13 @@ impl Replica {
         None
     }
 
-    /// The answers that wait until its descriptor is published; asked once.
-    pub(crate) fn takes_unpublished(&mut self) -> Vec<(Reply, Applied)> {
-        std::mem::take(&mut self.proposals.unpublished)
+    /// Takes the replies that are waiting for the descriptor to be published.
+    pub(crate) fn take_deferred_replies(&mut self) -> Vec<(Reply, Applied)> {
+        std::mem::take(&mut self.proposals.deferred_replies)
     }
 
-    /// The store has failed: nothing more is applied here.
+    /// Fails all pending proposals with an unknown outcome, because this replica will apply nothing
+    /// more.
     pub(crate) fn abandon(&mut self, reason: &str) {
         for pending in self.proposals.pending.drain(..) {
             pending.reply.send(Err(ProposeError::Ambiguous(reason.into())));
@@ -217,9 +226,7 @@ impl Replica {
 }
 
 fn superseded(range: RangeId) -> ProposeError {
-    ProposeError::Unavailable(format!(
-        "another leader of range {range} put other commands in this one's place"
-    ))
+    ProposeError::Unavailable(format!("another leader of range {range} overwrote the command"))
 }
 
 #[cfg(test)]
@@ -232,17 +239,18 @@ mod tests {
 
     use super::*;
     use crate::command::{RangeDescriptor, RangeState, ReplicaDescriptor, ReplicaRole};
-    use crate::entries::RangeLog;
-    use crate::log::Position;
-    use crate::store::Faults;
+    use crate::log::LogPosition;
+    use crate::range_log::RangeLog;
+    use crate::store::StoreTestingKnobs;
 
-    /// A leading replica whose log is only in memory.
+    /// Creates a leader whose log exists only in memory.
     fn leader(engine: &MemEngine) -> Replica {
         let replicas = vec![ReplicaDescriptor { replica: 1, store: 1, role: ReplicaRole::Voter as i32 }];
         let descriptor = RangeDescriptor { format: 1, range: 1, replicas, ..RangeDescriptor::default() };
         let log = RangeLog::new(1, Default::default());
         let mut replica =
-            Replica::new(&descriptor, 1, 1, RangeState::default(), log, Faults::default()).expect("starts");
+            Replica::new(&descriptor, 1, 1, RangeState::default(), log, StoreTestingKnobs::default())
+                .expect("starts");
         assert!(replica.is_only_voter());
         replica.campaign().expect("elected");
         commit(&mut replica, engine);
@@ -251,13 +259,13 @@ mod tests {
         replica
     }
 
-    /// Takes what is ready for written, and applies what that commits.
+    /// Treats the `Ready` state as persisted and applies the committed entries.
     fn commit(replica: &mut Replica, engine: &MemEngine) {
         let hlc = Hlc::new(cairn_kv::sim::Env::new(0).clock, Timestamp::ZERO);
         while replica.raw.has_ready() {
             let mut ready = replica.raw.ready();
             let entries = ready.take_entries();
-            replica.raw.mut_store().append(entries, Position { segment: 1, offset: 0 });
+            replica.raw.mut_store().append(entries, LogPosition { segment: 1, offset: 0 });
             let mut light = replica.raw.advance_append(ready);
             let committed = light.take_committed_entries();
             replica.apply(engine, &committed, &hlc).expect("applies");
@@ -296,20 +304,20 @@ mod tests {
 
         propose_raw(&mut replica, &engine, 1, 1, 10);
         assert_eq!(newest(&engine), 10);
-        // The same place in the lease again, whatever it would do: nothing but the index moves on.
+        // A duplicate lease index has no effect, except that the applied index advances.
         let before = replica.state;
         propose_raw(&mut replica, &engine, 1, 1, 20);
         assert_eq!(newest(&engine), 10);
         assert_eq!((replica.state.index, replica.state.lease_index), (before.index + 1, 1));
-        // Places may be left out, never taken twice.
+        // Lease indexes may have gaps but must increase.
         propose_raw(&mut replica, &engine, 1, 3, 30);
         propose_raw(&mut replica, &engine, 1, 2, 40);
         assert_eq!(newest(&engine), 30);
-        // A lease that is not in force, past or future.
+        // Commands with a future or past lease are rejected.
         propose_raw(&mut replica, &engine, 2, 9, 50);
         propose_raw(&mut replica, &engine, 0, 9, 50);
         assert_eq!(newest(&engine), 30);
-        // A new lease counts from the start; the old one's commands are void.
+        // A new lease restarts the lease index and invalidates the old lease's commands.
         replica.propose_lease(Timestamp(60)).expect("accepted");
         commit(&mut replica, &engine);
         propose_raw(&mut replica, &engine, 1, 10, 70);
@@ -326,11 +334,12 @@ mod tests {
         let descriptor = RangeDescriptor { format: 1, range: 1, replicas, ..RangeDescriptor::default() };
         let state = RangeState { lease_sequence: 1, lease_holder: 1, ..RangeState::default() };
         let log = RangeLog::new(1, Default::default());
-        let mut replica = Replica::new(&descriptor, 1, 1, state, log, Faults::default()).expect("starts");
+        let mut replica =
+            Replica::new(&descriptor, 1, 1, state, log, StoreTestingKnobs::default()).expect("starts");
         assert!(!replica.is_only_voter());
         let waiter = std::sync::Arc::new(crate::waiter::Waiter::default());
-        replica.gather(encode_command(1, &effects(1)), effects(1), Reply::new(waiter), true);
-        replica.step_gathered();
+        replica.queue_proposal(encode_command(1, &effects(1)), effects(1), Reply::new(waiter), true);
+        replica.step_queued();
         assert!(!replica.raw.has_ready(), "nothing may reach raft-rs, which would forward it");
     }
 }

@@ -1,92 +1,98 @@
-//! How a range becomes two.
+//! Range splits.
 //!
-//! An entry of the range's own log says so: all before it belongs to the range as it was, what follows only to its left
-//! part. The right part is a range with a log of its own, which begins where that entry is applied, on every store that
-//! has a replica. There are no meta ranges: the descriptors in `local` are the truth (R27).
+//! A split is an entry in the range's own log. Earlier entries belong to the original range, and
+//! later ones only to the left-hand side. The right-hand side is a new range with its own log,
+//! created on each store when it applies the entry. There are no meta ranges: the descriptors in
+//! `local` are authoritative (invariant `descriptors-are-hints`).
 //!
-//! | step | a crash after it |
+//! | step | effect of a crash after this step |
 //! |---|---|
-//! | the entry is synced in the log, by a quorum | whoever leads next applies it |
-//! | it is applied: both descriptors, and the new range's state, which has applied nothing, are in one batch with the applied index | the engine has flushed less: recovery applies the entry again |
-//! | the new range's replica begins | the same; it does so again |
-//! | before anything of the new range stands in the log, a record says how far the old one is committed | recovery applies the entry at once, and finds the new range's log, which waits for that ([`Core::begin_range`]) |
-//! | the engine flushes | both ranges go on from what it has |
+//! | a quorum syncs the split entry | the next leader applies it |
+//! | the entry is applied: one batch holds both descriptors, the new range's initial state and the applied index | the batch is lost; recovery applies the entry again |
+//! | the new replica starts | same; it starts again |
+//! | the parent's commit index is logged, before any log item of the new range | recovery applies the split immediately and attaches the new range's log ([`RaftLoop::start_split_range`]) |
+//! | the engine flushes | both ranges continue from the flushed state |
 //!
-//! **The new range needs no election.** Its first term belongs to whoever splits it off: that is every replica's vote in that
-//! term from the beginning, and the lease under which the keys were served goes on there as the first one of the new
-//! range. So nobody notices a split, however many stores there are. Whoever leads the old range in the very term of the entry
-//! leads the new one's first term: no earlier life of its store can have done so, as it had no such term.
-//! A replica follows that leader from its beginning, in the epoch in which its store supports it. So what a leader
-//! knows of who follows in the old range holds for the new one, too (R10).
+//! **The new range needs no election.** Its first term belongs to the proposer of the split. Every
+//! replica starts with its vote cast for the proposer, and the existing lease continues as the new
+//! range's first lease, so a split causes no unavailability. The proposer leads the first term only
+//! if it still leads the parent in the term of the split entry. No earlier incarnation of its store
+//! can have led the new range, because none led that term. Each new replica follows that leader
+//! from the start, in its store's current support epoch. The leader's fortification in the parent
+//! therefore carries over to the new range (invariant `liveness-support`).
 //!
-//! **Apart** from the others the right part is the captain of a new crew ([`crate::together`]). Its first term brings no lease then,
-//! but says up to when its keys were read before: its first lease, whoever takes it, begins above that.
+//! **A split can start a new shard**, with the right-hand side as its lease range
+//! ([`crate::colocation`]). The first term then has no lease. The split instead records the highest
+//! timestamp at which the keys were read, and the first lease starts above it on any store.
 //!
-//! **A replica that has not applied the split** still has the new range's keys. Messages for the new range wait until it has
-//! (R24). If the log does not help it any more, it goes over to a snapshot of the left part first ([`crate::snapshot`]).
+//! **A replica that has not applied the split** still owns the new range's keys, and messages for
+//! the new range wait until it has (invariant `merge-after-freeze`). If it needs truncated entries,
+//! it first installs a snapshot of the left-hand side ([`crate::snapshot`]).
 //!
-//! **A command belongs to the range that has its keys where it stands in the log** (R19). It may have been proposed before a
-//! split that stands before it: then apply rejects it, on every replica, and its proposer, who still has its latches, turns to
-//! the range that has the keys now. Without that a replay of the two logs, which are in no order to one another, could put an
-//! old version over a newer one.
+//! **A command must be within the range's bounds at its position in the log** (invariant
+//! `bounds-checked-at-apply`). If a split gets into the log ahead of a command and moves its keys,
+//! every replica rejects the command. The proposer still holds its latches and resubmits it to the
+//! right range. The two logs are not ordered relative to each other, so without this check log
+//! replay could overwrite a newer version with an older one.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_kv::effects::{Applier, Effects};
 use cairn_kv::engine::Cf;
-use cairn_kv::seam::NodeId;
+use cairn_kv::env::NodeId;
 use cairn_kv::version::in_span;
 use cairn_kv::{Error, Result, Timestamp, injected, local_keys};
 use prost::Message as _;
 use raft::StateRole;
 use raft::eraftpb::Entry;
 
-use super::proposals::Pending;
-use super::{Outcome, Replica};
+use super::proposals::PendingProposal;
+use super::{ApplyOutcome, Replica};
 use crate::RangeId;
+use crate::colocation::is_supported;
 use crate::command::{
-    BOUNDARY_FORMAT, BOUNDED_FORMAT, Boundary, LeaseGrant, REGROUP_FORMAT, RangeDescriptor, RangeState,
-    Split, encode_split,
+    BOUNDED_FORMAT, LeaseGrant, REASSIGN_FORMAT, RangeDescriptor, RangeState, SPLIT_REASON_FORMAT, Split,
+    SplitReason, encode_split,
 };
-use crate::driver::Core;
-use crate::entries::{FIRST_TERM, RangeLog};
-use crate::fortify::Fortification;
-use crate::liveness::{Now, Terms};
+use crate::driver::RaftLoop;
+use crate::fortification::Fortification;
+use crate::liveness::{ClockReading, StoreLiveness};
 use crate::membership::is_joint;
-use crate::store::{BlocksFrom, Faults, Inner, Lease, ProposeError};
-use crate::together::is_supported;
+use crate::range_log::{FIRST_TERM, RangeLog};
+use crate::store::{IntentBlockHint, Lease, ProposeError, StoreInner, StoreTestingKnobs};
 use crate::waiter::Reply;
 
-/// A store's ranges are numbered from so many times its own number on (R27), and those that it makes in one life from so many
-/// times that life's.
-const RANGES_OF_A_STORE: RangeId = 100_000_000_000_000;
-const RANGES_OF_A_LIFE: RangeId = 1_000_000;
+/// Range ids are allocated without coordination (invariant `descriptors-are-hints`). Each store has
+/// a block of ids, and each incarnation has a sub-block of it.
+const RANGE_IDS_PER_STORE: RangeId = 100_000_000_000_000;
+const RANGE_IDS_PER_INCARNATION: RangeId = 1_000_000;
 
-/// A range that a split has made here.
-pub(crate) struct Made {
+/// The right-hand side of an applied split, before its replica is started.
+pub(crate) struct NewRange {
     pub(crate) descriptor: RangeDescriptor,
-    /// As it stands in the engine.
+    /// The initial applied state, as written to the engine.
     pub(crate) state: RangeState,
-    /// This replica leads its first term.
-    leads: bool,
-    /// [`Replica::committed`] of what it was split from.
-    committed: Timestamp,
+    /// Whether the local replica leads the first term.
+    is_leader: bool,
+    /// The parent's [`Replica::max_commit_ts`].
+    max_commit_ts: Timestamp,
 }
 
 impl Replica {
-    /// Whether the range can be split before the key `at`.
+    /// Checks that the range can be split at `at`.
     fn check_split(&self, at: &Bytes, is_supported: bool) -> std::result::Result<(), ProposeError> {
-        self.check_bounds_may_change(is_supported)?;
+        self.check_can_change_descriptor(is_supported)?;
         if !in_span(at, &self.descriptor.start, &self.descriptor.end) || *at == self.descriptor.start {
-            // It is looked for anew.
-            return Err(ProposeError::Outside(Box::default()));
+            // The caller looks up the range again.
+            return Err(ProposeError::RangeKeyMismatch(Box::default()));
         }
         Ok(())
     }
 
-    /// Whether it has a lease that is supported, and no other change of its descriptor is under way.
-    pub(super) fn check_bounds_may_change(
+    /// Checks that this replica holds a supported lease and has no other descriptor change in
+    /// progress.
+    pub(super) fn check_can_change_descriptor(
         &self,
         is_supported: bool,
     ) -> std::result::Result<(), ProposeError> {
@@ -97,18 +103,18 @@ impl Replica {
         if is_joint(&self.descriptor) || self.raw.raft.has_pending_conf() {
             return refusal("its replicas are about to change");
         }
-        if self.changes_bounds() {
-            // It is looked for anew.
-            return Err(ProposeError::Outside(Box::default()));
+        if self.is_changing_descriptor() {
+            // The caller looks up the range again.
+            return Err(ProposeError::RangeKeyMismatch(Box::default()));
         }
         Ok(())
     }
 
-    /// Proposes to split the range before the key `at`, the right part being `range`. `served`: that one is to be led apart, and
-    /// its keys were read up to then.
+    /// Proposes a split at `at`, with `range` as the id of the right-hand side. If `served` is set,
+    /// that side starts a new shard, and its keys were read up to that timestamp.
     fn propose_split(
         &mut self,
-        (at, boundary, blocks_from): (Bytes, Boundary, Bytes),
+        (at, split_reason, blocks_from): (Bytes, SplitReason, Bytes),
         range: RangeId,
         served: Option<Timestamp>,
         reply: Reply,
@@ -119,150 +125,169 @@ impl Replica {
         let mut right = RangeDescriptor {
             range,
             start: at.clone(),
-            boundary: boundary as i32,
-            roll: None,
+            split_reason: split_reason as i32,
+            lease_spans: None,
             ..before.clone()
         };
         if let Some(served) = served {
-            (right.format, right.crew, right.since) = (REGROUP_FORMAT, range, served.0);
+            (right.format, right.shard, right.reassigned_at) = (REASSIGN_FORMAT, range, served.0);
         }
-        if boundary != Boundary::Asked {
-            right.format = right.format.max(BOUNDARY_FORMAT);
+        if split_reason != SplitReason::Manual {
+            right.format = right.format.max(SPLIT_REASON_FORMAT);
         }
         let start = served.map_or(self.state.lease_start, |served| served.0);
         let lease = LeaseGrant { sequence: 1, holder: self.id, start };
         let split =
             Split { left: RangeDescriptor { end: at, ..before }, right, lease: Some(lease), blocks_from };
-        self.propose_bounds(|sequence, index| encode_split(sequence, index, &split), reply);
+        self.propose_descriptor_change(|sequence, index| encode_split(sequence, index, &split), reply);
     }
 
-    /// Proposes other bounds, encoded for a place in the lease. Returns index and term of the entry; `None`: it was refused.
-    pub(super) fn propose_bounds(
+    /// Proposes a split, merge or descriptor update. `encode` receives the lease sequence number
+    /// and lease index. Returns the entry's index and term, or `None` if raft-rs rejected it.
+    pub(super) fn propose_descriptor_change(
         &mut self,
         encode: impl FnOnce(u64, u64) -> Vec<u8>,
         reply: Reply,
     ) -> Option<(u64, u64)> {
-        // What was evaluated before has the lower places in the lease.
-        self.step_gathered();
+        // Commands evaluated earlier have lower lease indexes and must enter the log first.
+        self.step_queued();
         self.proposals.last_lease_index += 1;
         let data = encode(self.state.lease_sequence, self.proposals.last_lease_index);
         let (index, term) = (self.raw.raft.raft_log.last_index() + 1, self.raw.raft.term);
         if let Err(error) = self.step_proposal(vec![Entry { data, ..Entry::default() }]) {
-            let reason = format!("range {} refuses other bounds: {error}", self.range);
+            let reason = format!("range {} rejected the descriptor change: {error}", self.range);
             reply.send(Err(ProposeError::Unavailable(reason)));
             return None;
         }
-        self.proposals.bounds_at = index;
-        self.proposals.pending.push_back(Pending { index, term, effects: Effects::default(), reply });
+        self.proposals.descriptor_change_index = index;
+        self.proposals.pending.push_back(PendingProposal { index, term, effects: Effects::default(), reply });
         Some((index, term))
     }
 
-    /// Whether a split, merge or mark is proposed and not applied, be it one that ends this range.
-    pub(super) fn changes_bounds(&self) -> bool {
-        self.proposals.bounds_at > self.state.index || self.is_frozen
+    /// Returns whether a split, merge or descriptor update is in flight, including a merge that
+    /// absorbs this range.
+    pub(super) fn is_changing_descriptor(&self) -> bool {
+        self.proposals.descriptor_change_index > self.state.index || self.is_frozen
     }
 
-    /// Whether all that a command touches belongs to the range as it is applied here.
-    pub(super) fn has_keys_of(&self, effects: &Effects) -> Result<bool> {
+    /// Returns whether all keys of a command are within the applied bounds.
+    pub(super) fn contains_keys_of(&self, effects: &Effects) -> Result<bool> {
         let RangeDescriptor { start, end, .. } = &*self.descriptor;
         Ok(injected!(self.faults, cross_splits) || effects.is_within(start, end)?)
     }
 
-    /// Applies the split that stands in an entry of `term`.
+    /// Applies a split from an entry of `term`.
     pub(super) fn apply_split(
         &mut self,
         split: Split,
         term: u64,
         applier: &mut Applier<'_>,
-    ) -> Result<Outcome> {
+    ) -> Result<ApplyOutcome> {
         let Split { left, right, lease, blocks_from } = split;
         if left.generation != self.descriptor.generation + 1 {
-            return Ok(Outcome::Rejected);
+            return Ok(ApplyOutcome::Rejected);
         }
         if !self.is_member() {
-            // It is about to go, with all that it has.
-            return Ok(Outcome::Nothing);
+            // This replica is about to be removed with all of its data.
+            return Ok(ApplyOutcome::NoOp);
         }
-        // What resolves the intents of either side finds them there.
+        // Divide intent blocks, so that each side can resolve its own intents.
         applier.split_blocks((&left.start).max(&blocks_from), &right.start)?;
         applier.copy_thresholds(&left.start, &right.start)?;
-        let state = RangeState::of_new_range(lease);
+        let state = RangeState::after_split(lease);
         let batch = applier.batch();
         for descriptor in [&left, &right] {
             let key = local_keys::range_descriptor(&descriptor.start);
             batch.put(Cf::Local, key, descriptor.encode_to_vec());
         }
         batch.put(Cf::Local, local_keys::range_state(right.range), state.encode_to_vec());
-        let leads = state.lease_holder == self.id && self.leads() && self.raw.raft.term == term;
-        self.take_descriptor(left);
-        self.recall_snapshots();
-        self.made.push(Made { descriptor: right, state, leads, committed: self.committed() });
-        Ok(Outcome::Members)
+        let is_leader = state.lease_holder == self.id && self.is_leader() && self.raw.raft.term == term;
+        self.set_descriptor(left);
+        self.cancel_snapshots();
+        self.new_ranges.push(NewRange {
+            descriptor: right,
+            state,
+            is_leader,
+            max_commit_ts: self.max_commit_ts(),
+        });
+        Ok(ApplyOutcome::DescriptorChanged)
     }
 
-    /// Ranges that splits have made since this was last asked.
-    pub(crate) fn takes_made(&mut self) -> Vec<Made> {
-        std::mem::take(&mut self.made)
+    /// Takes the ranges created by splits since the previous call.
+    pub(crate) fn take_new_ranges(&mut self) -> Vec<NewRange> {
+        std::mem::take(&mut self.new_ranges)
     }
 
-    /// The replica on `store` of a range that a split has just made. `log`: what there is of its log already.
-    pub(crate) fn of_new_range(made: &Made, store: u64, log: RangeLog, faults: Faults) -> Result<Replica> {
-        let Made { descriptor, state, .. } = made;
+    /// Creates the replica on `store` for the right-hand side of a split. `log` is its existing
+    /// log, if any.
+    pub(crate) fn from_split(
+        new_range: &NewRange,
+        store: u64,
+        log: RangeLog,
+        faults: StoreTestingKnobs,
+    ) -> Result<Replica> {
+        let NewRange { descriptor, state, .. } = new_range;
         let found = descriptor.replicas.iter().find(|replica| replica.store == store);
         let Some(replica) = found else {
             let range = descriptor.range;
-            return Err(Error::Corruption(format!("range {range} was made here without a replica")));
+            return Err(Error::Corruption(format!(
+                "range {range} was created by a split but has no replica on this store"
+            )));
         };
         let mut replica = Replica::new(descriptor, store, replica.replica, *state, log, faults)?;
-        replica.content.inherited = made.committed;
+        replica.mvcc_info.inherited_commit_ts = new_range.max_commit_ts;
         Ok(replica)
     }
 
-    /// Leads the first term of its range, which the replica `of` has split off.
-    fn leads_from_the_beginning(&mut self, of: &Replica, terms: &Terms) {
-        // As if it had been elected: there is no other vote in this term.
+    /// Makes this replica the leader of the first term, inheriting the fortification of the parent
+    /// replica `of`.
+    fn lead_first_term(&mut self, of: &Replica, liveness: &StoreLiveness) {
+        // Act as if elected. No replica can vote for another candidate in this term.
         self.raw.raft.state = StateRole::Candidate;
         self.raw.raft.become_leader();
         self.raw.raft.bcast_append();
-        let followed = of.leadership.as_ref().filter(|_| !of.has_ceded());
-        let fortification = match followed {
-            Some((_, followed)) => {
-                followed.with_voters(self.voters.clone(), self.peers.values().copied(), terms)
+        let parent_leadership = of.leadership.as_ref().filter(|_| !of.has_started_transfer());
+        let fortification = match parent_leadership {
+            Some((_, parent_leadership)) => {
+                parent_leadership.with_voters(self.voters.clone(), self.peers.values().copied(), liveness)
             }
-            None => Fortification::new(self.store, self.voters.clone(), terms),
+            None => Fortification::new(self.store, self.voters.clone(), liveness),
         };
         self.leadership = Some((FIRST_TERM, Arc::new(fortification)));
     }
 
-    /// Follows the leader of its range's first term, before it has heard of it.
-    fn follows_from_the_beginning(&mut self, terms: &Terms, now: Now) {
+    /// Follows the leader of the first term without waiting for a message from it.
+    fn follow_first_leader(&mut self, liveness: &StoreLiveness, now: ClockReading) {
         if let Some(leader) = self.store_of(self.state.lease_holder) {
-            self.hears_leader(leader, FIRST_TERM, terms, now);
+            self.on_leader_message(leader, FIRST_TERM, liveness, now);
         }
     }
 }
 
-impl Core {
-    /// A number that no range has had; `None`: this life has used up its own. Of what earlier lives have split, in crews that
-    /// others lead, this one may not have heard. All lives of a store that is alone are one, but then it has all ranges.
-    fn new_range(&mut self, inner: &Inner) -> Option<RangeId> {
-        let life = inner.cluster.terms.read().incarnation();
-        let first = inner.identity.store * RANGES_OF_A_STORE + life * RANGES_OF_A_LIFE;
-        let behind = first + RANGES_OF_A_LIFE;
-        let known = self.replicas.range(first..behind).next_back().map(|(range, _)| *range);
-        let gone = self.gone.range(first..behind).next_back().map(|(range, _)| *range);
-        let last = known.max(gone).unwrap_or(first);
+impl RaftLoop {
+    /// Allocates an unused range id, or returns `None` if this incarnation has exhausted its block.
+    ///
+    /// Each incarnation has its own block because it may not know about ranges that earlier
+    /// incarnations created in shards now led elsewhere. A single-node store always has the same
+    /// incarnation, but it also has all ranges.
+    fn allocate_range_id(&mut self, inner: &StoreInner) -> Option<RangeId> {
+        let incarnation = inner.cluster.liveness.read().incarnation();
+        let first = inner.identity.store * RANGE_IDS_PER_STORE + incarnation * RANGE_IDS_PER_INCARNATION;
+        let block_end = first + RANGE_IDS_PER_INCARNATION;
+        let known = self.replicas.range(first..block_end).next_back().map(|(range, _)| *range);
+        let merged = self.merged_into.range(first..block_end).next_back().map(|(range, _)| *range);
+        let last = known.max(merged).unwrap_or(first);
         self.last_range = self.last_range.max(last) + 1;
-        Some(self.last_range).filter(|range| *range < behind)
+        Some(self.last_range).filter(|range| *range < block_end)
     }
 
-    /// Has a range split before the key `at`; `apart`: the right part is to be the captain of a new crew, for which the present one's
-    /// captain gives this lease up.
+    /// Proposes a split at `at`. If a lease is given, the right-hand side starts a new shard and
+    /// that shard lease ends.
     pub(crate) fn split(
         &mut self,
-        inner: &Inner,
-        (range, at, boundary, apart): (RangeId, Bytes, Boundary, Option<Lease>),
-        blocks: Option<BlocksFrom>,
+        inner: &StoreInner,
+        (range, at, split_reason, new_shard): (RangeId, Bytes, SplitReason, Option<Lease>),
+        blocks: Option<IntentBlockHint>,
         reply: Reply,
         now: Timestamp,
     ) {
@@ -271,65 +296,73 @@ impl Core {
                 let is_supported = is_supported(inner, replica, now);
                 replica.check_split(&at, is_supported)
             }
-            // Another one has taken it in: it is looked for anew.
-            None => Err(ProposeError::Outside(Box::default())),
+            // The range was merged away. The caller looks it up again.
+            None => Err(ProposeError::RangeKeyMismatch(Box::default())),
         };
-        let checked =
-            checked.and_then(|()| self.check_crew(inner, range, now).map_err(ProposeError::Unavailable));
+        let checked = checked
+            .and_then(|()| self.check_shard_lease(inner, range, now).map_err(ProposeError::Unavailable));
         if let Err(refusal) = checked {
             return reply.send(Err(refusal));
         }
-        // Who is refused may ask very often.
-        let Some(made) = self.new_range(inner) else {
-            let reason = "this node cannot make more ranges before it is started again";
+        // Allocate only after the checks, because a rejected caller may retry very often.
+        let Some(new_range) = self.allocate_range_id(inner) else {
+            let reason = "this node has run out of range ids: restart it to create more ranges";
             return reply.send(Err(ProposeError::Unavailable(reason.into())));
         };
-        let captain = self.captain_of(range).and_then(|captain| self.replicas.get(&captain));
-        let blocks = blocks.filter(|blocks| captain.and_then(Replica::crew_lease) == Some(blocks.lease));
-        let cut = (at, boundary, blocks.map(|blocks| blocks.key).unwrap_or_default());
-        // What comes behind it goes by another lease: the keys of a crew do not change under one.
-        let served = apart.map(|lease| self.end_lease_of(inner, range, lease, now)).transpose();
+        let lease_range = self.lease_range_of(range).and_then(|lease_range| self.replicas.get(&lease_range));
+        let blocks = blocks.filter(|blocks| lease_range.and_then(Replica::shard_lease) == Some(blocks.lease));
+        let split_point = (at, split_reason, blocks.map(|blocks| blocks.key).unwrap_or_default());
+        // End the lease first, because a shard's keys must not change during a lease.
+        let served = new_shard.map(|lease| self.end_shard_lease(inner, range, lease, now)).transpose();
         match (served, self.touch(range)) {
-            (Ok(served), Some(replica)) => replica.propose_split(cut, made, served, reply),
+            (Ok(served), Some(replica)) => replica.propose_split(split_point, new_range, served, reply),
             (Err(refusal), _) => reply.send(Err(refusal)),
-            (Ok(_), None) => unreachable!("it was looked at"),
+            (Ok(_), None) => unreachable!("the replica was checked above"),
         }
     }
 
-    /// The range `of` was split here, which has made another one: its replica begins. In recovery its log may be there.
-    pub(crate) fn begin_range(&mut self, inner: &Inner, of: RangeId, made: &Made) -> Result<()> {
-        let range = made.descriptor.range;
-        let known = self.unborn.remove(&range);
+    /// Starts the replica of a range that was split from `of`. During recovery, its log may already
+    /// exist.
+    pub(crate) fn start_split_range(
+        &mut self,
+        inner: &StoreInner,
+        of: RangeId,
+        new_range: &NewRange,
+    ) -> Result<()> {
+        let range = new_range.descriptor.range;
+        let known = self.uninitialized.remove(&range);
         let is_new = known.is_none();
         let log = known.unwrap_or_else(|| RangeLog::new(range, Arc::clone(self.log.live())));
-        let mut replica = Replica::of_new_range(made, inner.identity.store, log, inner.config.faults)?;
+        let mut replica = Replica::from_split(new_range, inner.identity.store, log, inner.config.faults)?;
         {
-            let (terms, now) = (inner.cluster.terms.read(), inner.now_for_liveness());
-            let parent = self.replicas.get(&of).expect("it was just split");
-            if made.leads && is_new {
-                replica.leads_from_the_beginning(parent, &terms);
+            let (liveness, now) = (inner.cluster.liveness.read(), inner.read_clocks());
+            let parent = self.replicas.get(&of).expect("the parent replica exists");
+            if new_range.is_leader && is_new {
+                replica.lead_first_term(parent, &liveness);
             } else if replica.is_only_voter() {
                 replica.campaign()?;
             } else if is_new {
-                replica.follows_from_the_beginning(&terms, now);
+                replica.follow_first_leader(&liveness, now);
             }
-            replica.settle_leadership(&terms);
+            replica.sync_leadership(&liveness);
         }
-        if let Some(complete) = inner.pasts.get(of) {
-            // All that this was said of stands in the log before the split.
-            inner.pasts.close(range, complete.upto);
+        if let Some(closed) = inner.closed_timestamps.get(of) {
+            // The parent's closed timestamp carries over, because it covers only entries before the
+            // split.
+            inner.closed_timestamps.close(range, closed.ts);
         }
         self.replicas.insert(range, replica);
-        self.wake(range);
-        let said = self.unanswered.extract_if((range, 0)..=(range, NodeId::MAX), |_, _| true);
-        self.early.extend(said.map(|(_, early)| early));
+        self.register_replica(range);
+        let deferred = self.deferred.extract_if((range, 0)..=(range, NodeId::MAX), |_, _| true);
+        self.unrouted.extend(deferred.map(|(_, inbound)| inbound));
         self.leadership_changed(inner, range);
-        let parent = self.touch(of).expect("it was just split");
-        // The others have to know that the split is committed before they can take what follows from it.
+        let parent = self.touch(of).expect("the parent replica exists");
+        // Followers must learn that the split is committed before they can accept messages for the
+        // new range.
         parent.raw.raft.ping();
         let state = parent.raw.raft.hard_state();
         parent.raw.mut_store().set_hard_state(state);
-        self.parents.push(of);
+        self.split_parents.push(of);
         Ok(())
     }
 }

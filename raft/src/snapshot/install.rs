@@ -1,46 +1,50 @@
-//! How a replica goes over to a snapshot, or goes.
+//! Installs staged snapshots and removes replicas. The parent module lists the steps and their
+//! crash safety.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cairn_kv::engine::{Cf, Engine, SharedEngine, WriteBatch};
-use cairn_kv::seam::{self, Runtime};
+use cairn_kv::env::{self, Runtime};
 use cairn_kv::{Error, Result, injected, local_keys, thresholds};
 use prost::Message as _;
 use raft::eraftpb::HardState;
 
 use crate::RangeId;
-use crate::command::{RangeDescriptor, RemovedReplica};
-use crate::driver::Core;
-use crate::entries::RangeLog;
+use crate::command::{RangeDescriptor, ReplicaTombstone};
+use crate::driver::RaftLoop;
 use crate::flush::flush_engine;
 use crate::open::LocalState;
-use crate::record::Marker;
-use crate::replica::{Received, Replica};
-use crate::store::Inner;
+use crate::range_log::RangeLog;
+use crate::record::RedoMarker;
+use crate::replica::{ReceivedMessage, Replica};
+use crate::store::StoreInner;
 
-use super::{Span, TableName, clearing, decode_word, discard, discard_one, removal, spans, staged_tables};
+use super::{
+    CfSpan, SstName, clear_range_batch, decode_snapshot_data, discard, discard_one, remove_replica_batch,
+    spans, staged_files,
+};
 
-impl Core {
-    /// Removes replicas that are none any more, and brings others over to their snapshots. False if there was
-    /// nothing to do.
-    pub(crate) async fn change_replicas(&mut self, inner: &Inner) -> Result<bool> {
+impl RaftLoop {
+    /// Removes replicas that are no longer members and installs staged snapshots. Returns false if
+    /// there was nothing to do.
+    pub(crate) async fn remove_and_install_replicas(&mut self, inner: &StoreInner) -> Result<bool> {
         let removals = std::mem::take(&mut self.removals);
         let installs = std::mem::take(&mut self.installs);
         let any = !removals.is_empty() || !installs.is_empty();
         let mut unflushed = Vec::new();
         for range in removals {
-            if self.is_remembered(inner, range)? {
-                self.leaving.remove(&range);
+            if self.is_tombstone_flushed(inner, range)? {
+                self.pending_removal.remove(&range);
                 self.remove(inner, range).await?;
             } else {
-                self.leaving.insert(range);
+                self.pending_removal.insert(range);
                 unflushed.push(range);
             }
         }
-        // The other ranges go on meanwhile. These are looked at again behind each flush.
-        if self.remember_removals(inner, &unflushed)? {
-            inner.flush_anew_in_background();
+        // Do not block the other ranges. These removals are checked again after each flush.
+        if self.write_tombstones(inner, &unflushed)? {
+            inner.force_flush_in_background();
         }
         for (range, received) in installs {
             self.install(inner, range, received).await?;
@@ -48,22 +52,22 @@ impl Core {
         Ok(any)
     }
 
-    async fn install(&mut self, inner: &Inner, range: RangeId, received: Received) -> Result<()> {
+    async fn install(&mut self, inner: &StoreInner, range: RangeId, received: ReceivedMessage) -> Result<()> {
         let message = &received.message;
         let metadata = message.get_snapshot().get_metadata().clone();
         let mut hard_state = HardState { term: message.term, vote: raft::INVALID_ID, commit: metadata.index };
         if let Some(replica) = self.replicas.get(&range) {
-            // What came before this in the same batch may have changed all.
+            // Check again, because earlier work in this batch may have changed the replica.
             if message.to != replica.id()
                 || message.term < replica.raw.raft.term
-                || replica.leads()
+                || replica.is_leader()
                 || replica.covers(message.get_snapshot())
             {
                 return Ok(());
             }
-            hard_state = replica.hard_state_behind(message.term, metadata.index);
+            hard_state = replica.hard_state_after_snapshot(message.term, metadata.index);
         } else {
-            let voted = self.vote_in(range);
+            let voted = self.vote_without_replica(range);
             if message.term < voted.term {
                 return Ok(());
             }
@@ -73,50 +77,52 @@ impl Core {
         }
         let conf = metadata.get_conf_state();
         let mut members = conf.voters.iter().chain(&conf.learners).chain(&conf.voters_outgoing);
-        let word = decode_word(&message.get_snapshot().data);
-        let Some((id, descriptor)) = word.filter(|_| members.any(|id| *id == message.to)) else {
+        let data = decode_snapshot_data(&message.get_snapshot().data);
+        let Some((id, descriptor)) = data.filter(|_| members.any(|id| *id == message.to)) else {
             return Ok(());
         };
-        if self.would_bring_back(&descriptor, message.to) {
+        if self.would_resurrect(&descriptor, message.to) {
             return Ok(());
         }
         let overlaps = |other: &&Replica| other.range != range && other.descriptor().overlaps(&descriptor);
         let others = self.replicas.values().filter(overlaps);
-        let (over, others): (Vec<&Replica>, Vec<&Replica>) =
-            others.partition(|other| descriptor.succeeds(other.descriptor()));
+        let (absorbed, others): (Vec<&Replica>, Vec<&Replica>) =
+            others.partition(|other| descriptor.supersedes(other.descriptor()));
         if !others.is_empty() && !injected!(inner.config.faults, overlapping_snapshots) {
-            // It will be told again.
-            tracing::debug!(range, "a snapshot waits for a replica that has some of its keys");
+            // The leader will resend the message.
+            tracing::debug!(range, "deferred a snapshot that overlaps another replica");
             return Ok(());
         }
-        let over: Vec<RangeId> = over.iter().map(|replica| replica.range).collect();
-        // Before they are counted: the other task must not discard them in between.
-        inner.desk.state.lock().held.insert((range, id));
-        let tables = staged_tables(&*inner.engine, range, id)?;
+        let absorbed: Vec<RangeId> = absorbed.iter().map(|replica| replica.range).collect();
+        // Pin the files before listing them, so that the snapshot task cannot delete them in
+        // between.
+        inner.snapshot_queue.state.lock().pinned.insert((range, id));
+        let tables = staged_files(&*inner.engine, range, id)?;
         if !tables.last().is_some_and(|table| table.is_last) {
-            // It is an old word, or they were forgotten: the leader will send them again.
-            if self.markers.get(&range).map(Marker::number) != Some(id.number) {
-                inner.desk.state.lock().held.remove(&(range, id));
+            // The message is stale or the files were deleted. The leader will send them again.
+            if self.markers.get(&range).map(RedoMarker::number) != Some(id.number) {
+                inner.snapshot_queue.state.lock().pinned.remove(&(range, id));
             }
             return Ok(());
         }
-        if self.remember_removals(inner, &over)? {
+        if self.write_tombstones(inner, &absorbed)? {
             flush_engine(&*inner.env.runtime, &inner.engine).await?;
         }
-        let mut removed = Vec::with_capacity(over.len());
-        for taken_in in over {
-            removed.push((taken_in, self.begin_removal(inner, taken_in)));
+        let mut removed = Vec::with_capacity(absorbed.len());
+        for absorbed_range in absorbed {
+            removed.push((absorbed_range, self.begin_removal(inner, absorbed_range)));
         }
-        if !self.has_flushed_bounds(inner, range)? {
+        if !self.is_descriptor_flushed(inner, range)? {
             flush_engine(&*inner.env.runtime, &inner.engine).await?;
         }
-        self.stop_serving(inner, descriptor.captain());
+        self.stop_serving(inner, descriptor.lease_range());
         let (index, term) = (metadata.index, metadata.term);
-        let marker = Marker::Ingest { index, term, snapshot: id, tables: tables.len() as u64 };
+        let marker = RedoMarker::Ingest { index, term, snapshot: id, tables: tables.len() as u64 };
         let record = self.new_record();
-        // At once: the log that ends here may have the merges, which could not be applied without them.
-        for (taken_in, end) in &removed {
-            record.marker(*taken_in, end);
+        // Remove the absorbed ranges in the same record. The log that ends here may contain their
+        // merges, which could not be replayed without them.
+        for (absorbed_range, end) in &removed {
+            record.marker(*absorbed_range, end);
         }
         record.marker(range, &marker);
         record.hard_state(range, &hard_state);
@@ -124,18 +130,18 @@ impl Core {
             record.marker_end(range, marker.number());
         }
         self.write(inner).await?;
-        for (taken_in, end) in removed {
-            self.end_removal(inner, taken_in, end)?;
+        for (absorbed_range, end) in removed {
+            self.end_removal(inner, absorbed_range, end)?;
         }
-        self.unborn.remove(&range);
-        let earlier = self.replicas.remove(&range);
+        self.uninitialized.remove(&range);
+        let previous = self.replicas.remove(&range);
         let before = self.markers.insert(range, marker);
-        if let Some(Marker::Ingest { snapshot, .. }) = before.filter(|before| *before != marker) {
-            inner.desk.state.lock().held.remove(&(range, snapshot));
+        if let Some(RedoMarker::Ingest { snapshot, .. }) = before.filter(|before| *before != marker) {
+            inner.snapshot_queue.state.lock().pinned.remove(&(range, snapshot));
             discard_one(&*inner.engine, range, snapshot)?;
         }
         inner.publish_lease(range, None);
-        inner.pasts.exchange(range);
+        inner.closed_timestamps.invalidate(range);
         ingest(&*inner.env.runtime, &inner.engine, tables).await?;
 
         let local = LocalState::read(&*inner.engine)?;
@@ -148,44 +154,45 @@ impl Core {
         let is_mine = descriptor.replicas.iter().any(|r| (r.replica, r.store) == (message.to, store));
         if (state.index, state.term) != (index, term) || !is_mine {
             return Err(Error::Corruption(format!(
-                "a snapshot of range {range} behind entry {index} of term {term} has state {state:?} of {descriptor:?}"
+                "a snapshot of range {range} at entry {index} of term {term} has state {state:?} of {descriptor:?}"
             )));
         }
-        let mut log = RangeLog::behind(range, Arc::clone(self.log.live()), (index, term));
+        let mut log = RangeLog::starting_after(range, Arc::clone(self.log.live()), (index, term));
         log.set_hard_state(hard_state);
         let mut replica = Replica::new(descriptor, store, message.to, *state, log, inner.config.faults)?;
         let mut has_shrunk = false;
-        if let Some(mut earlier) = earlier {
-            replica.takes_over(&earlier);
-            has_shrunk = earlier.descriptor().end != descriptor.end;
+        if let Some(mut previous) = previous {
+            replica.inherit_from(&previous);
+            has_shrunk = previous.descriptor().end != descriptor.end;
             if has_shrunk {
-                self.gives_keys_up();
+                self.retry_deferred_messages();
             }
-            earlier.abandon("the replica went over to a snapshot");
+            previous.abandon("the replica was replaced by a snapshot");
         }
-        // Before anybody reads what came: it lacks what its sender has collected.
-        inner.engine.raise_thresholds(thresholds::of_range(&*inner.engine, &descriptor.start)?);
+        // Raise the thresholds before any read, because the data lacks whatever the sender had
+        // garbage-collected.
+        inner.engine.raise_thresholds(thresholds::read_for_range(&*inner.engine, &descriptor.start)?);
         inner.publish_descriptor(range, Some(Arc::clone(replica.descriptor())));
-        tracing::info!(range, index, "a snapshot is in place");
-        inner.metrics.snapshots_taken.inc();
+        tracing::info!(range, index, "installed a snapshot");
+        inner.metrics.snapshots_installed.inc();
         {
-            // To raft-rs this is something that it has already: it says so to the leader.
-            let terms = inner.cluster.terms.read();
-            replica.receive(received, &terms, inner.now_for_liveness())?;
+            // raft-rs sees a snapshot that it already has, and acknowledges it to the leader.
+            let liveness = inner.cluster.liveness.read();
+            replica.receive(received, &liveness, inner.read_clocks())?;
         }
         self.replicas.insert(range, replica);
-        self.wake(range);
+        self.register_replica(range);
         self.leadership_changed(inner, range);
-        self.doubt_next(inner, &descriptor.end);
+        self.revalidate_right_neighbor(inner, &descriptor.end);
         if has_shrunk {
             clear_gaps(inner)?;
         }
-        inner.flush.done.lock().push((range, marker.number()));
+        inner.flush.completed_markers.lock().push((range, marker.number()));
         inner.flush_in_background();
         Ok(())
     }
 
-    async fn remove(&mut self, inner: &Inner, range: RangeId) -> Result<()> {
+    async fn remove(&mut self, inner: &StoreInner, range: RangeId) -> Result<()> {
         if !self.replicas.contains_key(&range) {
             return Ok(());
         }
@@ -195,13 +202,14 @@ impl Core {
         self.end_removal(inner, range, marker)
     }
 
-    /// Writes what is remembered of some replicas that are here, and are about to go. False if there are none.
-    fn remember_removals(&mut self, inner: &Inner, ranges: &[RangeId]) -> Result<bool> {
+    /// Writes tombstones for local replicas that are about to be removed. Returns false if `ranges`
+    /// is empty.
+    fn write_tombstones(&mut self, inner: &StoreInner, ranges: &[RangeId]) -> Result<bool> {
         let mut batch = WriteBatch::default();
         for &range in ranges {
-            let removed = as_removed(&self.replicas[&range]);
-            batch.put(Cf::Local, local_keys::removed_replica(range), removed.encode_to_vec());
-            self.removed.insert(range, removed);
+            let removed = make_tombstone(&self.replicas[&range]);
+            batch.put(Cf::Local, local_keys::replica_tombstone(range), removed.encode_to_vec());
+            self.tombstones.insert(range, removed);
         }
         if !ranges.is_empty() {
             inner.engine.write(&batch)?;
@@ -209,90 +217,94 @@ impl Core {
         Ok(!ranges.is_empty())
     }
 
-    /// Whether that is flushed of a replica as it is, if it is here. With it went its bounds, which recovery needs behind the marker.
-    fn is_remembered(&self, inner: &Inner, range: RangeId) -> Result<bool> {
+    /// Returns whether the replica's current tombstone and descriptor are flushed, or there is no
+    /// replica. Recovery needs the descriptor to redo the removal.
+    fn is_tombstone_flushed(&self, inner: &StoreInner, range: RangeId) -> Result<bool> {
         let Some(replica) = self.replicas.get(&range) else { return Ok(true) };
         let mut flushed = Vec::new();
-        let is_there =
-            inner.engine.get_flushed(Cf::Local, &local_keys::removed_replica(range), &mut flushed)?;
-        Ok(is_there
-            && flushed == as_removed(replica).encode_to_vec()
-            && self.has_flushed_bounds(inner, range)?)
+        let exists =
+            inner.engine.get_flushed(Cf::Local, &local_keys::replica_tombstone(range), &mut flushed)?;
+        Ok(exists
+            && flushed == make_tombstone(replica).encode_to_vec()
+            && self.is_descriptor_flushed(inner, range)?)
     }
 
-    /// What comes before the marker of a removal that is remembered is in the log. The marker is returned.
-    fn begin_removal(&mut self, inner: &Inner, range: RangeId) -> Marker {
+    /// Prepares to remove a replica whose tombstone is flushed. Returns the redo marker, which the
+    /// caller must log.
+    fn begin_removal(&mut self, inner: &StoreInner, range: RangeId) -> RedoMarker {
         let replica = &self.replicas[&range];
-        let captain = replica.captain();
-        tracing::info!(range, replica = replica.id(), "a replica is removed");
-        // What it has taken in is flushed with its bounds.
-        for ended in self.ended.values_mut() {
+        let lease_range = replica.lease_range();
+        tracing::info!(range, replica = replica.id(), "started removing a replica");
+        // Its descriptor is flushed, and therefore so are all merges into it.
+        for ended in self.merged_logs.values_mut() {
             ended.merge = ended.merge.filter(|(into, _)| *into != range);
         }
-        self.stop_serving(inner, captain);
-        Marker::Remove { number: inner.desk.number(inner.hlc.reading().0) }
+        self.stop_serving(inner, lease_range);
+        RedoMarker::Remove { number: inner.snapshot_queue.next_number(inner.hlc.reading().0) }
     }
 
-    /// What comes behind it.
-    fn end_removal(&mut self, inner: &Inner, range: RangeId, marker: Marker) -> Result<()> {
-        if let Some(Marker::Ingest { snapshot, .. }) = self.markers.insert(range, marker) {
-            inner.desk.state.lock().held.remove(&(range, snapshot));
+    /// Completes a removal after its redo marker has been logged.
+    fn end_removal(&mut self, inner: &StoreInner, range: RangeId, marker: RedoMarker) -> Result<()> {
+        if let Some(RedoMarker::Ingest { snapshot, .. }) = self.markers.insert(range, marker) {
+            inner.snapshot_queue.state.lock().pinned.remove(&(range, snapshot));
             discard_one(&*inner.engine, range, snapshot)?;
         }
-        let mut replica = self.replicas.remove(&range).expect("it is there");
-        self.leaving.remove(&range);
-        self.gives_keys_up();
+        let mut replica = self.replicas.remove(&range).expect("the replica exists");
+        self.pending_removal.remove(&range);
+        self.retry_deferred_messages();
         self.leadership_changed(inner, range);
-        inner.pasts.exchange(range);
-        inner.engine.write(&clearing(replica.descriptor()))?;
+        inner.closed_timestamps.invalidate(range);
+        inner.engine.write(&clear_range_batch(replica.descriptor()))?;
         inner.publish_descriptor(range, None);
         replica.abandon("the replica was removed");
-        inner.flush.done.lock().push((range, marker.number()));
+        inner.flush.completed_markers.lock().push((range, marker.number()));
         inner.flush_in_background();
         Ok(())
     }
 
-    /// Whether the engine has flushed the range as it is, if it is here. What a marker stands for is done again before all else
-    /// when the store opens: the split that has made the range, or has taken keys from it, must not be applied again behind that.
-    fn has_flushed_bounds(&self, inner: &Inner, range: RangeId) -> Result<bool> {
+    /// Returns whether the replica's current descriptor is flushed, or there is no replica.
+    ///
+    /// Recovery redoes markers before replaying the log. A split that created or shrank the range
+    /// must not be replayed after that.
+    fn is_descriptor_flushed(&self, inner: &StoreInner, range: RangeId) -> Result<bool> {
         let Some(replica) = self.replicas.get(&range) else { return Ok(true) };
         let (descriptor, mut flushed) = (replica.descriptor(), Vec::new());
         let key = local_keys::range_descriptor(&descriptor.start);
-        let is_there = inner.engine.get_flushed(Cf::Local, &key, &mut flushed)?;
-        Ok(is_there && flushed == descriptor.encode_to_vec())
+        let exists = inner.engine.get_flushed(Cf::Local, &key, &mut flushed)?;
+        Ok(exists && flushed == descriptor.encode_to_vec())
     }
 
-    /// What a marker stands for is flushed, and its end synced.
-    pub(crate) fn end_marker(&mut self, inner: &Inner, range: RangeId, number: u64) -> Result<()> {
-        if self.markers.get(&range).map(Marker::number) != Some(number) {
+    /// Drops a redo marker and its staged files, once its work is flushed and its end is synced.
+    pub(crate) fn end_marker(&mut self, inner: &StoreInner, range: RangeId, number: u64) -> Result<()> {
+        if self.markers.get(&range).map(RedoMarker::number) != Some(number) {
             return Ok(());
         }
-        if let Some(Marker::Ingest { snapshot, .. }) = self.markers.remove(&range) {
-            inner.desk.state.lock().held.remove(&(range, snapshot));
+        if let Some(RedoMarker::Ingest { snapshot, .. }) = self.markers.remove(&range) {
+            inner.snapshot_queue.state.lock().pinned.remove(&(range, snapshot));
             discard_one(&*inner.engine, range, snapshot)?;
         }
         Ok(())
     }
 }
 
-/// What a store remembers of a replica that goes.
-fn as_removed(replica: &Replica) -> RemovedReplica {
-    RemovedReplica { replica: replica.id(), descriptor: (**replica.descriptor()).clone() }
+/// Builds the tombstone for a replica.
+fn make_tombstone(replica: &Replica) -> ReplicaTombstone {
+    ReplicaTombstone { replica: replica.id(), descriptor: (**replica.descriptor()).clone() }
 }
 
-/// Removes from the engine what lies between the store's ranges.
-pub(crate) fn clear_gaps(inner: &Inner) -> Result<()> {
+/// Deletes data that belongs to none of the store's ranges.
+pub(crate) fn clear_gaps(inner: &StoreInner) -> Result<()> {
     for (start, end) in inner.ranges().gaps() {
         let gap = RangeDescriptor { start, end, ..RangeDescriptor::default() };
-        if has_anything(&*inner.engine, &gap)? {
-            inner.engine.write(&clearing(&gap))?;
+        if has_data(&*inner.engine, &gap)? {
+            inner.engine.write(&clear_range_batch(&gap))?;
         }
     }
     Ok(())
 }
 
-fn has_anything(engine: &dyn Engine, gap: &RangeDescriptor) -> Result<bool> {
-    for Span { cf, start, end } in spans(gap) {
+fn has_data(engine: &dyn Engine, gap: &RangeDescriptor) -> Result<bool> {
+    for CfSpan { cf, start, end } in spans(gap) {
         let mut iter = engine.iter(cf, &start, &end)?;
         iter.seek_to_first();
         iter.status()?;
@@ -303,29 +315,29 @@ fn has_anything(engine: &dyn Engine, gap: &RangeDescriptor) -> Result<bool> {
     Ok(false)
 }
 
-/// Ingests tables family by family, away from the workers.
-async fn ingest(runtime: &dyn Runtime, engine: &SharedEngine, tables: Vec<TableName>) -> Result<()> {
+/// Ingests staged files one column family at a time, on a blocking thread.
+async fn ingest(runtime: &dyn Runtime, engine: &SharedEngine, tables: Vec<SstName>) -> Result<()> {
     for cf in Cf::ALL {
-        let names: Vec<String> = tables.iter().filter(|t| t.cf == cf).map(TableName::encode).collect();
+        let names: Vec<String> = tables.iter().filter(|t| t.cf == cf).map(SstName::encode).collect();
         if names.is_empty() {
             continue;
         }
         let engine = Arc::clone(engine);
-        seam::blocking(runtime, "ingest", move || engine.ingest(cf, &names)).await?;
+        env::blocking(runtime, "ingest", move || engine.ingest(cf, &names)).await?;
     }
     Ok(())
 }
 
-/// Recovery: what the markers stand for is done again.
+/// Repeats the operations of open redo markers during recovery.
 pub(crate) async fn redo(
     runtime: &dyn Runtime,
     engine: &SharedEngine,
-    markers: &BTreeMap<RangeId, Marker>,
+    markers: &BTreeMap<RangeId, RedoMarker>,
 ) -> Result<()> {
     for (&range, marker) in markers {
         match *marker {
-            Marker::Ingest { snapshot, tables, .. } => {
-                let found = staged_tables(&**engine, range, snapshot)?;
+            RedoMarker::Ingest { snapshot, tables, .. } => {
+                let found = staged_files(&**engine, range, snapshot)?;
                 if found.len() as u64 != tables || !found.last().is_some_and(|table| table.is_last) {
                     return Err(Error::Corruption(format!(
                         "{} of {tables} tables are left of the snapshot of range {range} that is to be ingested",
@@ -334,10 +346,10 @@ pub(crate) async fn redo(
                 }
                 ingest(runtime, engine, found).await?;
             }
-            Marker::Remove { .. } => {
+            RedoMarker::Remove { .. } => {
                 let local = LocalState::read(&**engine)?;
                 if let Some(descriptor) = local.descriptor(range) {
-                    engine.write(&removal(&local, descriptor))?;
+                    engine.write(&remove_replica_batch(&local, descriptor))?;
                 }
                 discard(&**engine, range, |_| false)?;
             }
@@ -346,14 +358,14 @@ pub(crate) async fn redo(
     Ok(())
 }
 
-impl Inner {
-    /// After recovery: what its markers stand for is done, but not flushed.
-    pub(crate) fn adopt_markers(&self, markers: &BTreeMap<RangeId, Marker>) {
+impl StoreInner {
+    /// Registers recovered redo markers, whose work has been redone but not flushed.
+    pub(crate) fn adopt_markers(&self, markers: &BTreeMap<RangeId, RedoMarker>) {
         for (&range, marker) in markers {
-            if let Marker::Ingest { snapshot, .. } = marker {
-                self.desk.state.lock().held.insert((range, *snapshot));
+            if let RedoMarker::Ingest { snapshot, .. } = marker {
+                self.snapshot_queue.state.lock().pinned.insert((range, *snapshot));
             }
-            self.flush.done.lock().push((range, marker.number()));
+            self.flush.completed_markers.lock().push((range, marker.number()));
         }
     }
 }
@@ -364,8 +376,8 @@ mod tests {
     use crate::record::SnapshotId;
 
     #[test]
-    fn names_of_tables_tell_all_and_other_names_nothing() {
-        let table = TableName {
+    fn sst_names_round_trip_and_others_are_rejected() {
+        let table = SstName {
             range: 1,
             snapshot: SnapshotId { term: 3, number: 77 },
             first: 5,
@@ -373,11 +385,11 @@ mod tests {
             cf: Cf::History,
             is_last: true,
         };
-        assert_eq!(TableName::decode(&table.encode()), Some(table.clone()));
-        let open = TableName { is_last: false, ..table };
-        assert_eq!(TableName::decode(&open.encode()), Some(open));
+        assert_eq!(SstName::decode(&table.encode()), Some(table.clone()));
+        let open = SstName { is_last: false, ..table };
+        assert_eq!(SstName::decode(&open.encode()), Some(open));
         for other in ["", "x", "1-3-77-5-9-history", "0-0-0-0-0-0"] {
-            assert_eq!(TableName::decode(other), None);
+            assert_eq!(SstName::decode(other), None);
         }
     }
 }

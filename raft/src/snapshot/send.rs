@@ -1,4 +1,5 @@
-//! The sender's side: reads a view of the engine, piece by piece.
+//! The sending side of a snapshot transfer. Reads an engine snapshot in chunks and sends them with
+//! a sliding window.
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
@@ -7,75 +8,76 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::Result;
 use cairn_kv::engine::Cf;
-use cairn_kv::seam::{Channel, NodeId};
+use cairn_kv::env::{Channel, NodeId};
 use prost::Message as _;
 
-use crate::driver::Work;
+use crate::driver::WorkItem;
 use crate::record::SnapshotId;
-use crate::store::Inner;
+use crate::store::StoreInner;
 
-use super::wire::{Ack, Clear, Frame, Piece, WINDOW_PIECES, put_entry};
-use super::{Shipping, SnapshotConfig};
+use super::wire::{Ack, Chunk, ClearedSpan, SnapshotFrame, WINDOW_CHUNKS, put_entry};
+use super::{SnapshotConfig, SnapshotJob};
 
-/// Without an acknowledgement for so long, what is under way is sent again.
-const RESEND: Duration = Duration::from_millis(250);
+/// Time without an acknowledgement after which unacknowledged chunks are resent.
+const RESEND_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Without a word of the receiver for so long, the snapshot is given up.
-const GIVE_UP: Duration = Duration::from_secs(20);
+/// Time without any response after which the snapshot is abandoned.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Where a piece begins.
+/// The start of a chunk.
 #[derive(Clone)]
-struct Position {
-    /// Number of the piece.
-    at: u64,
+struct ChunkPosition {
+    /// Sequence number of the chunk.
+    sequence: u64,
     span: usize,
     key: Bytes,
-    /// Bytes of the table so far.
+    /// Size of the current SST file before this chunk.
     table_bytes: usize,
 }
 
-/// A snapshot on its way.
-pub(super) struct Sending {
-    shipping: Shipping,
+/// The state of an outgoing snapshot transfer.
+pub(super) struct SnapshotSender {
+    job: SnapshotJob,
     config: SnapshotConfig,
-    /// Where the next piece begins; none: all have been sent.
-    next: Option<Position>,
-    /// Sent and not acknowledged, with their numbers.
+    /// Start of the next chunk, or `None` if all have been sent.
+    next: Option<ChunkPosition>,
+    /// Unacknowledged frames with their sequence numbers.
     unacknowledged: VecDeque<(u64, Bytes)>,
     unacknowledged_bytes: usize,
-    /// Where the pieces begin that the receiver would want again after a restart, and the next one.
-    positions: VecDeque<Position>,
-    /// The life of the receiver's store that has said where it stands; zero: none has.
+    /// Starts of the chunks that the receiver would need again after a restart, and of the next
+    /// chunk.
+    positions: VecDeque<ChunkPosition>,
+    /// The receiver's incarnation, or zero until it has reported its position.
     incarnation: u64,
     heard_nanos: Option<u64>,
-    /// When something was sent last for the first time, or again, or acknowledged.
-    moved_nanos: Option<u64>,
-    /// Not before this time is more sent.
+    /// Time of the last transmission, retransmission or acknowledgement.
+    last_activity_nanos: Option<u64>,
+    /// Earliest time for the next chunk under the rate limit.
     pace_nanos: u64,
     outcome: Option<bool>,
 }
 
-/// What is next.
-pub(super) enum Progress {
-    /// To wait for an acknowledgement, or so long.
+/// The result of one sender step.
+pub(super) enum SendStatus {
+    /// Wait for an acknowledgement, for at most this long.
     Wait(Duration),
-    /// It has ended: all is staged, or it was given up.
+    /// The transfer has ended, either fully staged or abandoned.
     Ended { staged: bool },
 }
 
-impl Shipping {
-    /// What the driver is told.
-    pub(super) fn outcome(self, staged: bool) -> Work {
-        let Shipping { range, replica, snapshot, .. } = self;
-        Work::Shipped { range, replica, snapshot: Box::new(snapshot), staged }
+impl SnapshotJob {
+    /// Builds the report to the Raft loop.
+    pub(super) fn outcome(self, staged: bool) -> WorkItem {
+        let SnapshotJob { range, replica, snapshot, .. } = self;
+        WorkItem::SnapshotSent { range, replica, snapshot: Box::new(snapshot), staged }
     }
 }
 
-impl Sending {
-    pub(super) fn new(shipping: Shipping, config: SnapshotConfig) -> Sending {
-        let first = Position { at: 0, span: 0, key: shipping.spans[0].start.clone(), table_bytes: 0 };
-        Sending {
-            shipping,
+impl SnapshotSender {
+    pub(super) fn new(job: SnapshotJob, config: SnapshotConfig) -> SnapshotSender {
+        let first = ChunkPosition { sequence: 0, span: 0, key: job.spans[0].start.clone(), table_bytes: 0 };
+        SnapshotSender {
+            job,
             config,
             positions: VecDeque::from([first.clone()]),
             next: Some(first),
@@ -83,64 +85,67 @@ impl Sending {
             unacknowledged_bytes: 0,
             incarnation: 0,
             heard_nanos: None,
-            moved_nanos: None,
+            last_activity_nanos: None,
             pace_nanos: 0,
             outcome: None,
         }
     }
 
-    pub(super) fn into_shipping(self) -> Shipping {
-        self.shipping
+    pub(super) fn into_job(self) -> SnapshotJob {
+        self.job
     }
 
-    fn send(&self, inner: &Inner, frame: Bytes) {
-        inner.env.transport.send(self.shipping.store, Channel::Snapshot, frame);
+    fn send(&self, inner: &StoreInner, frame: Bytes) {
+        inner.env.transport.send(self.job.store, Channel::Snapshot, frame);
     }
 
-    /// Sends what may be sent.
-    pub(super) fn step(&mut self, inner: &Inner, now: u64) -> Result<Progress> {
+    /// Sends the next chunk or retransmissions, as far as the window and rate limit allow.
+    pub(super) fn step(&mut self, inner: &StoreInner, now: u64) -> Result<SendStatus> {
         if let Some(staged) = self.outcome {
-            return Ok(Progress::Ended { staged });
+            return Ok(SendStatus::Ended { staged });
         }
-        let heard = *self.heard_nanos.get_or_insert(now);
-        if self.shipping.cancelled.load(Ordering::Relaxed) || now >= heard + GIVE_UP.as_nanos() as u64 {
-            return Ok(Progress::Ended { staged: false });
+        let last_response = *self.heard_nanos.get_or_insert(now);
+        if self.job.cancelled.load(Ordering::Relaxed)
+            || now >= last_response + RESPONSE_TIMEOUT.as_nanos() as u64
+        {
+            return Ok(SendStatus::Ended { staged: false });
         }
-        let resend = RESEND.as_nanos() as u64;
-        if self.moved_nanos.is_none_or(|moved| now >= moved + resend) {
-            self.moved_nanos = Some(now);
-            // With nothing under way it asks.
-            self.send(inner, Frame::new(self.shipping.range, self.shipping.id).encode_to_vec().into());
+        let resend = RESEND_INTERVAL.as_nanos() as u64;
+        if self.last_activity_nanos.is_none_or(|last_activity| now >= last_activity + resend) {
+            self.last_activity_nanos = Some(now);
+            // An empty frame asks for the receiver's position.
+            self.send(inner, SnapshotFrame::new(self.job.range, self.job.id).encode_to_vec().into());
             for (_, frame) in &self.unacknowledged {
                 self.send(inner, frame.clone());
             }
         }
         if self.incarnation != 0
             && self.unacknowledged_bytes < self.config.window_bytes
-            && self.unacknowledged.len() < WINDOW_PIECES
+            && self.unacknowledged.len() < WINDOW_CHUNKS
             && self.next.is_some()
         {
             if now < self.pace_nanos {
-                return Ok(Progress::Wait(Duration::from_nanos(self.pace_nanos - now)));
+                return Ok(SendStatus::Wait(Duration::from_nanos(self.pace_nanos - now)));
             }
-            let frame = self.read_piece()?;
-            inner.stats.shipped_bytes.fetch_add(frame.len() as u64, Ordering::Relaxed);
+            let frame = self.read_chunk()?;
+            inner.stats.snapshot_bytes_sent.fetch_add(frame.len() as u64, Ordering::Relaxed);
             self.pace_nanos = now + frame.len() as u64 * 1_000_000_000 / self.config.bytes_per_second.max(1);
-            self.moved_nanos = Some(now);
+            self.last_activity_nanos = Some(now);
             self.send(inner, frame);
-            // Others run first: there is more of the same.
-            return Ok(Progress::Wait(Duration::ZERO));
+            // Yield to other tasks before the next chunk.
+            return Ok(SendStatus::Wait(Duration::ZERO));
         }
-        Ok(Progress::Wait(RESEND))
+        Ok(SendStatus::Wait(RESEND_INTERVAL))
     }
 
-    /// The receiver says where it stands.
-    pub(super) fn acknowledged(&mut self, from: NodeId, id: SnapshotId, ack: Ack, now: u64) {
-        if from != self.shipping.store || id != self.shipping.id {
+    /// Handles an acknowledgement from the receiver.
+    pub(super) fn handle_ack(&mut self, from: NodeId, id: SnapshotId, ack: Ack, now: u64) {
+        if from != self.job.store || id != self.job.id {
             return;
         }
-        // Also of what it had already: on a slow link the copies of a window take longer than [`RESEND`], and would bring on more.
-        (self.heard_nanos, self.moved_nanos) = (Some(now), Some(now));
+        // Duplicate acknowledgements also reset the timer. On a slow link, resending a window takes
+        // longer than [`RESEND_INTERVAL`] and would trigger further resends.
+        (self.heard_nanos, self.last_activity_nanos) = (Some(now), Some(now));
         if ack.refused || ack.staged {
             self.outcome = Some(ack.staged && !ack.refused);
             return;
@@ -151,27 +156,27 @@ impl Sending {
         while let Some((_, frame)) = self.unacknowledged.pop_front_if(|(at, _)| *at < ack.next) {
             self.unacknowledged_bytes -= frame.len();
         }
-        while self.positions.pop_front_if(|position| position.at < ack.durable).is_some() {}
+        while self.positions.pop_front_if(|position| position.sequence < ack.durable).is_some() {}
         if ack.incarnation > self.incarnation {
-            // It goes on where another life of it had everything durable.
+            // A new incarnation resumes after its last durable file.
             self.incarnation = ack.incarnation;
             self.unacknowledged.clear();
             self.unacknowledged_bytes = 0;
-            match self.positions.iter().position(|position| position.at == ack.next) {
+            match self.positions.iter().position(|position| position.sequence == ack.next) {
                 Some(found) => {
                     self.positions.truncate(found + 1);
                     self.next = self.positions.back().cloned();
                 }
-                // What it has is not of this view.
+                // The receiver's position does not match this transfer.
                 None => self.outcome = Some(false),
             }
         }
     }
 
-    /// Reads the next piece, and goes on behind it.
-    fn read_piece(&mut self) -> Result<Bytes> {
-        let from = self.next.take().expect("there is one");
-        let Shipping { view, spans, range, id, .. } = &mut self.shipping;
+    /// Reads the next chunk and advances past it.
+    fn read_chunk(&mut self) -> Result<Bytes> {
+        let from = self.next.take().expect("a chunk remains");
+        let SnapshotJob { view, spans, range, id, .. } = &mut self.job;
         let cf = spans[from.span].cf;
         let iter = view.iter(cf);
         let (mut entries, mut clears) = (Vec::new(), Vec::new());
@@ -181,7 +186,7 @@ impl Sending {
             iter.seek(&start);
             let mut full = None;
             while let Some((key, value)) = iter.entry().filter(|(key, _)| *key < &end[..]) {
-                if entries.len() >= self.config.piece_bytes {
+                if entries.len() >= self.config.chunk_bytes {
                     full = Some(Bytes::copy_from_slice(key));
                     break;
                 }
@@ -190,13 +195,14 @@ impl Sending {
             }
             iter.status()?;
             if let Some(key) = full {
-                // The span may begin with the key that does not fit any more.
+                // The chunk may already be full at the span's first key, which leaves nothing to
+                // clear.
                 if start < key {
-                    clears.push(Clear { start, end: key.clone() });
+                    clears.push(ClearedSpan { start, end: key.clone() });
                 }
                 break Some((span, key));
             }
-            clears.push(Clear { start, end });
+            clears.push(ClearedSpan { start, end });
             span += 1;
             let Some(following) = spans.get(span) else { break None };
             start = following.start.clone();
@@ -205,11 +211,12 @@ impl Sending {
             }
         };
         let table_bytes = from.table_bytes + entries.len();
-        let goes_on = next.as_ref().is_some_and(|(span, _)| spans[*span].cf == cf);
-        let ends_table = !goes_on || table_bytes >= self.config.table_bytes;
-        let family = Cf::ALL.iter().position(|of| *of == cf).expect("it is one of all") as u32;
-        let piece = Piece {
-            at: from.at,
+        let same_cf_follows = next.as_ref().is_some_and(|(span, _)| spans[*span].cf == cf);
+        let ends_table = !same_cf_follows || table_bytes >= self.config.table_bytes;
+        let family =
+            Cf::ALL.iter().position(|of| *of == cf).expect("Cf::ALL lists every column family") as u32;
+        let chunk = Chunk {
+            sequence: from.sequence,
             family,
             clears,
             checksum: crc32c::crc32c(&entries),
@@ -217,13 +224,13 @@ impl Sending {
             ends_table,
             is_last: next.is_none(),
         };
-        let frame = Frame { piece: Some(piece), ..Frame::new(*range, *id) };
+        let frame = SnapshotFrame { chunk: Some(chunk), ..SnapshotFrame::new(*range, *id) };
         let frame = Bytes::from(frame.encode_to_vec());
         self.unacknowledged_bytes += frame.len();
-        self.unacknowledged.push_back((from.at, frame.clone()));
+        self.unacknowledged.push_back((from.sequence, frame.clone()));
         self.next = next.map(|(span, key)| {
             let table_bytes = if ends_table { 0 } else { table_bytes };
-            Position { at: from.at + 1, span, key, table_bytes }
+            ChunkPosition { sequence: from.sequence + 1, span, key, table_bytes }
         });
         self.positions.extend(self.next.clone());
         Ok(frame)

@@ -1,8 +1,9 @@
-//! A simulated machine with a store on it.
+//! Shared helpers of the Raft tests: opening a store on a simulated machine, and writing and
+//! reading keys without the transaction layer.
 
 #![allow(dead_code, reason = "each test crate uses a part")]
 
-pub mod misfortune;
+pub mod nemesis;
 pub mod stall;
 pub mod world;
 
@@ -20,26 +21,27 @@ pub(crate) trait OpenStore {
     async fn open_with(&self, config: StoreConfig) -> Result<Arc<Store>, StoreError>;
 
     async fn open(&self) -> Arc<Store> {
-        self.open_with(small()).await.expect("the store opens")
+        self.open_with(small_config()).await.expect("the store opens")
     }
 }
 
 impl OpenStore for Machine {
     async fn open_with(&self, config: StoreConfig) -> Result<Arc<Store>, StoreError> {
-        Store::open(self.env.seams(), self.traced_engine(), config).await
+        Store::open(self.env.env(), self.traced_engine(), config).await
     }
 }
 
-/// Segments small enough that tests roll and recycle them.
-pub fn small() -> StoreConfig {
+/// Returns a configuration whose segments are small enough that tests roll and recycle them.
+pub fn small_config() -> StoreConfig {
     StoreConfig { segment_bytes: 64 << 10, ..StoreConfig::default() }
 }
 
-/// The seeds of a search: the first `usual` ones, unless `CAIRN_FIRST_SEED` and `CAIRN_SEEDS` say otherwise.
-pub fn seeds(usual: u64) -> std::ops::Range<u64> {
+/// Returns the seeds for a randomized test: `0..usual`, unless overridden by `CAIRN_FIRST_SEED` and
+/// `CAIRN_SEEDS`.
+pub fn seeds(default_count: u64) -> std::ops::Range<u64> {
     let number = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().expect("a number"));
     let first = number("CAIRN_FIRST_SEED").unwrap_or(0);
-    first..first + number("CAIRN_SEEDS").unwrap_or(usual)
+    first..first + number("CAIRN_SEEDS").unwrap_or(default_count)
 }
 
 pub fn write(key: &str, ts: Timestamp, value: &str) -> Effects {
@@ -56,29 +58,30 @@ pub fn write(key: &str, ts: Timestamp, value: &str) -> Effects {
     }
 }
 
-/// Whose lease stands for a key, and that lease, where this store has it.
+/// Returns the shard that contains `key` and its lease, if this store holds that lease.
 pub fn lease_for(store: &Store, key: &str) -> Option<(RangeId, Lease)> {
-    let captain = store.ranges().find(key.as_bytes())?.captain();
-    Some((captain, store.crew_lease(captain)?))
+    let shard_id = store.ranges().find(key.as_bytes())?.lease_range();
+    Some((shard_id, store.shard_lease(shard_id)?))
 }
 
-/// Merges under the lease that stands for the key here; without one, under one that never was.
+/// Merges at `at` under this store's lease for the key. Uses an invalid lease if the store holds
+/// none.
 pub async fn merge(store: &Store, at: &Bytes) -> Result<(), ProposeError> {
-    let lease = store.ranges().find(at).and_then(|range| store.crew_lease(range.captain()));
+    let lease = store.ranges().find(at).and_then(|range| store.shard_lease(range.lease_range()));
     store.merge(at, lease.unwrap_or(Lease { sequence: 0, start: Timestamp::ZERO })).await
 }
 
 pub async fn put(store: &Store, key: &str, value: &str) -> Result<Applied, ProposeError> {
     let missing = |what: &str| ProposeError::Unavailable(format!("no {what} here"));
-    let (captain, lease) = lease_for(store, key).ok_or_else(|| missing("lease"))?;
+    let (shard_id, lease) = lease_for(store, key).ok_or_else(|| missing("lease"))?;
     let mut effects = write(key, store.now().await?, value);
     loop {
         let range = store.ranges().find(key.as_bytes()).ok_or_else(|| missing("range"))?.range;
-        if range != captain {
-            store.leads(range, lease).await?;
+        if range != shard_id {
+            store.wait_for_leadership(range, lease).await?;
         }
         match store.propose(range, lease, effects).await {
-            Err(ProposeError::Outside(refused)) => effects = *refused,
+            Err(ProposeError::RangeKeyMismatch(rejected)) => effects = *rejected,
             outcome => return outcome,
         }
         store.env().runtime.yield_now().await;
@@ -95,7 +98,7 @@ pub fn read(engine: &dyn Engine, key: &str) -> Option<String> {
     found.exists.then(|| String::from_utf8_lossy(&out).into_owned())
 }
 
-/// Data and history: what commands did, without applied states.
+/// Returns the contents of the data and history column families. Applied state is excluded.
 pub fn content(engine: &MemEngine) -> Vec<(Vec<u8>, Vec<u8>)> {
     let mut content = Vec::new();
     for cf in [Cf::Data, Cf::History] {

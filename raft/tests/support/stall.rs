@@ -1,4 +1,5 @@
-//! A machine that stands still, or whose disk does, or is slow.
+//! Fault injection for stalls: wraps a store's environment so that a test can pause its tasks,
+//! block its syncs or flushes, or slow down its syncs.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -7,44 +8,49 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use cairn_kv::Result;
-use cairn_kv::seam::{BoxFuture, Disk, DiskFile, Env, Rng, Runtime};
+use cairn_kv::env::{BoxFuture, Disk, DiskFile, Env, Rng, Runtime};
 use parking_lot::Mutex;
 
-/// What can stand still on a machine.
+/// Controls for the stalls of one machine.
 #[derive(Default)]
 pub struct Stalls {
-    /// The tasks of its store, as those of a process that is stopped: what is sent to it waits.
+    /// Pauses the store's tasks, as if the process were stopped. Incoming messages queue up.
     pub process: Gate,
-    /// The syncs of its files.
+    /// Blocks file and directory syncs.
     pub disk: Gate,
-    /// The flushes of its engine.
+    /// Blocks engine flushes.
     pub flushes: Gate,
-    /// Each sync takes up to so many milliseconds longer, and a third of that at least.
-    pub slowness: Arc<AtomicU64>,
+    /// Maximum extra latency per sync, in milliseconds. The minimum is a third of it.
+    pub sync_delay_ms: Arc<AtomicU64>,
 }
 
 impl Stalls {
-    /// The seams of a store that is subject to them.
-    pub fn around(&self, env: Env) -> Env {
+    /// Wraps `env` so that these stalls apply to it.
+    pub fn wrap(&self, env: Env) -> Env {
         let (runtime, rng) = (Arc::clone(&env.runtime), Arc::clone(&env.rng));
-        let syncs =
-            Arc::new(Syncs { gate: self.disk.clone(), slowness: Arc::clone(&self.slowness), runtime, rng });
-        let runtime = Arc::new(Stoppable {
+        let syncs = Arc::new(SyncStall {
+            gate: self.disk.clone(),
+            delay_ms: Arc::clone(&self.sync_delay_ms),
+            runtime,
+            rng,
+        });
+        let runtime = Arc::new(PausableRuntime {
             gate: self.process.clone(),
             flushes: self.flushes.clone(),
             inner: env.runtime,
         });
-        let disk = Arc::new(Slow { syncs, inner: env.disk });
+        let disk = Arc::new(SlowSync { syncs, inner: env.disk });
         Env { runtime, disk, ..env }
     }
 }
 
-/// Open at first; while it is shut it has those who wait.
+/// Blocks futures while closed. Initially open. Holds the wakers of the blocked tasks if closed,
+/// and `None` if open.
 #[derive(Clone, Default)]
 pub struct Gate(Arc<Mutex<Option<Vec<Waker>>>>);
 
 impl Gate {
-    pub fn shut(&self) {
+    pub fn close(&self) {
         self.0.lock().get_or_insert_default();
     }
 
@@ -54,13 +60,13 @@ impl Gate {
     }
 
     fn poll(&self, context: &mut Context<'_>) -> Poll<()> {
-        let mut shut = self.0.lock();
-        let Some(waiting) = &mut *shut else { return Poll::Ready(()) };
+        let mut waiters = self.0.lock();
+        let Some(waiting) = &mut *waiters else { return Poll::Ready(()) };
         waiting.push(context.waker().clone());
         Poll::Pending
     }
 
-    /// `future`, which gets on only while this is open.
+    /// Wraps `future` so that it makes progress only while the gate is open.
     fn guard<'a, T: 'a>(&self, mut future: BoxFuture<'a, T>) -> BoxFuture<'a, T> {
         let gate = self.clone();
         Box::pin(poll_fn(move |context| {
@@ -70,13 +76,13 @@ impl Gate {
     }
 }
 
-struct Stoppable {
+struct PausableRuntime {
     gate: Gate,
     flushes: Gate,
     inner: Arc<dyn Runtime>,
 }
 
-impl Runtime for Stoppable {
+impl Runtime for PausableRuntime {
     fn spawn(&self, name: &'static str, task: BoxFuture<'static, ()>) {
         self.inner.spawn(name, self.gate.guard(task));
     }
@@ -98,20 +104,20 @@ impl Runtime for Stoppable {
     }
 }
 
-/// What holds the syncs of a disk up.
-struct Syncs {
+/// Blocks or delays the syncs of a disk.
+struct SyncStall {
     gate: Gate,
-    slowness: Arc<AtomicU64>,
+    delay_ms: Arc<AtomicU64>,
     runtime: Arc<dyn Runtime>,
     rng: Arc<dyn Rng>,
 }
 
-impl Syncs {
-    fn hold_up<'a>(&'a self, sync: BoxFuture<'a, Result<()>>) -> BoxFuture<'a, Result<()>> {
+impl SyncStall {
+    fn delay<'a>(&'a self, sync: BoxFuture<'a, Result<()>>) -> BoxFuture<'a, Result<()>> {
         self.gate.guard(Box::pin(async move {
-            let most = self.slowness.load(Ordering::Relaxed);
-            if most > 0 {
-                let ms = most - self.rng.next_u64() % (most - most / 3);
+            let max_ms = self.delay_ms.load(Ordering::Relaxed);
+            if max_ms > 0 {
+                let ms = max_ms - self.rng.next_u64() % (max_ms - max_ms / 3);
                 self.runtime.sleep(Duration::from_millis(ms)).await;
             }
             sync.await
@@ -119,18 +125,19 @@ impl Syncs {
     }
 }
 
-struct Slow<T: ?Sized> {
-    syncs: Arc<Syncs>,
+/// A disk or file whose syncs pass through a [`SyncStall`].
+struct SlowSync<T: ?Sized> {
+    syncs: Arc<SyncStall>,
     inner: Arc<T>,
 }
 
-impl Disk for Slow<dyn Disk> {
+impl Disk for SlowSync<dyn Disk> {
     fn list(&self) -> Result<Vec<String>> {
         self.inner.list()
     }
 
     fn open(&self, name: &str, create: bool) -> Result<Arc<dyn DiskFile>> {
-        Ok(Arc::new(Slow { syncs: Arc::clone(&self.syncs), inner: self.inner.open(name, create)? }))
+        Ok(Arc::new(SlowSync { syncs: Arc::clone(&self.syncs), inner: self.inner.open(name, create)? }))
     }
 
     fn rename(&self, from: &str, to: &str) -> Result<()> {
@@ -142,11 +149,11 @@ impl Disk for Slow<dyn Disk> {
     }
 
     fn sync_dir(&self) -> BoxFuture<'_, Result<()>> {
-        self.syncs.hold_up(self.inner.sync_dir())
+        self.syncs.delay(self.inner.sync_dir())
     }
 }
 
-impl DiskFile for Slow<dyn DiskFile> {
+impl DiskFile for SlowSync<dyn DiskFile> {
     fn len(&self) -> Result<u64> {
         self.inner.len()
     }
@@ -160,7 +167,7 @@ impl DiskFile for Slow<dyn DiskFile> {
     }
 
     fn sync(&self) -> BoxFuture<'_, Result<()>> {
-        self.syncs.hold_up(self.inner.sync())
+        self.syncs.delay(self.inner.sync())
     }
 
     fn set_len(&self, len: u64) -> Result<()> {

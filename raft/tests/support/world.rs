@@ -1,106 +1,109 @@
-//! Several machines in one world.
+//! A simulated cluster of stores that share one deterministic executor, virtual time and network.
+//!
+//! Nodes are addressed by index. Operations on a store run as tasks of its machine, so that a crash
+//! cancels them without affecting the test itself.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_kv::seam::{Clock, NodeId, Runtime};
+use cairn_kv::env::{Clock, NodeId, Runtime};
 use cairn_kv::sim::{Env, Link, Machine, SimNetwork};
 use cairn_raft::store::FIRST_RANGE;
-use cairn_raft::{Faults, Founding, ProposeError, ReplicaProgress, Store, StoreConfig};
+use cairn_raft::{BootstrapConfig, ProposeError, ReplicaProgress, Store, StoreConfig, StoreTestingKnobs};
 
 use super::stall::Stalls;
-use super::{lease_for, small};
+use super::{lease_for, small_config};
 
-/// Clocks may be off from each other by at most 100 ms.
-pub const MOST_OFF_MICROS: u64 = 80_000;
+/// The largest clock offset that tests inject. Stores tolerate up to 100 ms.
+pub const MAX_CLOCK_SKEW_MICROS: u64 = 80_000;
 
-/// Held by who writes a key.
+/// Held while a key is being written.
 type Latch = Arc<tokio::sync::Mutex<()>>;
 
-/// Machines, and what runs on them.
+/// The simulated machines, their network and the stores that run on them.
 pub struct World {
-    /// Stands for the world outside: it does not crash.
+    /// The environment of the test itself. It never crashes.
     pub outside: Env,
-    /// Numbers of the nodes.
+    /// Node IDs, by node index.
     pub ids: Vec<NodeId>,
-    /// The first range's voters by each node's founding.
-    founded_with: Vec<Vec<NodeId>>,
+    /// The voters of the first range with which each node is bootstrapped.
+    initial_voters: Vec<Vec<NodeId>>,
     pub machines: Vec<Machine>,
     pub stalls: Vec<Stalls>,
     pub network: SimNetwork,
     stores: RefCell<Vec<Option<Arc<Store>>>>,
-    /// By node, its life, and key: what is written there comes one after the other, as with the leaseholder's latches. A write
-    /// that a split sends elsewhere could else come behind a later one.
+    /// Latches by node, incarnation and key. They serialize writes to a key, like the leaseholder's
+    /// latches. Otherwise a write that is redirected by a split could apply after a later write.
     latches: RefCell<BTreeMap<(usize, u64, String), Latch>>,
     pub config: StoreConfig,
-    /// Whether somebody splits ranges while misfortunes come.
+    /// Whether the nemesis workload splits ranges.
     pub splits: bool,
-    /// Whether some of them get leases of their own.
-    pub apart: bool,
-    /// Whether they go to other crews.
-    pub regroups: bool,
-    /// Whether they are merged again.
+    /// Whether some of those splits create a new shard.
+    pub shard_splits: bool,
+    /// Whether the workload reassigns ranges to other shards.
+    pub reassigns: bool,
+    /// Whether the workload merges ranges.
     pub merges: bool,
     pub crashes: Cell<u32>,
-    /// Says of a machine that has just crashed what is left on it.
-    pub describe: Option<fn(&Machine) -> String>,
-    /// What was said.
-    pub described: RefCell<Vec<String>>,
+    /// Called after each scheduled crash to describe the machine's durable state.
+    pub describe_crash: Option<fn(&Machine) -> String>,
+    /// The results of `describe_crash`, in order.
+    pub crash_descriptions: RefCell<Vec<String>>,
 }
 
 impl World {
-    /// Three nodes with a replica each.
-    pub fn new(seed: u64, faults: Faults) -> World {
-        World::of(seed, faults, 3)
+    /// Creates three nodes with one replica each.
+    pub fn new(seed: u64, faults: StoreTestingKnobs) -> World {
+        World::with_nodes(seed, faults, 3)
     }
 
-    /// A node that is alone at first, and others that have joined it.
-    pub fn joining(seed: u64, faults: Faults, nodes: usize) -> World {
-        let mut founded_with = vec![vec![]; nodes];
-        founded_with[0] = vec![1];
-        World::founded(seed, faults, founded_with)
+    /// Creates a cluster in which only the first node has a replica. The others join empty.
+    pub fn joining(seed: u64, faults: StoreTestingKnobs, nodes: usize) -> World {
+        let mut initial_voters = vec![vec![]; nodes];
+        initial_voters[0] = vec![1];
+        World::with_initial_voters(seed, faults, initial_voters)
     }
 
-    /// So many nodes with a replica each.
-    pub fn of(seed: u64, faults: Faults, nodes: usize) -> World {
-        World::founded(seed, faults, vec![(1..=nodes as NodeId).collect(); nodes])
+    /// Creates `nodes` nodes with one replica each.
+    pub fn with_nodes(seed: u64, faults: StoreTestingKnobs, nodes: usize) -> World {
+        World::with_initial_voters(seed, faults, vec![(1..=nodes as NodeId).collect(); nodes])
     }
 
-    fn founded(seed: u64, faults: Faults, founded_with: Vec<Vec<NodeId>>) -> World {
+    fn with_initial_voters(seed: u64, faults: StoreTestingKnobs, initial_voters: Vec<Vec<NodeId>>) -> World {
         let outside = Env::new(seed);
         World {
-            ids: (1..).take(founded_with.len()).collect(),
-            machines: founded_with.iter().map(|_| Machine::beside(&outside)).collect(),
-            stalls: founded_with.iter().map(|_| Stalls::default()).collect(),
+            ids: (1..).take(initial_voters.len()).collect(),
+            machines: initial_voters.iter().map(|_| Machine::add_to(&outside)).collect(),
+            stalls: initial_voters.iter().map(|_| Stalls::default()).collect(),
             network: SimNetwork::new(&outside),
             outside,
-            stores: RefCell::new(vec![None; founded_with.len()]),
+            stores: RefCell::new(vec![None; initial_voters.len()]),
             latches: RefCell::default(),
-            founded_with,
-            config: StoreConfig { hlc_lead_micros: 50_000, faults, ..small() },
+            initial_voters,
+            config: StoreConfig { hlc_lead_micros: 50_000, faults, ..small_config() },
             splits: false,
-            apart: false,
-            regroups: false,
+            shard_splits: false,
+            reassigns: false,
             merges: false,
             crashes: Cell::new(0),
-            describe: None,
-            described: RefCell::default(),
+            describe_crash: None,
+            crash_descriptions: RefCell::default(),
         }
     }
 
-    /// Drives the world until `future` completes.
+    /// Runs the simulation until `future` completes.
     pub fn run<T>(&self, future: impl Future<Output = T>) -> T {
         let envs: Vec<&Env> = self.machines.iter().map(|m| &m.env).collect();
         let crashed = |node: usize| {
             self.crashes.set(self.crashes.get() + 1);
             self.stores.borrow_mut()[node] = None;
-            if let Some(describe) = self.describe {
-                self.described.borrow_mut().push(describe(&self.machines[node]));
+            if let Some(describe) = self.describe_crash {
+                self.crash_descriptions.borrow_mut().push(describe(&self.machines[node]));
             }
         };
-        match self.outside.run_beside(&envs, crashed, future) {
+        match self.outside.run_cluster(&envs, crashed, future) {
             Ok(output) => output,
             Err(stopped) => panic!("seed {}: {stopped:?}", self.outside.seed),
         }
@@ -109,16 +112,17 @@ impl World {
     pub async fn start(&self, node: usize) {
         let machine = &self.machines[node];
         let id = self.ids[node];
-        let env = self.stalls[node].around(machine.env.seams_with(self.network.endpoint(id, &machine.env)));
-        let founding =
-            Founding { cluster: Some([7; 16]), store: id, voters: self.founded_with[node].clone() };
-        // As a task of the node: a crash ends it, and not the world.
+        let env =
+            self.stalls[node].wrap(machine.env.env_with_transport(self.network.endpoint(id, &machine.env)));
+        let bootstrap =
+            BootstrapConfig { cluster: Some([7; 16]), store: id, voters: self.initial_voters[node].clone() };
+        // Open the store in a task of the node, so that a crash cancels only that task.
         let opened = Arc::new(parking_lot::Mutex::new(None));
         let slot = Arc::clone(&opened);
         let (engine, config) = (machine.traced_engine(), self.config.clone());
         let runtime = Arc::clone(&env.runtime);
         let open = async move {
-            let store = Store::open_or_found(env, engine, config, founding).await;
+            let store = Store::open_or_bootstrap(env, engine, config, bootstrap).await;
             *slot.lock() = Some(store);
         };
         runtime.spawn("open", Box::pin(open));
@@ -154,91 +158,96 @@ impl World {
         self.outside.clock.monotonic_nanos() / 1_000_000
     }
 
-    /// The node that may serve a read at its clock's present reading.
+    /// Returns the nodes that may serve a read in the first range at their current clock reading.
     pub fn serving(&self) -> Vec<usize> {
         let stores = self.stores.borrow();
         let serves = |node: &usize| {
             stores[*node].as_ref().is_some_and(|store| {
                 let lease = store.lease(FIRST_RANGE);
-                lease.is_some_and(|l| store.serves(FIRST_RANGE, l, store.hlc().reading()))
+                lease.is_some_and(|l| store.can_serve(FIRST_RANGE, l, store.hlc().reading()))
             })
         };
         (0..self.ids.len()).filter(serves).collect()
     }
 
-    /// The nodes that may serve a read of a key at their clocks' present readings.
+    /// Returns the nodes that may serve a read of `key` at their current clock reading.
     pub fn serving_key(&self, key: &str) -> Vec<usize> {
         let stores = self.stores.borrow();
         let serves = |node: &usize| {
             stores[*node].as_ref().is_some_and(|store| {
                 let lease = lease_for(store, key);
-                lease.is_some_and(|(captain, lease)| store.serves(captain, lease, store.hlc().reading()))
+                lease.is_some_and(|(shard_id, lease)| store.can_serve(shard_id, lease, store.hlc().reading()))
             })
         };
         (0..self.ids.len()).filter(serves).collect()
     }
 
-    /// Waits until a node serves a key.
-    pub async fn server_of(&self, key: &str, limit_ms: u64) -> usize {
-        let begun = self.now_ms();
+    /// Waits until a node serves `key`, and returns it. Panics after `limit_ms`.
+    pub async fn wait_for_leaseholder(&self, key: &str, limit_ms: u64) -> usize {
+        let start_ms = self.now_ms();
         loop {
             if let Some(node) = self.serving_key(key).first() {
                 return *node;
             }
             let seed = self.outside.seed;
-            assert!(self.now_ms() - begun < limit_ms, "seed {seed}: nobody serves {key} after {limit_ms} ms");
+            assert!(
+                self.now_ms() - start_ms < limit_ms,
+                "seed {seed}: no node serves {key} after {limit_ms} ms"
+            );
             self.sleep(1).await;
         }
     }
 
-    /// Waits until a node serves; returns it and how long it took.
-    pub async fn leader(&self, limit_ms: u64) -> (usize, u64) {
-        let begun = self.now_ms();
+    /// Waits until a node serves the first range. Returns the node and the elapsed milliseconds.
+    /// Panics after `limit_ms`.
+    pub async fn wait_for_leader(&self, limit_ms: u64) -> (usize, u64) {
+        let start_ms = self.now_ms();
         loop {
             if let Some(node) = self.serving().first() {
-                return (*node, self.now_ms() - begun);
+                return (*node, self.now_ms() - start_ms);
             }
             assert!(
-                self.now_ms() - begun < limit_ms,
-                "seed {}: nobody serves after {limit_ms} ms",
+                self.now_ms() - start_ms < limit_ms,
+                "seed {}: no node serves after {limit_ms} ms",
                 self.outside.seed
             );
             self.sleep(1).await;
         }
     }
 
-    /// Starts all nodes, and waits for a leader.
-    pub async fn up(&self) -> usize {
+    /// Starts all nodes and returns the leader once there is one.
+    pub async fn start_all(&self) -> usize {
         for node in 0..self.ids.len() {
             self.start(node).await;
         }
-        self.leader(2_000).await.0
+        self.wait_for_leader(2_000).await.0
     }
 
-    /// Waits until another node than `old` serves; it must within `limit_ms`.
-    pub async fn replaced(&self, old: usize, limit_ms: u64) -> usize {
-        let begun = self.now_ms();
+    /// Waits until a node other than `old` serves, and returns it. Panics after `limit_ms`.
+    pub async fn wait_for_new_leader(&self, old: usize, limit_ms: u64) -> usize {
+        let start_ms = self.now_ms();
         loop {
             let serving = self.serving();
             if let Some(next) = serving.first().filter(|node| **node != old) {
                 return *next;
             }
-            assert!(self.now_ms() - begun < limit_ms, "seed {}: {serving:?} serve", self.outside.seed);
+            assert!(self.now_ms() - start_ms < limit_ms, "seed {}: {serving:?} serve", self.outside.seed);
             self.sleep(1).await;
         }
     }
 
-    /// Splits ranges before these keys, as a task of whoever leads; whether all came about.
+    /// Splits at `keys` through `node`. Returns true if all splits succeeded.
     pub async fn split(&self, node: usize, keys: &[&str]) -> bool {
-        self.split_as(node, keys, false).await
+        self.run_splits(node, keys, false).await
     }
 
-    /// The same; the new ranges get leases of their own.
-    pub async fn split_apart(&self, node: usize, keys: &[&str]) -> bool {
-        self.split_as(node, keys, true).await
+    /// Like [`World::split`], but each new range starts a new shard.
+    pub async fn split_new_shard(&self, node: usize, keys: &[&str]) -> bool {
+        self.run_splits(node, keys, true).await
     }
 
-    /// Has the range that begins with a key become a part of the one before, as a task of whoever leads; whether that came about.
+    /// Merges the range that starts at `key` into its left neighbour, through `node`. Returns true
+    /// on success.
     pub async fn merge(&self, node: usize, key: &str) -> bool {
         let Some(store) = self.store(node) else { return false };
         let (at, outcome) =
@@ -254,35 +263,39 @@ impl World {
         false
     }
 
-    /// Has the range with `key` join the crew that has the key `to`, as a task of a node; whether that came about. Where the node has the first
-    /// lease only, that goes to who has the other one.
-    pub async fn regroup(&self, node: usize, key: &str, to: &str) -> bool {
+    /// Reassigns the range that contains `key` to the shard that contains `to`, through `node`.
+    /// Returns true on success.
+    ///
+    /// If another node holds the target shard's lease, transfers the source shard's lease to that
+    /// node instead and returns false.
+    pub async fn reassign(&self, node: usize, key: &str, to: &str) -> bool {
         let Some(store) = self.store(node) else { return false };
         let ranges = store.ranges();
         let found = ranges.find(key.as_bytes()).zip(ranges.find(to.as_bytes()));
         let (Some((range, to)), Some((from, lease))) = (found, lease_for(&store, key)) else { return false };
         let is_served = |other: &Arc<cairn_raft::command::RangeDescriptor>| {
             (0..self.ids.len()).filter_map(|node| self.store(node)).any(|store| {
-                let (captain, ranges) = (other.captain(), store.ranges());
+                let (shard_id, ranges) = (other.lease_range(), store.ranges());
                 let has_all = |all: &[Arc<cairn_raft::command::RangeDescriptor>]| {
-                    all.iter().all(|of| of.captain() == captain)
+                    all.iter().all(|of| of.lease_range() == shard_id)
                 };
-                ranges.over(&other.start, &other.end).is_some_and(has_all)
+                ranges.covering(&other.start, &other.end).is_some_and(has_all)
                     && store
-                        .crew_lease(captain)
-                        .is_some_and(|lease| store.serves(captain, lease, store.hlc().last()))
+                        .shard_lease(shard_id)
+                        .is_some_and(|lease| store.can_serve(shard_id, lease, store.hlc().last()))
             })
         };
-        if range.is_captain() && !ranges.iter().all(is_served) {
+        if range.is_lease_range() && !ranges.iter().all(is_served) {
             return false;
         }
-        let (range, captain, outcome) = (range.range, to.captain(), Arc::new(parking_lot::Mutex::new(None)));
+        let (range, shard_id, outcome) =
+            (range.range, to.lease_range(), Arc::new(parking_lot::Mutex::new(None)));
         let slot = Arc::clone(&outcome);
         self.spawn(node, async move {
             let is_done =
-                match store.leaseholder_hint(captain).filter(|other| *other != store.identity().store) {
-                    Some(other) => store.cede(from, other).await.is_ok_and(|()| false),
-                    None => store.regroup(vec![range], lease, captain).await.is_ok(),
+                match store.leaseholder_hint(shard_id).filter(|other| *other != store.identity().store) {
+                    Some(other) => store.transfer_leadership(from, other).await.is_ok_and(|()| false),
+                    None => store.reassign_ranges(vec![range], lease, shard_id).await.is_ok(),
                 };
             *slot.lock() = Some(is_done);
         });
@@ -295,7 +308,7 @@ impl World {
         false
     }
 
-    async fn split_as(&self, node: usize, keys: &[&str], apart: bool) -> bool {
+    async fn run_splits(&self, node: usize, keys: &[&str], new_shard: bool) -> bool {
         let Some(store) = self.store(node) else { return false };
         let outcome = Arc::new(parking_lot::Mutex::new(None));
         let slot = Arc::clone(&outcome);
@@ -303,12 +316,13 @@ impl World {
             keys.iter().map(|key| bytes::Bytes::copy_from_slice(key.as_bytes())).collect();
         let split = async move {
             for key in keys {
-                let done = if apart {
-                    let found = lease_for(&store, std::str::from_utf8(&key).expect("it is a text"));
+                let done = if new_shard {
+                    let found = lease_for(&store, std::str::from_utf8(&key).expect("valid UTF-8"));
                     match found {
-                        Some((_, lease)) => {
-                            store.split_apart(&key, cairn_raft::Boundary::Asked, lease).await.is_ok()
-                        }
+                        Some((_, lease)) => store
+                            .split_into_new_shard(&key, cairn_raft::SplitReason::Manual, lease)
+                            .await
+                            .is_ok(),
                         None => false,
                     }
                 } else {
@@ -331,12 +345,12 @@ impl World {
         false
     }
 
-    /// Nothing passes from one node to the other any more.
+    /// Drops all messages from `from` to `to`.
     pub fn cut(&self, from: usize, to: usize) {
         self.network.set_link(self.ids[from], self.ids[to], Link { cut: true, ..Link::default() });
     }
 
-    /// Nothing passes between the node and the others any more.
+    /// Drops all messages between `node` and the other nodes.
     pub fn isolate(&self, node: usize) {
         for other in (0..self.ids.len()).filter(|other| *other != node) {
             self.cut(node, other);
@@ -344,8 +358,8 @@ impl World {
         }
     }
 
-    /// The network is whole, and no crash is planned.
-    pub fn calm(&self) {
+    /// Heals the network and cancels scheduled crashes.
+    pub fn clear_faults(&self) {
         self.network.heal();
         for machine in &self.machines {
             machine.env.crash_after_polls(u64::from(u32::MAX));
@@ -353,21 +367,21 @@ impl World {
         }
     }
 
-    /// Runs something as a task of the node, so that it shares its fate.
+    /// Spawns a task on `node`. A crash of the node cancels it.
     pub fn spawn(&self, node: usize, task: impl Future<Output = ()> + Send + 'static) {
         self.machines[node].env.executor.runtime().spawn("client", Box::pin(task));
     }
 
-    /// Writes to the key `k` through a node that leads.
+    /// Writes the key `k` through `node`, and asserts that the write succeeds.
     pub async fn write(&self, node: usize, value: &str) {
         let done = self.put(node, "k", value, 1_000).await;
         assert!(matches!(done, Some(Ok(()))), "seed {}: {done:?}", self.outside.seed);
     }
 
-    /// Says whether two nodes serve at once within some virtual time.
-    pub async fn two_serve(&self, ms: u64) -> bool {
-        let begun = self.now_ms();
-        while self.now_ms() - begun < ms {
+    /// Returns true if two nodes serve at the same time during the next `ms` of simulated time.
+    pub async fn leases_overlap(&self, ms: u64) -> bool {
+        let start_ms = self.now_ms();
+        while self.now_ms() - start_ms < ms {
             if self.serving().len() > 1 {
                 return true;
             }
@@ -376,8 +390,8 @@ impl World {
         false
     }
 
-    /// How far the range's replicas have come, asked as a task of the node, so that it shares its fate. `None`: it does not
-    /// lead, has crashed, or says nothing.
+    /// Returns the progress of the first range's replicas as seen by `node`. Returns `None` if the
+    /// node is not the leader, has crashed or does not respond.
     pub async fn progress(&self, node: usize) -> Option<Vec<ReplicaProgress>> {
         let store = self.store(node)?;
         let outcome = Arc::new(parking_lot::Mutex::new(None));
@@ -392,8 +406,8 @@ impl World {
         None
     }
 
-    /// Writes through whoever leads, as a task of that node, so that it shares its fate. `None`: the node
-    /// crashed, or the outcome has not come within `limit_ms`.
+    /// Writes through `node`. Returns `None` if the node crashed or there was no result within
+    /// `limit_ms`.
     pub async fn put(
         &self,
         node: usize,
@@ -418,9 +432,10 @@ impl World {
         while self.now_ms() < until && env.executor.incarnation() == incarnation {
             self.sleep(1).await;
             if let Some(outcome) = outcome.lock().take() {
-                // What is answered after the power failed was not answered, nor what is only seen after the crash.
-                let lives = env.executor.is_powered() && env.executor.incarnation() == incarnation;
-                return lives.then_some(outcome);
+                // A response produced after the power failure, or seen only after the crash, does
+                // not count.
+                let is_alive = env.executor.is_powered() && env.executor.incarnation() == incarnation;
+                return is_alive.then_some(outcome);
             }
         }
         None

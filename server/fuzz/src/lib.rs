@@ -12,12 +12,13 @@ use cairn_raft::message::RaftFrame;
 use cairn_raft::record::{Item, Items, RecordHeader};
 use cairn_sql::types::builtin::TYPES;
 use cairn_sql::types::{self, TextContext, Type};
-use cairn_txn::wire::{Answer, Request};
+use cairn_txn::wire::{Request, Response};
 use client::{message, query};
 use prost::Message as _;
 
 /// Sends frontend messages. The first byte selects the form of the rest: `0` for raw bytes in place
-/// of the startup message, `1` for raw bytes after it, else one message per line, without its length.
+/// of the startup message, `1` for raw bytes after it, else one message per line, without its
+/// length.
 pub fn wire_protocol(input: &[u8]) {
     match input {
         [] => {}
@@ -39,7 +40,7 @@ pub fn sql_text(input: &[u8]) {
 pub fn type_input(input: &[u8]) {
     cairn_sql::system::install();
     let context = TextContext::default();
-    let text = types::binary::utf8(input).ok();
+    let text = types::binary::validate_utf8(input).ok();
     for info in TYPES {
         let ty = Type::new(info.kind);
         let from_text = text.and_then(|text| types::parse_text(text, ty, &context).ok());
@@ -129,7 +130,7 @@ pub fn rpc_frames(input: &[u8]) {
     let frames = std::iter::from_fn(|| cairn_server::transport::take_frame(&mut stream).ok().flatten());
     for frame in frames.chain([Bytes::copy_from_slice(input)]) {
         let _ = Request::decode(frame.clone());
-        let _ = Answer::decode(frame.clone());
+        let _ = Response::decode(frame.clone());
         let _ = LivenessMessage::decode(frame.clone());
         let Ok(frame) = RaftFrame::decode_frame(frame) else { continue };
         for message in frame.messages.iter().filter_map(|message| message.message().ok()) {

@@ -1,4 +1,5 @@
-//! `cairn node …`: looks at the nodes of a running cluster, and has them drained or taken out.
+//! The `cairn node` subcommands: show the status of a running cluster, and drain, decommission or
+//! recommission its nodes. They call the Admin RPC service and poll for progress.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -8,70 +9,72 @@ use clap::{Args, Subcommand};
 use tokio::time::sleep;
 use tonic::Status;
 
-use super::{DEFAULT_HOST, say};
+use super::{DEFAULT_HOST, print_stdout};
 use crate::cluster::message::NodeStatus;
 use crate::cluster::{admin, status};
 use crate::error::{Error, Result};
-use crate::transport::Links;
+use crate::transport::NodeConnector;
 
-/// How often it is looked how far something is.
-const PAUSE: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Looks in a row that may come to nothing: the node that was asked may have gone, or the lease be on its way.
-const PATIENCE: u32 = 100;
+/// Number of consecutive polls that may fail. The polled node may have exited, or a lease may be in
+/// transfer.
+const MAX_FAILED_POLLS: u32 = 100;
 
-/// What to do with nodes.
+/// Node administration commands.
 #[derive(Subcommand)]
 pub enum NodeCommand {
-    /// Print a table of all nodes: where they are, who is live, who is to leave, who has the lease, how far replicas
-    /// have come.
-    Status(Host),
-    /// Have a node send its clients away, within ten seconds, and give up its lease.
+    /// Print a table of all nodes: addresses, liveness, decommissioning state, leases and
+    /// replication progress.
+    Status(HostArgs),
+    /// Close a node's client sessions, within 10 seconds, and transfer its leases.
     ///
-    /// It goes on without: its replica votes, so that the data is as safe as before. So nobody notices when it is
-    /// stopped after that. Started again, it takes clients. It is refused where another voter is dead or drained, and
-    /// no quorum would be left without both. Of two nodes none can be stopped without an outage, drained or not.
+    /// The node keeps running and its replicas keep voting, so the data is as safe as before. It
+    /// can then be stopped without affecting clients, and accepts clients again after a restart.
+    /// The command is refused if another voter is dead or drained and no quorum would remain
+    /// without both. In a two-node cluster, stopping either node causes an outage, drained or not.
     Drain {
-        /// The node's number.
+        /// Id of the node.
         node: u64,
         #[command(flatten)]
-        host: Host,
+        host: HostArgs,
     },
-    /// Take nodes out of the cluster: others take over their replicas, then they end.
+    /// Remove nodes from the cluster: their replicas move to other nodes, and then they exit.
     ///
-    /// Clients of the other nodes are served all the while. Nodes that are dead can be taken out, too. It is refused
-    /// where too few would remain for the data. The command prints how far that is; it goes on when the command is
-    /// interrupted, until `cairn node recommission`.
+    /// Clients of the other nodes are served throughout. Dead nodes can be decommissioned too. The
+    /// command is refused if too few nodes would remain to hold the data. It prints its progress.
+    /// Decommissioning continues if the command is interrupted; use `cairn node recommission` to
+    /// cancel it.
     Decommission {
-        /// The nodes' numbers.
+        /// Ids of the nodes.
         #[arg(required = true)]
         nodes: Vec<u64>,
         #[command(flatten)]
-        host: Host,
+        host: HostArgs,
     },
-    /// Keep nodes that are being decommissioned, or take back ones that were: those have to be started again.
+    /// Cancel the decommissioning of nodes, or readmit decommissioned ones (which must then be
+    /// restarted).
     Recommission {
-        /// The nodes' numbers.
+        /// Ids of the nodes.
         #[arg(required = true)]
         nodes: Vec<u64>,
         #[command(flatten)]
-        host: Host,
+        host: HostArgs,
     },
 }
 
-// Whom to ask. (A doc comment would stand in the help of each command.)
+// The node to connect to. Not a doc comment, because that would appear in every command's help.
 #[derive(Args)]
-pub struct Host {
-    /// Where some node of the cluster listens for other nodes.
+pub struct HostArgs {
+    /// RPC address of any node in the cluster.
     #[arg(long, value_name = "HOST:PORT", default_value = DEFAULT_HOST)]
     host: String,
-    /// Directory with a node's certificate, if the cluster has certificates.
+    /// Directory with a node certificate, if the cluster uses TLS.
     #[arg(long, value_name = "DIR", env = "CAIRN_CERTS_DIR", hide_env_values = true)]
     certs_dir: Option<PathBuf>,
 }
 
 impl NodeCommand {
-    /// Where the certificates are that it needs.
     pub fn certs_dir(&self) -> Option<&Path> {
         let (NodeCommand::Status(host)
         | NodeCommand::Drain { host, .. }
@@ -81,136 +84,136 @@ impl NodeCommand {
     }
 }
 
-/// Does it.
-pub async fn run(command: NodeCommand, links: &Links) -> Result<()> {
+pub async fn run(command: NodeCommand, links: &NodeConnector) -> Result<()> {
     match command {
-        NodeCommand::Status(Host { host, .. }) => {
-            say(&status::table(&all(links, &host).await?));
+        NodeCommand::Status(HostArgs { host, .. }) => {
+            print_stdout(&status::format_table(&fetch_statuses(links, &host).await?));
             Ok(())
         }
         NodeCommand::Drain { node, host } => drain(links, &host.host, node).await,
         NodeCommand::Decommission { nodes, host } => decommission(links, &host.host, &nodes).await,
-        NodeCommand::Recommission { nodes, host: Host { host, .. } } => {
-            let statuses = all(links, &host).await?;
-            let undone = admin::decommission(links, &host, &nodes, true).await;
-            undone.map_err(|status| refusal(&host, &status))?;
+        NodeCommand::Recommission { nodes, host: HostArgs { host, .. } } => {
+            let statuses = fetch_statuses(links, &host).await?;
+            let result = admin::decommission(links, &host, &nodes, true).await;
+            result.map_err(|status| rpc_error(&host, &status))?;
             for node in nodes {
                 let is_drained = statuses.iter().any(|status| status.peer.node == node && status.is_draining);
-                let but = if is_drained { ", but is drained until it is started again" } else { "" };
-                say(&format!("node {node} stays in the cluster{but}\n"));
+                let caveat = if is_drained { ", but is drained until it is started again" } else { "" };
+                print_stdout(&format!("node {node} stays in the cluster{caveat}\n"));
             }
             Ok(())
         }
     }
 }
 
-fn refusal(host: &str, status: &Status) -> Error {
+fn rpc_error(host: &str, status: &Status) -> Error {
     Error::new(format!("{host}: {}", status.message()))
 }
 
-async fn all(links: &Links, host: &str) -> Result<Vec<NodeStatus>> {
-    admin::status_of_all(links, host).await.map_err(|status| refusal(host, &status))
+async fn fetch_statuses(links: &NodeConnector, host: &str) -> Result<Vec<NodeStatus>> {
+    admin::cluster_status(links, host).await.map_err(|status| rpc_error(host, &status))
 }
 
-async fn drain(links: &Links, host: &str, node: u64) -> Result<()> {
-    let nodes = all(links, host).await?;
+async fn drain(links: &NodeConnector, host: &str, node: u64) -> Result<()> {
+    let nodes = fetch_statuses(links, host).await?;
     let address = match nodes.iter().find(|status| status.peer.node == node) {
         Some(status) if status.is_live => &status.peer.rpc_address,
         Some(_) => return Err(Error::new(format!("node {node} cannot be reached"))),
         None => return Err(Error::new(format!("there is no node {node}"))),
     };
-    admin::drain(links, address).await.map_err(|status| refusal(address, &status))?;
-    let mut progress = Progress::default();
+    admin::drain(links, address).await.map_err(|status| rpc_error(address, &status))?;
+    let mut progress = ProgressPrinter::default();
     loop {
-        let status = admin::status_of(links, address).await.map_err(|status| refusal(address, &status))?;
+        let status =
+            admin::node_status(links, address).await.map_err(|status| rpc_error(address, &status))?;
         if status.sessions == 0 && !status.has_lease {
-            say(&format!("node {node} is drained: it can be stopped\n"));
+            print_stdout(&format!("node {node} is drained: it can be stopped\n"));
             return Ok(());
         }
         let lease = if status.has_lease { ", the lease" } else { "" };
-        progress.tell(node, format!("{} sessions{lease}", status.sessions));
-        sleep(PAUSE).await;
+        progress.report(node, format!("{} sessions{lease}", status.sessions));
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-async fn decommission(links: &Links, host: &str, leaving: &[u64]) -> Result<()> {
-    let decided = admin::decommission(links, host, leaving, false).await;
-    decided.map_err(|status| refusal(host, &status))?;
+async fn decommission(links: &NodeConnector, host: &str, leaving: &[u64]) -> Result<()> {
+    let result = admin::decommission(links, host, leaving, false).await;
+    result.map_err(|status| rpc_error(host, &status))?;
     let mut hosts = vec![host.to_owned()];
-    let (mut progress, mut silent) = (Progress::default(), 0);
+    let (mut progress, mut failed_polls) = (ProgressPrinter::default(), 0);
     loop {
-        let answer = admin::status_of_all(links, &hosts[0]).await;
-        let nodes = match answer {
-            Ok(nodes) if status::are_all_told(&nodes) => nodes,
-            _ if silent == PATIENCE => {
-                return Err(Error::new("a lease is nobody's, or no node that is known here answers"));
+        let response = admin::cluster_status(links, &hosts[0]).await;
+        let nodes = match response {
+            Ok(nodes) if status::all_shards_reported(&nodes) => nodes,
+            _ if failed_polls == MAX_FAILED_POLLS => {
+                return Err(Error::new("a shard has no leaseholder, or none of the known nodes responds"));
             }
             _ => {
-                silent += 1;
+                failed_polls += 1;
                 hosts.rotate_left(1);
-                sleep(PAUSE).await;
+                sleep(POLL_INTERVAL).await;
                 continue;
             }
         };
-        silent = 0;
-        // The one that is asked may be among those that leave.
+        failed_polls = 0;
+        // The polled node may itself be leaving, so remember the other nodes' addresses.
         let others = nodes.iter().filter(|node| node.is_live && !node.peer.is_leaving);
         hosts.extend(others.map(|node| node.peer.rpc_address.clone()));
         hosts.sort_unstable();
         hosts.dedup();
-        let mut are_gone = true;
+        let mut all_removed = true;
         for node in leaving {
             let Some(status) = nodes.iter().find(|status| status.peer.node == *node) else { continue };
             if !status.peer.is_leaving {
                 return Err(Error::new(format!("node {node} stays: it has been recommissioned meanwhile")));
             }
-            let (is_gone, how) = departure(status, &nodes);
-            are_gone &= is_gone;
-            progress.tell(*node, how);
+            let (is_removed, description) = decommission_progress(status, &nodes);
+            all_removed &= is_removed;
+            progress.report(*node, description);
         }
-        if are_gone {
+        if all_removed {
             return Ok(());
         }
-        sleep(PAUSE).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-/// How far a node is that leaves, and whether that is all the way.
-fn departure(leaving: &NodeStatus, nodes: &[NodeStatus]) -> (bool, String) {
-    let own = status::replicas_on(leaving.peer.node, nodes);
-    // Where it is furthest from gone.
-    let Some(replica) = own.into_iter().max_by_key(|replica| replica.role != status::LEARNER) else {
+/// Returns whether a node is fully decommissioned, and a description of its progress.
+fn decommission_progress(leaving: &NodeStatus, nodes: &[NodeStatus]) -> (bool, String) {
+    let replicas = status::replicas_on(leaving.peer.node, nodes);
+    // Report the replica that is furthest from removal: a voter before a learner.
+    let Some(replica) = replicas.into_iter().max_by_key(|replica| replica.role != status::LEARNER) else {
         return match leaving.is_live {
-            true => (false, "no replica any more; it ends".into()),
+            true => (false, "no replicas left; exiting".into()),
             false => (true, "decommissioned".into()),
         };
     };
     let lease = if leaving.has_lease { ", with the lease" } else { "" };
     let stays = |node: u64| nodes.iter().any(|status| status.peer.node == node && !status.peer.is_leaving);
     let mut others =
-        nodes.iter().flat_map(|node| &node.replicas).filter(|other| other.captain == replica.captain);
+        nodes.iter().flat_map(|node| &node.replicas).filter(|other| other.shard_id == replica.shard_id);
     let next = others.find(|other| other.role == status::LEARNER && stays(other.node));
-    let waits = match next {
+    let waiting_for = match next {
         Some(next) if replica.role == status::VOTER && next.needs_snapshot => {
-            format!("; node {} is being filled", next.node)
+            format!("; node {} is receiving a snapshot", next.node)
         }
         Some(next) if replica.role == status::VOTER => {
-            format!("; node {} is {} entries behind", next.node, next.behind)
+            format!("; node {} is {} entries behind", next.node, next.lag)
         }
         _ => String::new(),
     };
-    (false, format!("{}{lease}{waits}", replica.role))
+    (false, format!("{}{lease}{waiting_for}", replica.role))
 }
 
-/// Says of each node what has changed.
+/// Prints a node's progress whenever it changes.
 #[derive(Default)]
-struct Progress(BTreeMap<u64, String>);
+struct ProgressPrinter(BTreeMap<u64, String>);
 
-impl Progress {
-    fn tell(&mut self, node: u64, how: String) {
-        if self.0.get(&node) != Some(&how) {
-            say(&format!("node {node}: {how}\n"));
-            self.0.insert(node, how);
+impl ProgressPrinter {
+    fn report(&mut self, node: u64, description: String) {
+        if self.0.get(&node) != Some(&description) {
+            print_stdout(&format!("node {node}: {description}\n"));
+            self.0.insert(node, description);
         }
     }
 }

@@ -1,8 +1,10 @@
-//! The beginning of a node that is started with `--join` and has no store yet: it asks the nodes that it is told of
-//! for a number until one of them gives it one, or until `cairn init` tells this node to found the cluster.
+//! The join protocol of a node that is started with `--join` and has no store yet. The node asks
+//! the listed nodes for a node id until one assigns it, or until `cairn init` makes this node
+//! bootstrap the cluster.
 //!
-//! Two of the waiting nodes must not found two clusters. So a node that is told to looks at all the others first:
-//! none may belong to a cluster or be about to found one, and all must answer.
+//! Two waiting nodes must not bootstrap two clusters. A node that receives `cairn init` therefore
+//! first queries all listed nodes: every one must respond, and none may belong to a cluster or be
+//! bootstrapping one.
 
 use std::time::Duration;
 
@@ -11,99 +13,99 @@ use tokio::time::{sleep, timeout};
 use tonic::Status;
 
 use super::message::{JoinRequest, Peer};
-use super::{FIRST_NODE, InitOrder, Place, Stage, admin, cluster_name};
+use super::{FIRST_NODE, InitCommand, NodeStage, NodeState, admin, format_cluster_id};
 use crate::error::Result;
-use crate::transport::Me;
+use crate::transport::NodeIdentity;
 
-/// How long after an attempt the next one follows.
-const PAUSE: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// A node that does not answer for this long is not waited for.
-const PATIENCE: Duration = Duration::from_secs(5);
+const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Who the node is to be, durably, and the others as far as they are known.
+/// Joins or bootstraps a cluster. Returns the node's identity, which is already durable, and the
+/// known peers.
 pub async fn join(
-    place: &Place,
+    state: &NodeState,
     addresses: &[String],
-    told: &mut mpsc::Receiver<InitOrder>,
-) -> Result<(Me, Vec<Peer>)> {
-    place.file.keep_token()?;
-    let mut last = String::new();
+    init_requests: &mut mpsc::Receiver<InitCommand>,
+) -> Result<(NodeIdentity, Vec<Peer>)> {
+    state.file.persist_token()?;
+    let mut last_message = String::new();
     loop {
-        for address in addresses.iter().filter(|address| **address != place.rpc_address) {
-            match ask(place, address).await {
-                Ok((me, peers)) => {
-                    place.file.admit(me)?;
-                    let cluster = cluster_name(me.cluster);
-                    tracing::info!(node = me.node, cluster, "this node has joined a cluster");
-                    return Ok((me, peers));
+        for address in addresses.iter().filter(|address| **address != state.rpc_address) {
+            match request_join(state, address).await {
+                Ok((identity, peers)) => {
+                    state.file.set_identity(identity)?;
+                    let cluster = format_cluster_id(identity.cluster);
+                    tracing::info!(node = identity.node, cluster, "joined a cluster");
+                    return Ok((identity, peers));
                 }
                 Err(status) => {
-                    let why = format!("{address}: {}", status.message());
-                    if why != last {
-                        tracing::info!("not in a cluster yet: {why}");
-                        last = why;
+                    let message = format!("{address}: {}", status.message());
+                    if message != last_message {
+                        tracing::info!("not in a cluster yet: {message}");
+                        last_message = message;
                     }
                 }
             }
         }
         let init = tokio::select! {
             biased;
-            told = told.recv() => told,
-            () = sleep(PAUSE) => None,
+            init_requests = init_requests.recv() => init_requests,
+            () = sleep(RETRY_INTERVAL) => None,
         };
-        let Some(answer) = init else { continue };
-        place.enter(Stage::Founding);
-        match may_found(place, addresses).await {
+        let Some(response) = init else { continue };
+        state.set_stage(NodeStage::Bootstrapping);
+        match check_can_bootstrap(state, addresses).await {
             Ok(()) => {
-                let me = Me { cluster: rand::random(), node: FIRST_NODE };
-                place.file.admit(me)?;
-                let cluster = cluster_name(me.cluster);
-                tracing::info!(node = me.node, cluster, "this node founds a cluster");
-                // Who has hung up will see it.
-                let _ = answer.send(Ok(()));
-                return Ok((me, Vec::new()));
+                let identity = NodeIdentity { cluster: rand::random(), node: FIRST_NODE };
+                state.file.set_identity(identity)?;
+                let cluster = format_cluster_id(identity.cluster);
+                tracing::info!(node = identity.node, cluster, "started bootstrapping a cluster");
+                // Proceed even if the client has disconnected; it will find the cluster
+                // initialized.
+                let _ = response.send(Ok(()));
+                return Ok((identity, Vec::new()));
             }
             Err(status) => {
-                place.enter(Stage::Waiting);
-                let _ = answer.send(Err(status));
+                state.set_stage(NodeStage::Waiting);
+                let _ = response.send(Err(status));
             }
         }
     }
 }
 
-async fn ask(place: &Place, address: &str) -> Result<(Me, Vec<Peer>), Status> {
+async fn request_join(state: &NodeState, address: &str) -> Result<(NodeIdentity, Vec<Peer>), Status> {
     let request = JoinRequest {
-        token: place.file.token().to_vec().into(),
-        rpc_address: place.rpc_address.clone(),
-        sql_address: place.sql_address.clone(),
-        locality: place.locality.clone(),
+        token: state.file.token().to_vec().into(),
+        rpc_address: state.rpc_address.clone(),
+        sql_address: state.sql_address.clone(),
+        locality: state.locality.clone(),
     };
-    let asked = timeout(PATIENCE, admin::join(&place.links, address, request));
-    let answer = asked.await.map_err(|_| Status::deadline_exceeded("no answer"))??;
+    let request_future = timeout(RPC_TIMEOUT, admin::join(&state.links, address, request));
+    let response = request_future.await.map_err(|_| Status::deadline_exceeded("no response"))??;
     let cluster =
-        answer.cluster[..].try_into().map_err(|_| Status::internal("the answer names no cluster"))?;
-    Ok((Me { cluster, node: answer.node }, answer.peers))
+        response.cluster[..].try_into().map_err(|_| Status::internal("the response has no cluster id"))?;
+    Ok((NodeIdentity { cluster, node: response.node }, response.peers))
 }
 
-/// Whether nobody else has founded the cluster or is about to.
-async fn may_found(place: &Place, addresses: &[String]) -> Result<(), Status> {
+/// Checks that no other node has bootstrapped the cluster or is about to.
+async fn check_can_bootstrap(state: &NodeState, addresses: &[String]) -> Result<(), Status> {
     for address in addresses {
-        let Ok(Ok(other)) = timeout(PATIENCE, admin::status_of(&place.links, address)).await else {
+        let Ok(Ok(other)) = timeout(RPC_TIMEOUT, admin::node_status(&state.links, address)).await else {
             return Err(Status::unavailable(format!("no answer from {address}, which --join names")));
         };
-        if other.token[..] == place.file.token() {
+        if other.token[..] == state.file.token() {
             continue;
         }
         if let Ok(cluster) = other.cluster[..].try_into() {
             return Err(Status::failed_precondition(format!(
                 "the cluster is initialized already: {address} is a node of {}",
-                cluster_name(cluster)
+                format_cluster_id(cluster)
             )));
         }
-        if other.is_founding {
+        if other.is_bootstrapping {
             return Err(Status::unavailable(format!(
-                "{address} is about to found the cluster, or is starting up"
+                "{address} is about to bootstrap the cluster, or is starting up"
             )));
         }
     }

@@ -1,77 +1,75 @@
-//! Messages of the service Admin, and rows of the registry.
+//! Protobuf messages of the Admin service, and the row format of the node registry.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// A node and where it is.
+/// A node's id, addresses and locality.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, ::prost::Message)]
 pub struct Peer {
-    /// Its number.
     #[prost(uint64, tag = "1")]
     pub node: u64,
-    /// Where other nodes reach it, `HOST:PORT`.
+    /// Address advertised to other nodes, as `HOST:PORT`.
     #[prost(string, tag = "2")]
     pub rpc_address: String,
-    /// Where clients reach it, `HOST:PORT`.
+    /// Address advertised to SQL clients, as `HOST:PORT`.
     #[prost(string, tag = "3")]
     pub sql_address: String,
-    /// It is to leave the cluster, or has left it.
+    /// True if the node is being or has been decommissioned.
     #[prost(bool, tag = "4")]
     #[serde(default)]
     pub is_leaving: bool,
-    /// What it has in common with others, the widest first: `region=eu,zone=a`. May be empty.
+    /// Locality tiers, broadest first, such as `region=eu,zone=a`. May be empty.
     #[prost(string, tag = "5")]
     #[serde(default)]
     pub locality: String,
 }
 
-/// A row of the registry.
+/// A row of the node registry.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct Member {
-    /// Its node.
     #[prost(message, required, tag = "1")]
     pub peer: Peer,
-    /// What its directory is known by.
+    /// Random token that identifies the node's store directory.
     #[prost(bytes = "bytes", tag = "2")]
     pub token: Bytes,
 }
 
-/// Asks a waiting node to found the cluster.
+/// Asks a waiting node to bootstrap the cluster.
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]
 pub struct InitRequest {}
 
-/// The cluster is founded.
+/// Sent once the cluster is bootstrapped.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct InitAnswer {
-    /// Its identity.
+    /// Id of the new cluster.
     #[prost(bytes = "bytes", tag = "1")]
     pub cluster: Bytes,
 }
 
-/// Asks for a place in the cluster.
+/// Requests a node id for a new node.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct JoinRequest {
-    /// What the asking node's directory is known by.
+    /// Random token that identifies the new node's store directory.
     #[prost(bytes = "bytes", tag = "1")]
     pub token: Bytes,
-    /// Where other nodes reach it.
+    /// Address advertised to other nodes.
     #[prost(string, tag = "2")]
     pub rpc_address: String,
-    /// Where clients reach it.
+    /// Address advertised to SQL clients.
     #[prost(string, tag = "3")]
     pub sql_address: String,
-    /// As [`Peer::locality`].
+    /// See [`Peer::locality`].
     #[prost(string, tag = "4")]
     pub locality: String,
 }
 
-/// A node has its place.
+/// The identity assigned to a new node.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct JoinAnswer {
-    /// The cluster's identity.
+    /// Id of the cluster.
     #[prost(bytes = "bytes", tag = "1")]
     pub cluster: Bytes,
-    /// Its number there.
+    /// Id of the new node.
     #[prost(uint64, tag = "2")]
     pub node: u64,
     /// The other nodes.
@@ -79,131 +77,125 @@ pub struct JoinAnswer {
     pub peers: Vec<Peer>,
 }
 
-/// Has nodes leave the cluster, or stay in it after all.
+/// Decommissions or recommissions nodes.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DecommissionRequest {
-    /// Their numbers.
     #[prost(uint64, repeated, tag = "1")]
     pub nodes: Vec<u64>,
-    /// They stay.
+    /// If true, recommissions the nodes.
     #[prost(bool, tag = "2")]
     pub undo: bool,
 }
 
-/// It is decided; [`NodeStatus`] shows how far that is.
+/// Confirms that the decision is committed. [`NodeStatus`] reports the progress.
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]
 pub struct DecommissionAnswer {}
 
-/// Has a node send its clients away and give up its lease, and go on without either.
+/// Asks a node to close its sessions and transfer its leases, but keep running.
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]
 pub struct DrainRequest {}
 
-/// It has begun to.
+/// Confirms that the drain has started.
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]
 pub struct DrainAnswer {}
 
-/// Asks how nodes are.
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]
 pub struct StatusRequest {
-    /// Only the one that is asked; else all, of which it asks the others.
+    /// If true, the node reports only itself. Otherwise it also queries all other nodes.
     #[prost(bool, tag = "1")]
-    pub only_here: bool,
+    pub local_only: bool,
 }
 
-/// How nodes are.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StatusAnswer {
-    /// By number; the node that was asked may have none.
+    /// Ordered by node id. The responding node may not have an id yet.
     #[prost(message, repeated, tag = "1")]
     pub nodes: Vec<NodeStatus>,
 }
 
-/// How a node is.
+/// The status of one node.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodeStatus {
-    /// Which one, and where; number zero: it belongs to no cluster yet.
+    /// The node id is 0 if the node belongs to no cluster yet.
     #[prost(message, required, tag = "1")]
     pub peer: Peer,
-    /// It has answered.
+    /// True if the node responded.
     #[prost(bool, tag = "2")]
     pub is_live: bool,
-    /// What its directory is known by.
+    /// Random token that identifies the node's store directory.
     #[prost(bytes = "bytes", tag = "3")]
     pub token: Bytes,
-    /// The cluster it belongs to; empty: none.
+    /// Id of the node's cluster; empty if it has none.
     #[prost(bytes = "bytes", tag = "4")]
     pub cluster: Bytes,
-    /// It is about to found a cluster, or has one and is still opening its store.
+    /// True if the node is about to bootstrap a cluster, or has one and is still opening its store.
     #[prost(bool, tag = "5")]
-    pub is_founding: bool,
-    /// It serves SQL.
+    pub is_bootstrapping: bool,
+    /// True if the node serves SQL.
     #[prost(bool, tag = "6")]
     pub is_serving: bool,
-    /// It has a lease.
+    /// True if the node holds at least one lease.
     #[prost(bool, tag = "7")]
     pub has_lease: bool,
-    /// The replicas of what it leads, crew by crew.
+    /// Replicas of the shards that the node leads, grouped by shard.
     #[prost(message, repeated, tag = "8")]
     pub replicas: Vec<ReplicaStatus>,
-    /// How long it runs.
     #[prost(uint64, tag = "9")]
     pub uptime_seconds: u64,
-    /// Its program's version.
+    /// Version of the node's binary.
     #[prost(string, tag = "10")]
     pub version: String,
-    /// It takes no clients any more.
+    /// True if the node no longer accepts clients.
     #[prost(bool, tag = "11")]
     pub is_draining: bool,
-    /// Its SQL sessions.
+    /// Number of open SQL sessions.
     #[prost(uint64, tag = "12")]
     pub sessions: u64,
-    /// The ranges whose leases it has, of those whose leases stand for others.
+    /// Ids of the shards whose leases the node holds.
     #[prost(uint64, repeated, tag = "13")]
-    pub captains: Vec<u64>,
-    /// How much there is to do under each: entries a second.
+    pub leased_shards: Vec<u64>,
+    /// Load of each shard in `leased_shards`, in log entries per second.
     #[prost(uint64, repeated, tag = "14")]
     pub loads: Vec<u64>,
-    /// How many leases there are in the cluster at least, as far as it knows.
+    /// Lower bound on the number of shards in the cluster, as known to the node.
     #[prost(uint64, tag = "15")]
-    pub crews: u64,
-    /// How heavy the crews are that it leads.
+    pub shard_count: u64,
+    /// Weights of the shards that the node leads.
     #[prost(message, repeated, tag = "16")]
-    pub weights: Vec<Weight>,
+    pub weights: Vec<ShardWeight>,
 }
 
-/// How heavy a crew is ([`super::weights`]).
+/// The long-term load and size of a shard; see [`super::weights`].
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]
-pub struct Weight {
-    /// The range whose lease stands for it.
+pub struct ShardWeight {
     #[prost(uint64, tag = "1")]
-    pub captain: u64,
-    /// Entries a second, over many minutes.
+    pub shard_id: u64,
+    /// Log entries per second, averaged over many minutes.
     #[prost(double, tag = "2")]
     pub load: f64,
-    /// What it has in its leaseholder's files.
+    /// Size of the shard in the leaseholder's files.
     #[prost(uint64, tag = "3")]
     pub bytes: u64,
 }
 
-/// How a replica is, as its leader knows.
+/// The status of a shard's replica, as seen by its leader.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct ReplicaStatus {
-    /// The node that has it.
+    /// The node that holds the replica.
     #[prost(uint64, tag = "1")]
     pub node: u64,
-    /// Its part, for people.
+    /// The replica's role, as display text.
     #[prost(string, tag = "2")]
     pub role: String,
-    /// It has the log up to this entry.
+    /// Index of the last log entry known to be replicated to it.
     #[prost(uint64, tag = "3")]
     pub matched: u64,
-    /// Entries that it lacks.
+    /// Number of log entries that it lacks.
     #[prost(uint64, tag = "4")]
-    pub behind: u64,
-    /// It is filled by a snapshot.
+    pub lag: u64,
+    /// True if it must catch up from a snapshot.
     #[prost(bool, tag = "5")]
     pub needs_snapshot: bool,
-    /// The range whose lease stands for those that this is about.
     #[prost(uint64, tag = "6")]
-    pub captain: u64,
+    pub shard_id: u64,
 }

@@ -1,26 +1,31 @@
-//! The cluster as a node has to do with it: how it comes in, who the others are, where replicas go.
+//! Cluster membership, and the placement of replicas and leases.
 //!
-//! A node's place in a cluster is its number, which its log carries for ever. The number is given by a transaction
-//! on the [`registry`], the table of all nodes, to a random token that the node has written into its directory
-//! before it asked ([`node_file`]): however often the question or the answer is lost, there is one number for one
-//! directory, and none is given twice. A directory that has been founded under a number and has lost its log since
-//! is refused, as it no longer knows what it has promised under that number.
+//! A node's identity is its node id, which is recorded permanently in its log. Before requesting an
+//! id, a new node writes a random token to its directory ([`node_file`]). A transaction on the
+//! [`registry`], the table of all nodes, then assigns an id to that token. However often the
+//! request or the response is lost, each directory gets exactly one id and no id is reused. A
+//! directory that was initialized with an id and has since lost its log is rejected, because the
+//! node has forgotten the votes and acknowledgements that it gave under that id.
 //!
-//! [`join`] is the beginning of a node that is started with `--join`; [`admin`] is what it asks, and what `cairn
-//! init` and `cairn node` ask; [`replication`] has replicas where [`placement`] and [`seats`] say that they belong, whoever comes,
-//! leaves or dies, and leases where [`balance`] does. What a node knows of itself meanwhile, all of them find in its [`Place`].
+//! - [`join`] is the first step of a node started with `--join`.
+//! - [`admin`] is the RPC service behind joining, `cairn init` and `cairn node`.
+//! - [`placement`] and [`allocator`] choose the nodes for replicas, and [`lease_rebalancer`] those
+//!   for leases.
+//! - [`reconciler`] executes their decisions as nodes join, leave or die.
+//!
+//! All of them share the node's [`NodeState`].
 
 pub mod admin;
-pub mod balance;
+pub mod allocator;
 pub mod join;
+pub mod lease_rebalancer;
 pub mod message;
 pub mod node_file;
 pub mod placement;
+pub mod reconciler;
 pub mod registry;
-pub mod replication;
 #[cfg(test)]
-mod scenes;
-pub mod seats;
+mod scenarios;
 pub mod status;
 pub mod weights;
 
@@ -29,7 +34,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use cairn_kv::seam::NodeId;
+use cairn_kv::env::NodeId;
 use cairn_raft::{RangeId, Store};
 use cairn_sql::session::SqlMetrics;
 use cairn_txn::Db;
@@ -37,208 +42,214 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tonic::Status;
 
-use crate::connection::registry::Registry;
+use crate::connection::registry::SessionRegistry;
 use crate::node::NodeConfig;
-use crate::transport::{Links, Me, TcpTransport};
-use message::{Peer, Weight};
+use crate::transport::{NodeConnector, NodeIdentity, TcpTransport};
+use message::{Peer, ShardWeight};
 use node_file::NodeFile;
 
-/// The range that is there from the beginning, with the catalog: every node has a replica of it.
-pub const RANGE: RangeId = cairn_raft::store::FIRST_RANGE;
+/// The first range, which holds the catalog. Every node has a replica of it.
+pub const SYSTEM_RANGE: RangeId = cairn_raft::store::FIRST_RANGE;
 
-/// The node that founds a cluster.
+/// Id of the node that bootstraps a cluster.
 pub const FIRST_NODE: NodeId = cairn_raft::store::FIRST_STORE;
 
-/// What the parts of a node know of its place in the cluster.
-pub struct Place {
-    /// The file in its directory.
+/// A node's identity, lifecycle stage and view of the cluster, shared by its components.
+pub struct NodeState {
     pub file: NodeFile,
-    /// Where others reach it.
+    /// Address advertised to other nodes.
     pub rpc_address: String,
-    /// Where clients reach it.
+    /// Address advertised to SQL clients.
     pub sql_address: String,
-    /// As [`Peer::locality`].
+    /// See [`Peer::locality`].
     pub locality: String,
-    /// How it reaches other nodes.
-    pub links: Links,
-    /// When it was started.
+    /// Opens connections to other nodes.
+    pub links: NodeConnector,
     pub started: Instant,
-    /// Its clients.
-    pub clients: Arc<Registry>,
-    /// A node that is away for so long is replaced.
-    pub replace_after: Duration,
-    /// The leases that it has stay here, however much others have to do.
-    pub keeps_leases: bool,
-    /// How much there is to do under its leases, by captain: entries a second.
+    /// The node's SQL sessions.
+    pub sessions: Arc<SessionRegistry>,
+    /// Downtime after which another node's replicas are replaced.
+    pub dead_node_timeout: Duration,
+    /// Disables load-based lease transfers from this node.
+    pub lease_rebalancing_off: bool,
+    /// Load of each shard whose lease this node holds, in log entries per second.
     pub loads: Mutex<BTreeMap<RangeId, u64>>,
-    /// How heavy crews are, as far as it knows.
-    pub weights: Mutex<Vec<Weight>>,
-    /// Something has happened that the next round of [`replication`] should not wait for.
-    pub changed: Notify,
-    stage: watch::Sender<Stage>,
-    /// To the one that waits for the cluster.
-    init: mpsc::Sender<InitOrder>,
+    /// Latest known weight of each shard.
+    pub weights: Mutex<Vec<ShardWeight>>,
+    /// Starts the next round of [`reconciler`] immediately.
+    pub wake_reconciler: Notify,
+    stage: watch::Sender<NodeStage>,
+    /// Forwards `cairn init` to the startup task while it waits for a cluster.
+    init: mpsc::Sender<InitCommand>,
     transport: OnceLock<Arc<TcpTransport>>,
-    opened: OnceLock<Opened>,
-    /// What is measured of SQL, once that is open.
+    storage: OnceLock<NodeStorage>,
+    /// Set once the SQL layer is open.
     pub sql_metrics: OnceLock<SqlMetrics>,
     peers: Mutex<Vec<Peer>>,
-    is_leaving: AtomicBool,
-    handing_over: tokio::sync::Mutex<()>,
+    is_decommissioning: AtomicBool,
+    lease_transfer_lock: tokio::sync::Mutex<()>,
 }
 
-/// `cairn init` said to this node, and where its answer goes: an error says why not.
-pub type InitOrder = oneshot::Sender<Result<(), Status>>;
+/// A `cairn init` request, represented by the channel for its result.
+pub type InitCommand = oneshot::Sender<Result<(), Status>>;
 
-/// How far a node has come. Goes forward, but for [`Stage::Founding`], which may go back to [`Stage::Waiting`].
+/// A node's lifecycle stage. Stages only advance, except that [`NodeStage::Bootstrapping`] may
+/// return to [`NodeStage::Waiting`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stage {
-    /// Belongs to no cluster yet.
+pub enum NodeStage {
+    /// Not yet a member of any cluster.
     Waiting,
-    /// Is told to found one, and looks whether another does. Or it has nobody to join, and founds one unless its store has one.
-    Founding,
-    /// Belongs to a cluster, and opens its store.
-    Member(Me),
-    /// Serves SQL.
-    Serving(Me),
-    /// Has left its cluster: it can end.
-    Left(Me),
+    /// Received `cairn init` and is checking that no other node is bootstrapping. Also the initial
+    /// stage without `--join`, in which the node bootstraps a cluster unless its store already
+    /// belongs to one.
+    Bootstrapping,
+    /// A member of a cluster that does not serve SQL yet.
+    Member(NodeIdentity),
+    /// Serving SQL.
+    Serving(NodeIdentity),
+    /// Removed from the cluster; the process can exit.
+    Decommissioned(NodeIdentity),
 }
 
-impl Stage {
-    /// Who the node is.
-    pub fn me(self) -> Option<Me> {
+impl NodeStage {
+    /// Returns the cluster and node ids, or `None` before the node is a member.
+    pub fn identity(self) -> Option<NodeIdentity> {
         match self {
-            Stage::Waiting | Stage::Founding => None,
-            Stage::Member(me) | Stage::Serving(me) | Stage::Left(me) => Some(me),
+            NodeStage::Waiting | NodeStage::Bootstrapping => None,
+            NodeStage::Member(identity)
+            | NodeStage::Serving(identity)
+            | NodeStage::Decommissioned(identity) => Some(identity),
         }
     }
 }
 
-/// What a node has of the database once its store is open.
-pub struct Opened {
-    /// The store.
+/// The layers that exist once the store is open.
+pub struct NodeStorage {
     pub store: Arc<Store>,
-    /// Transactions.
     pub db: Arc<Db>,
 }
 
-impl Place {
-    /// The place of a node that has just been started; what `cairn init` says arrives at the receiver.
+impl NodeState {
+    /// Creates the state of a starting node, and the receiver for `cairn init` requests.
     pub fn new(
         file: NodeFile,
         rpc_address: String,
         sql_address: String,
-        links: Links,
-        clients: Arc<Registry>,
+        links: NodeConnector,
+        sessions: Arc<SessionRegistry>,
         config: &NodeConfig,
-    ) -> (Arc<Place>, mpsc::Receiver<InitOrder>) {
-        let (init, told) = mpsc::channel(4);
-        let place = Place {
+    ) -> (Arc<NodeState>, mpsc::Receiver<InitCommand>) {
+        let (init, init_requests) = mpsc::channel(4);
+        let state = NodeState {
             file,
             rpc_address,
             sql_address,
             links,
             started: Instant::now(),
-            clients,
+            sessions,
             locality: config.locality.clone(),
-            replace_after: config.replace_after,
-            keeps_leases: config.keep_leases,
+            dead_node_timeout: config.replace_after,
+            lease_rebalancing_off: config.keep_leases,
             loads: Mutex::default(),
             weights: Mutex::default(),
-            changed: Notify::new(),
-            stage: watch::Sender::new(if config.join.is_empty() { Stage::Founding } else { Stage::Waiting }),
+            wake_reconciler: Notify::new(),
+            stage: watch::Sender::new(if config.join.is_empty() {
+                NodeStage::Bootstrapping
+            } else {
+                NodeStage::Waiting
+            }),
             init,
             transport: OnceLock::new(),
-            opened: OnceLock::new(),
+            storage: OnceLock::new(),
             sql_metrics: OnceLock::new(),
             peers: Mutex::default(),
-            is_leaving: AtomicBool::new(false),
-            handing_over: tokio::sync::Mutex::default(),
+            is_decommissioning: AtomicBool::new(false),
+            lease_transfer_lock: tokio::sync::Mutex::default(),
         };
-        (Arc::new(place), told)
+        (Arc::new(state), init_requests)
     }
 
-    /// This node, as others are told of it.
+    /// Returns this node's descriptor as advertised to other nodes.
     pub fn peer(&self) -> Peer {
         Peer {
-            node: self.stage().me().map_or(0, |me| me.node),
+            node: self.stage().identity().map_or(0, |identity| identity.node),
             rpc_address: self.rpc_address.clone(),
             sql_address: self.sql_address.clone(),
-            is_leaving: self.is_leaving(),
+            is_leaving: self.is_decommissioning(),
             locality: self.locality.clone(),
         }
     }
 
-    /// How far the node has come.
-    pub fn stage(&self) -> Stage {
+    pub fn stage(&self) -> NodeStage {
         *self.stage.borrow()
     }
 
-    /// Waits until the node has come as far as `wanted` says; then how far that is.
-    pub async fn reached(&self, wanted: impl FnMut(&Stage) -> bool) -> Stage {
+    /// Waits until the stage satisfies the predicate, and returns that stage.
+    pub async fn wait_for_stage(&self, predicate: impl FnMut(&NodeStage) -> bool) -> NodeStage {
         let mut stage = self.stage.subscribe();
-        *stage.wait_for(wanted).await.expect("the sender lives as long as `self`")
+        *stage.wait_for(predicate).await.expect("the sender lives as long as `self`")
     }
 
-    fn enter(&self, stage: Stage) {
+    fn set_stage(&self, stage: NodeStage) {
         self.stage.send_replace(stage);
     }
 
-    /// The node belongs to a cluster, as `me`. Its peers, as far as its file knows them, are dialed.
-    pub fn becomes_member(&self, me: Me, transport: Arc<TcpTransport>) {
-        transport.identify(me);
+    /// Records the node's identity and connects to the peers listed in its `NODE` file.
+    pub fn become_member(&self, identity: NodeIdentity, transport: Arc<TcpTransport>) {
+        transport.set_identity(identity);
         let _ = self.transport.set(transport);
-        self.enter(Stage::Member(me));
-        self.learn(self.file.peers());
+        self.set_stage(NodeStage::Member(identity));
+        self.update_peers(self.file.peers());
     }
 
-    /// The store is open.
-    pub fn opens(&self, opened: Opened) {
-        let _ = self.opened.set(opened);
-        self.tell_contacts();
+    /// Publishes the opened store and transaction layer.
+    pub fn set_storage(&self, storage: NodeStorage) {
+        let _ = self.storage.set(storage);
+        self.update_gateway_contacts();
     }
 
-    /// Clients are served, unless the node has left meanwhile.
-    pub fn serves(&self) {
-        if let Stage::Member(me) = self.stage() {
-            self.enter(Stage::Serving(me));
+    /// Enters the serving stage, unless the node has been decommissioned in the meantime.
+    pub fn mark_serving(&self) {
+        if let NodeStage::Member(identity) = self.stage() {
+            self.set_stage(NodeStage::Serving(identity));
         }
     }
 
-    /// The node has nothing to do with the cluster any more.
-    fn leaves(&self) {
-        if let Some(me) = self.stage().me() {
-            self.enter(Stage::Left(me));
+    fn mark_decommissioned(&self) {
+        if let Some(identity) = self.stage().identity() {
+            self.set_stage(NodeStage::Decommissioned(identity));
         }
     }
 
-    /// What there is of the database, once the store is open.
-    pub fn opened(&self) -> Option<&Opened> {
-        self.opened.get()
+    /// Returns `None` until the store is open.
+    pub fn storage(&self) -> Option<&NodeStorage> {
+        self.storage.get()
     }
 
-    /// The transport, once the node belongs to a cluster.
+    /// Returns `None` until the node is a member of a cluster.
     pub fn transport(&self) -> Option<&Arc<TcpTransport>> {
         self.transport.get()
     }
 
-    /// The other nodes, as far as they are known here.
+    /// Returns the other nodes known to this node.
     pub fn peers(&self) -> Vec<Peer> {
         self.peers.lock().clone()
     }
 
-    /// Whether the node is to leave the cluster, as far as is known here.
-    pub fn is_leaving(&self) -> bool {
-        self.is_leaving.load(Ordering::Relaxed)
+    /// Returns true if this node has learned that it is being decommissioned.
+    pub fn is_decommissioning(&self) -> bool {
+        self.is_decommissioning.load(Ordering::Relaxed)
     }
 
-    /// Takes up what the registry says of the nodes, or the file. Where a node is now is better known to a stream that
-    /// came from there: an address is dialed when it is new.
-    pub fn learn(&self, nodes: Vec<Peer>) {
-        let (Some(me), Some(transport)) = (self.stage().me(), self.transport()) else { return };
-        let (mine, nodes): (Vec<Peer>, Vec<Peer>) = nodes.into_iter().partition(|peer| peer.node == me.node);
-        self.is_leaving.store(mine.iter().any(|peer| peer.is_leaving), Ordering::Relaxed);
+    /// Replaces the peer list with one read from the registry or the `NODE` file.
+    ///
+    /// Only new or changed entries are dialed. For the others, an incoming stream from the peer is
+    /// a more recent source of its address.
+    pub fn update_peers(&self, nodes: Vec<Peer>) {
+        let (Some(identity), Some(transport)) = (self.stage().identity(), self.transport()) else { return };
+        let (mine, nodes): (Vec<Peer>, Vec<Peer>) =
+            nodes.into_iter().partition(|peer| peer.node == identity.node);
+        self.is_decommissioning.store(mine.iter().any(|peer| peer.is_leaving), Ordering::Relaxed);
         let before = std::mem::replace(&mut *self.peers.lock(), nodes.clone());
         if before == nodes {
             return;
@@ -247,19 +258,20 @@ impl Place {
             transport.connect(peer.node, &peer.rpc_address);
         }
         self.file.set_peers(nodes);
-        self.tell_contacts();
+        self.update_gateway_contacts();
     }
 
-    /// The gateway may ask any other node for the lease, also one that is not known from the registry yet.
-    pub fn tell_contacts(&self) {
-        let (Some(opened), Some(transport)) = (self.opened(), self.transport()) else { return };
+    /// Gives the gateway the nodes that it may ask for a lease. This includes connected nodes that
+    /// have not been read from the registry yet.
+    pub fn update_gateway_contacts(&self) {
+        let (Some(storage), Some(transport)) = (self.storage(), self.transport()) else { return };
         let mut nodes: BTreeSet<NodeId> = self.peers.lock().iter().map(|peer| peer.node).collect();
         nodes.extend(transport.peers().into_iter().map(|(node, ..)| node));
-        opened.db.set_contacts(nodes.into_iter().collect());
+        storage.db.set_peers(nodes.into_iter().collect());
     }
 }
 
-/// A cluster's identity, for people.
-pub fn cluster_name(cluster: [u8; 16]) -> String {
+/// Formats a cluster id as hexadecimal.
+pub fn format_cluster_id(cluster: [u8; 16]) -> String {
     format!("{:032x}", u128::from_be_bytes(cluster))
 }

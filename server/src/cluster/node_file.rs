@@ -1,41 +1,40 @@
-//! The file `NODE` in a store's directory: what a node knows of its place in the cluster before, and
-//! beside, its log.
+//! The `NODE` file in a store's directory. It records the node's token, cluster identity and peers
+//! independently of the Raft log, and exists before the log does.
 //!
-//! It is replaced as a whole and is durable before what it says is told to anyone, but for the peers, which are a
-//! convenience: with them a node finds the others after a restart.
+//! The file is replaced atomically. The token and the identity are durable before they are revealed
+//! to any other node. The peer list is only a hint that lets the node find the others after a
+//! restart.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use cairn_kv::seam::NodeId;
+use cairn_kv::env::NodeId;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::cluster_name;
+use super::format_cluster_id;
 use super::message::Peer;
-use crate::error::{Error, Result, reason};
-use crate::transport::Me;
+use crate::error::{Error, Result, describe_io_error};
+use crate::transport::NodeIdentity;
 
-/// Newest format of the file.
+/// Newest supported format version.
 const FORMAT: u32 = 1;
 
-/// The file of an open directory.
 pub struct NodeFile {
     path: PathBuf,
-    contents: Mutex<Contents>,
+    contents: Mutex<NodeFileContents>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Contents {
+struct NodeFileContents {
     format: u32,
-    /// What the directory is known by; random, hexadecimal.
+    /// Random token that identifies the directory, in hexadecimal.
     token: String,
-    /// Its cluster, hexadecimal.
+    /// Cluster id, in hexadecimal.
     cluster: Option<String>,
-    /// Its number there.
     node: Option<NodeId>,
-    /// Whether there has been a store under that number.
+    /// True once a store has been created under this node id.
     #[serde(default)]
     founded: bool,
     #[serde(default)]
@@ -43,12 +42,12 @@ struct Contents {
 }
 
 impl NodeFile {
-    /// Reads the file of a store's directory. Where there is none, it is made when there is something to say.
+    /// Reads the file in a store's directory. If it is missing, it is created by the first write.
     pub fn open(directory: &Path) -> Result<NodeFile> {
         let path = directory.join("NODE");
         let contents = match fs::read_to_string(&path) {
             Ok(text) => parse(&text, &path)?,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Contents {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => NodeFileContents {
                 format: FORMAT,
                 token: format!("{:032x}", rand::random::<u128>()),
                 cluster: None,
@@ -57,63 +56,69 @@ impl NodeFile {
                 peers: Vec::new(),
             },
             Err(error) => {
-                return Err(Error::new(format!("cannot read {}: {}", path.display(), reason(&error))));
+                return Err(Error::new(format!(
+                    "cannot read {}: {}",
+                    path.display(),
+                    describe_io_error(&error)
+                )));
             }
         };
         Ok(NodeFile { path, contents: Mutex::new(contents) })
     }
 
-    /// What the directory is known by.
+    /// Returns the random token that identifies the directory.
     pub fn token(&self) -> [u8; 16] {
         parse_id(&self.contents.lock().token).expect("checked when it was read")
     }
 
-    /// Who the node is, if that was settled.
-    pub fn me(&self) -> Option<Me> {
+    /// Returns the cluster and node ids, or `None` if they are not assigned yet.
+    pub fn identity(&self) -> Option<NodeIdentity> {
         let contents = self.contents.lock();
         let cluster =
             contents.cluster.as_deref().map(|text| parse_id(text).expect("checked when it was read"));
-        Some(Me { cluster: cluster?, node: contents.node? })
+        Some(NodeIdentity { cluster: cluster?, node: contents.node? })
     }
 
-    /// Whether there has been a store under its number.
-    pub fn is_founded(&self) -> bool {
+    /// Returns true if a store has been created under this node id.
+    pub fn has_created_store(&self) -> bool {
         self.contents.lock().founded
     }
 
-    /// The other nodes, as far as they were known.
+    /// Returns the last saved peer list.
     pub fn peers(&self) -> Vec<Peer> {
         self.contents.lock().peers.clone()
     }
 
-    /// Makes the token durable: from now on it may be told.
-    pub fn keep_token(&self) -> Result<()> {
+    /// Makes the token durable. Must be called before the token is sent to another node.
+    pub fn persist_token(&self) -> Result<()> {
         self.write(&self.contents.lock())
     }
 
-    /// The node's number is settled.
-    pub fn admit(&self, me: Me) -> Result<()> {
-        self.change(|contents| {
-            (contents.cluster, contents.node) = (Some(cluster_name(me.cluster)), Some(me.node));
+    /// Durably records the assigned cluster and node ids.
+    pub fn set_identity(&self, identity: NodeIdentity) -> Result<()> {
+        self.update(|contents| {
+            (contents.cluster, contents.node) =
+                (Some(format_cluster_id(identity.cluster)), Some(identity.node));
         })
     }
 
-    /// There is a store under its number.
-    pub fn found(&self, me: Me) -> Result<()> {
-        self.change(|contents| {
-            (contents.cluster, contents.node) = (Some(cluster_name(me.cluster)), Some(me.node));
+    /// Durably records that a store exists under this identity.
+    pub fn mark_store_created(&self, identity: NodeIdentity) -> Result<()> {
+        self.update(|contents| {
+            (contents.cluster, contents.node) =
+                (Some(format_cluster_id(identity.cluster)), Some(identity.node));
             contents.founded = true;
         })
     }
 
-    /// Remembers the other nodes. That this fails does no harm: the others dial this one.
+    /// Saves the peer list. A failure is harmless, because the other nodes also dial this one.
     pub fn set_peers(&self, peers: Vec<Peer>) {
-        if let Err(error) = self.change(|contents| contents.peers = peers) {
-            tracing::warn!(%error, "the other nodes' addresses are not kept");
+        if let Err(error) = self.update(|contents| contents.peers = peers) {
+            tracing::warn!(%error, "failed to save peer addresses");
         }
     }
 
-    fn change(&self, change: impl FnOnce(&mut Contents)) -> Result<()> {
+    fn update(&self, change: impl FnOnce(&mut NodeFileContents)) -> Result<()> {
         let mut contents = self.contents.lock();
         let mut changed = contents.clone();
         change(&mut changed);
@@ -124,24 +129,25 @@ impl NodeFile {
         Ok(())
     }
 
-    fn write(&self, contents: &Contents) -> Result<()> {
-        let written = || -> io::Result<()> {
+    fn write(&self, contents: &NodeFileContents) -> Result<()> {
+        let write_atomically = || -> io::Result<()> {
             let text = toml::to_string(contents).map_err(io::Error::other)?;
             let new = self.path.with_extension("new");
             let mut file = File::create(&new)?;
             file.write_all(text.as_bytes())?;
             file.sync_all()?;
             fs::rename(&new, &self.path)?;
-            File::open(self.path.parent().expect("it lies in a directory"))?.sync_all()
+            File::open(self.path.parent().expect("the file has a parent directory"))?.sync_all()
         };
-        written()
-            .map_err(|error| Error::new(format!("cannot write {}: {}", self.path.display(), reason(&error))))
+        write_atomically().map_err(|error| {
+            Error::new(format!("cannot write {}: {}", self.path.display(), describe_io_error(&error)))
+        })
     }
 }
 
-fn parse(text: &str, path: &Path) -> Result<Contents> {
+fn parse(text: &str, path: &Path) -> Result<NodeFileContents> {
     let damaged = || Error::new(format!("the file {} is damaged", path.display()));
-    let contents: Contents = toml::from_str(text).map_err(|_| damaged())?;
+    let contents: NodeFileContents = toml::from_str(text).map_err(|_| damaged())?;
     if contents.format > FORMAT {
         return Err(Error::new(format!(
             "the file {} has format {}, and this cairn knows formats up to {FORMAT}: use a newer cairn",
@@ -168,32 +174,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_it_says_is_found_again() {
+    fn contents_survive_reopening() {
         let root = tempfile::tempdir().unwrap();
         let file = NodeFile::open(root.path()).unwrap();
-        assert!(!root.path().join("NODE").exists(), "nothing to say yet");
-        assert_eq!(file.me(), None);
-        file.keep_token().unwrap();
+        assert!(!root.path().join("NODE").exists(), "the file is created lazily");
+        assert_eq!(file.identity(), None);
+        file.persist_token().unwrap();
         let token = file.token();
         let file = NodeFile::open(root.path()).unwrap();
         assert_eq!(file.token(), token);
-        let me = Me { cluster: [7; 16], node: 3 };
-        file.admit(me).unwrap();
+        let identity = NodeIdentity { cluster: [7; 16], node: 3 };
+        file.set_identity(identity).unwrap();
         let peer = Peer { node: 1, rpc_address: "a:1".into(), sql_address: "a:2".into(), ..Peer::default() };
         file.set_peers(vec![peer.clone()]);
         let file = NodeFile::open(root.path()).unwrap();
-        assert_eq!((file.me(), file.is_founded()), (Some(me), false));
-        file.found(me).unwrap();
+        assert_eq!((file.identity(), file.has_created_store()), (Some(identity), false));
+        file.mark_store_created(identity).unwrap();
         let file = NodeFile::open(root.path()).unwrap();
-        assert_eq!((file.token(), file.me(), file.is_founded()), (token, Some(me), true));
+        assert_eq!((file.token(), file.identity(), file.has_created_store()), (token, Some(identity), true));
         assert_eq!(file.peers(), [peer]);
     }
 
     #[test]
-    fn damage_and_newer_formats_are_refused() {
+    fn rejects_corrupt_and_newer_files() {
         let root = tempfile::tempdir().unwrap();
         let token = "0".repeat(32);
-        for (text, says) in [
+        for (text, expected) in [
             ("form".to_owned(), "is damaged"),
             ("format = 1\ntoken = \"xyz\"\n".to_owned(), "is damaged"),
             (format!("format = 1\ntoken = \"{token}\"\nnode = 1\n"), "is damaged"),
@@ -201,7 +207,7 @@ mod tests {
         ] {
             fs::write(root.path().join("NODE"), &text).unwrap();
             let error = NodeFile::open(root.path()).map(|_| ()).unwrap_err().to_string();
-            assert!(error.contains(says), "{text}: {error}");
+            assert!(error.contains(expected), "{text}: {error}");
         }
     }
 }

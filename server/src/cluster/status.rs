@@ -1,4 +1,5 @@
-//! How nodes are, for `cairn node status`.
+//! Collects the status of one node or of the whole cluster, derives facts from it for draining and
+//! decommissioning, and formats the table of `cairn node status`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,95 +10,99 @@ use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::message::{NodeStatus, Peer, ReplicaStatus};
-use super::replication::led;
-use super::{Place, Stage, admin, registry};
-use crate::connection::registry::Phase;
+use super::reconciler::leased_shards;
+use super::{NodeStage, NodeState, admin, registry};
+use crate::connection::registry::ShutdownPhase;
 
-/// A node that does not answer within this time is not live.
-const PATIENCE: Duration = Duration::from_millis(500);
+/// A node that does not respond within this time is reported as not live.
+const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The part of a replica that votes, for people.
+/// Display name of the voter role.
 pub const VOTER: &str = "voter";
 
-/// The part of one that does not.
+/// Display name of the learner role.
 pub const LEARNER: &str = "learner";
 
-/// The part of one that votes already, and will when the change of voters under way is done.
+/// A replica that votes only in the new configuration of a joint change.
 const INCOMING: &str = "voter (incoming)";
 
-/// The part of one that votes until then.
+/// A replica that votes only in the old configuration of a joint change.
 const OUTGOING: &str = "voter (outgoing)";
 
-/// How this node is.
-pub async fn of_this(place: &Place) -> NodeStatus {
-    let stage = place.stage();
-    let me = stage.me();
-    let store = place.opened().map(|opened| &opened.store);
-    let captains = store.map(|store| led(store)).unwrap_or_default();
+/// Returns the status of this node.
+pub async fn local_status(node_state: &NodeState) -> NodeStatus {
+    let stage = node_state.stage();
+    let identity = stage.identity();
+    let store = node_state.storage().map(|storage| &storage.store);
+    let lease_ranges = store.map(|store| leased_shards(store)).unwrap_or_default();
     let mut replicas = Vec::new();
     if let Some(store) = store {
-        for &captain in &captains {
-            // For a moment others may lead some of the crew.
-            let progress = match store.progress_of_crew(captain).await {
+        for &shard_id in &lease_ranges {
+            // Other nodes may briefly lead some of the shard's ranges. Report the lease range alone
+            // then.
+            let progress = match store.shard_progress(shard_id).await {
                 Some(progress) => Some(progress),
-                None => store.progress(captain).await,
+                None => store.progress(shard_id).await,
             };
-            replicas.append(&mut replicas_of(captain, &progress.unwrap_or_default()));
+            replicas.append(&mut replicas_of(shard_id, &progress.unwrap_or_default()));
         }
     }
-    // Keys of which nothing was heard are some crew's, whose nodes may all be down. Who has no lease may just have come.
-    let crews = store.map_or(0, |store| {
-        let known = store.known();
-        let misses_one = !captains.is_empty() && known.iter().any(|range| range.generation == 0);
-        known.captains().len() as u64 + u64::from(misses_one)
+    // Keys without a known descriptor belong to some shard, whose nodes may all be down, so count
+    // one more. Not on a node without leases, which may have just joined.
+    let shard_count = store.map_or(0, |store| {
+        let known = store.cached_ranges();
+        let has_unknown_shard = !lease_ranges.is_empty() && known.iter().any(|range| range.generation == 0);
+        known.lease_ranges().len() as u64 + u64::from(has_unknown_shard)
     });
     let loads = {
-        let loads = place.loads.lock();
-        captains.iter().map(|captain| loads.get(captain).copied().unwrap_or(0)).collect()
+        let loads = node_state.loads.lock();
+        lease_ranges.iter().map(|shard_id| loads.get(shard_id).copied().unwrap_or(0)).collect()
     };
-    let mut weights = place.weights.lock().clone();
-    weights.retain(|weight| captains.contains(&weight.captain));
+    let mut weights = node_state.weights.lock().clone();
+    weights.retain(|weight| lease_ranges.contains(&weight.shard_id));
     NodeStatus {
-        peer: place.peer(),
+        peer: node_state.peer(),
         is_live: true,
-        token: place.file.token().to_vec().into(),
-        cluster: me.map(|me| me.cluster.to_vec().into()).unwrap_or_default(),
-        // Until its store is open only its file says that it has a cluster.
-        is_founding: stage == Stage::Founding || (me.is_none() && place.file.me().is_some()),
-        is_serving: matches!(stage, Stage::Serving(_)),
-        has_lease: !captains.is_empty(),
+        token: node_state.file.token().to_vec().into(),
+        cluster: identity.map(|identity| identity.cluster.to_vec().into()).unwrap_or_default(),
+        // Until the store is open, only the `NODE` file shows that the node belongs to a cluster.
+        is_bootstrapping: stage == NodeStage::Bootstrapping
+            || (identity.is_none() && node_state.file.identity().is_some()),
+        is_serving: matches!(stage, NodeStage::Serving(_)),
+        has_lease: !lease_ranges.is_empty(),
         replicas,
-        uptime_seconds: place.started.elapsed().as_secs(),
+        uptime_seconds: node_state.started.elapsed().as_secs(),
         version: crate::VERSION.to_owned(),
-        is_draining: place.clients.phase() != Phase::Serving,
-        sessions: place.clients.count() as u64,
-        captains,
+        is_draining: node_state.sessions.phase() != ShutdownPhase::Serving,
+        sessions: node_state.sessions.count() as u64,
+        leased_shards: lease_ranges,
         loads,
-        crews,
+        shard_count,
         weights,
     }
 }
 
-/// How all nodes are: this one, and what the others answer.
-pub async fn of_all(place: &Place) -> Vec<NodeStatus> {
-    let mut this = of_this(place).await;
-    let mut peers: BTreeMap<u64, Peer> = place.peers().into_iter().map(|peer| (peer.node, peer)).collect();
-    // The newest there is, where the range can be read.
-    if let Some(opened) = place.opened()
-        && let Ok(Ok(members)) = timeout(PATIENCE, registry::members(&opened.db)).await
+/// Returns the status of all nodes, by querying the others.
+pub async fn collect_statuses(node_state: &NodeState) -> Vec<NodeStatus> {
+    let mut this = local_status(node_state).await;
+    let mut peers: BTreeMap<u64, Peer> =
+        node_state.peers().into_iter().map(|peer| (peer.node, peer)).collect();
+    // Prefer the registry, which is more recent, if its range is available.
+    if let Some(storage) = node_state.storage()
+        && let Ok(Ok(members)) = timeout(STATUS_TIMEOUT, registry::members(&storage.db)).await
     {
         peers.extend(members.into_iter().map(|member| (member.peer.node, member.peer)));
     }
-    // Where they are now is best known to the streams.
-    for (node, address, _) in place.transport().map(|transport| transport.peers()).unwrap_or_default() {
+    // The transport has the most recent addresses.
+    for (node, address, _) in node_state.transport().map(|transport| transport.peers()).unwrap_or_default() {
         peers.entry(node).or_insert_with(|| Peer { node, ..Peer::default() }).rpc_address = address;
     }
     if let Some(known) = peers.remove(&this.peer.node) {
         this.peer.is_leaving = known.is_leaving;
     }
-    // No async closure: of one here, rustc 1.95 fails when it compiles incrementally.
+    // Not an async closure: rustc 1.95 fails on one here during incremental compilation.
     let others = peers.into_values().map(|peer| async move {
-        match timeout(PATIENCE, admin::status_of(&place.links, &peer.rpc_address)).await {
+        match timeout(STATUS_TIMEOUT, admin::node_status(&node_state.links, &peer.rpc_address)).await {
             Ok(Ok(mut status)) if status.peer.node == peer.node => {
                 status.peer.is_leaving = peer.is_leaving;
                 status
@@ -111,51 +116,57 @@ pub async fn of_all(place: &Place) -> Vec<NodeStatus> {
     nodes
 }
 
-/// How many voters a range has at most when no change of them is under way any more, where a leaseholder has answered.
-pub fn voters(nodes: &[NodeStatus]) -> Option<usize> {
-    let of_crews = nodes.iter().flat_map(|node| node.replicas.chunk_by(|a, b| a.captain == b.captain));
+/// Returns the largest number of voters that any shard will have once pending changes complete.
+/// Returns `None` if no leaseholder responded.
+pub fn max_voter_count(nodes: &[NodeStatus]) -> Option<usize> {
+    let by_shard = nodes.iter().flat_map(|node| node.replicas.chunk_by(|a, b| a.shard_id == b.shard_id));
     let will_vote = |replica: &&ReplicaStatus| [VOTER, INCOMING].contains(&&*replica.role);
-    of_crews.map(|replicas| replicas.iter().filter(will_vote).count()).max()
+    by_shard.map(|replicas| replicas.iter().filter(will_vote).count()).max()
 }
 
-/// A voter for want of which some crew would have no quorum if `node` were stopped. One that is drained may be stopped at any time.
-pub fn missed_without(node: u64, nodes: &[NodeStatus]) -> Option<u64> {
-    let stays = |voter: u64| nodes.iter().any(|of| of.peer.node == voter && of.is_live && !of.is_draining);
-    for replicas in nodes.iter().flat_map(|of| of.replicas.chunk_by(|a, b| a.captain == b.captain)) {
-        // While voters change there are two quorums.
+/// If stopping `node` would leave a shard without a quorum, returns one of that shard's unavailable
+/// voters. A drained node counts as unavailable, because it may be stopped at any time.
+pub fn find_drain_blocker(node: u64, nodes: &[NodeStatus]) -> Option<u64> {
+    let is_available = |voter: u64| {
+        nodes.iter().any(|entry| entry.peer.node == voter && entry.is_live && !entry.is_draining)
+    };
+    for replicas in nodes.iter().flat_map(|entry| entry.replicas.chunk_by(|a, b| a.shard_id == b.shard_id)) {
+        // A joint configuration has two quorums.
         for changing in [INCOMING, OUTGOING] {
             let voting = replicas.iter().filter(|replica| replica.role == VOTER || replica.role == changing);
             let voters: Vec<u64> = voting.map(|replica| replica.node).collect();
-            let missed: Vec<u64> =
-                voters.iter().copied().filter(|voter| *voter != node && !stays(*voter)).collect();
-            if voters.contains(&node) && !missed.is_empty() && 2 * (missed.len() + 1) >= voters.len() {
-                return Some(missed[0]);
+            let unavailable: Vec<u64> =
+                voters.iter().copied().filter(|voter| *voter != node && !is_available(*voter)).collect();
+            if voters.contains(&node)
+                && !unavailable.is_empty()
+                && 2 * (unavailable.len() + 1) >= voters.len()
+            {
+                return Some(unavailable[0]);
             }
         }
     }
     None
 }
 
-/// Whether all leaseholders have said where their replicas are.
-pub fn are_all_told(nodes: &[NodeStatus]) -> bool {
-    let told = crews_told(nodes);
-    told > 0 && nodes.iter().all(|node| node.crews <= told as u64)
+/// Returns true if the leaseholder of every shard has reported its replicas.
+pub fn all_shards_reported(nodes: &[NodeStatus]) -> bool {
+    let reported = count_reported_shards(nodes);
+    reported > 0 && nodes.iter().all(|node| node.shard_count <= reported as u64)
 }
 
-/// Of how many crews that is said.
-fn crews_told(nodes: &[NodeStatus]) -> usize {
+fn count_reported_shards(nodes: &[NodeStatus]) -> usize {
     let replicas = nodes.iter().flat_map(|node| &node.replicas);
-    replicas.map(|replica| replica.captain).collect::<BTreeSet<_>>().len()
+    replicas.map(|replica| replica.shard_id).collect::<BTreeSet<_>>().len()
 }
 
-/// The replicas that a node has, one for each crew, as their leaseholders say.
+/// Returns a node's replicas, one per shard, as reported by their leaseholders.
 pub fn replicas_on(node: u64, nodes: &[NodeStatus]) -> Vec<&ReplicaStatus> {
     nodes.iter().flat_map(|status| &status.replicas).filter(|replica| replica.node == node).collect()
 }
 
-/// What becomes of a node, in a word.
+/// Returns the value of the `membership` column.
 fn membership(node: &NodeStatus, nodes: &[NodeStatus]) -> &'static str {
-    let has_left = are_all_told(nodes) && replicas_on(node.peer.node, nodes).is_empty();
+    let has_left = all_shards_reported(nodes) && replicas_on(node.peer.node, nodes).is_empty();
     match (node.peer.is_leaving, node.is_draining) {
         (true, _) if has_left => "decommissioned",
         (true, _) => "decommissioning",
@@ -165,7 +176,7 @@ fn membership(node: &NodeStatus, nodes: &[NodeStatus]) -> &'static str {
     }
 }
 
-fn replicas_of(captain: RangeId, progress: &[ReplicaProgress]) -> Vec<ReplicaStatus> {
+fn replicas_of(shard_id: RangeId, progress: &[ReplicaProgress]) -> Vec<ReplicaStatus> {
     let last = progress.iter().map(|replica| replica.matched).max().unwrap_or(0);
     let status = |replica: &ReplicaProgress| ReplicaStatus {
         node: replica.store,
@@ -177,34 +188,35 @@ fn replicas_of(captain: RangeId, progress: &[ReplicaProgress]) -> Vec<ReplicaSta
         }
         .to_owned(),
         matched: replica.matched,
-        behind: last - replica.matched,
+        lag: last - replica.matched,
         needs_snapshot: replica.needs_snapshot,
-        captain,
+        shard_id,
     };
     progress.iter().map(status).collect()
 }
 
-/// The part of a node's replicas and how far they are behind together, of so many `crews`.
-fn summary(replicas: &[&ReplicaStatus], crews: usize) -> [String; 2] {
-    let Some(foremost) = replicas.iter().max_by_key(|replica| replica.role != LEARNER) else {
+/// Returns the role and the total lag of a node's replicas. `shards` is the number of shards in the
+/// cluster.
+fn summarize_replicas(replicas: &[&ReplicaStatus], shards: usize) -> [String; 2] {
+    let Some(highest_role) = replicas.iter().max_by_key(|replica| replica.role != LEARNER) else {
         return ["-".to_owned(), "-".to_owned()];
     };
-    let role = match replicas.iter().filter(|replica| replica.role == foremost.role).count() {
-        alike if alike < crews => format!("{} in {alike} of {crews}", foremost.role),
-        _ => foremost.role.clone(),
+    let role = match replicas.iter().filter(|replica| replica.role == highest_role.role).count() {
+        count if count < shards => format!("{} in {count} of {shards}", highest_role.role),
+        _ => highest_role.role.clone(),
     };
     if replicas.iter().any(|replica| replica.needs_snapshot) {
         return [role, "snapshot".to_owned()];
     }
-    [role, replicas.iter().map(|replica| replica.behind).sum::<u64>().to_string()]
+    [role, replicas.iter().map(|replica| replica.lag).sum::<u64>().to_string()]
 }
 
-/// A table for people.
-pub fn table(nodes: &[NodeStatus]) -> String {
-    let yes = |is: bool| if is { "yes" } else { "no" }.to_owned();
-    // Where ranges are led apart there are several.
-    let are_many = nodes.iter().any(|node| node.crews > 1);
-    let heads = [
+/// Formats the output of `cairn node status`.
+pub fn format_table(nodes: &[NodeStatus]) -> String {
+    let yes_no = |value: bool| if value { "yes" } else { "no" }.to_owned();
+    // With several shards, the lease column shows a count instead of yes or no.
+    let is_multi_shard = nodes.iter().any(|node| node.shard_count > 1);
+    let headers = [
         "node",
         "address",
         "sql address",
@@ -217,15 +229,16 @@ pub fn table(nodes: &[NodeStatus]) -> String {
         "version",
         "locality",
     ];
-    // The last one only where somebody has any.
-    let columns = heads.len() - usize::from(nodes.iter().all(|node| node.peer.locality.is_empty()));
-    let mut rows = vec![heads.map(str::to_owned)];
+    // Show the locality column only if some node has a locality.
+    let columns = headers.len() - usize::from(nodes.iter().all(|node| node.peer.locality.is_empty()));
+    let mut rows = vec![headers.map(str::to_owned)];
     for node in nodes {
-        let [role, behind] = summary(&replicas_on(node.peer.node, nodes), crews_told(nodes));
+        let [role, lag] =
+            summarize_replicas(&replicas_on(node.peer.node, nodes), count_reported_shards(nodes));
         let state = match (node.is_live, node.is_serving) {
             (true, false) if node.peer.node == 0 => "waiting".to_owned(),
             (true, false) => "starting".to_owned(),
-            (live, _) => yes(live),
+            (live, _) => yes_no(live),
         };
         rows.push([
             if node.peer.node == 0 { "-".to_owned() } else { node.peer.node.to_string() },
@@ -233,11 +246,12 @@ pub fn table(nodes: &[NodeStatus]) -> String {
             node.peer.sql_address.clone(),
             state,
             membership(node, nodes).to_owned(),
-            if are_many { node.captains.len().to_string() } else { yes(node.has_lease) },
+            if is_multi_shard { node.leased_shards.len().to_string() } else { yes_no(node.has_lease) },
             role,
-            // Of a dead one, 0 would look like health, and `snapshot` like one under way.
-            if node.is_live { behind } else { "-".to_owned() },
-            if node.is_live { uptime(node.uptime_seconds) } else { "-".to_owned() },
+            // For a dead node, 0 would suggest that it is healthy, and `snapshot` that one is being
+            // sent.
+            if node.is_live { lag } else { "-".to_owned() },
+            if node.is_live { format_uptime(node.uptime_seconds) } else { "-".to_owned() },
             if node.is_live { node.version.clone() } else { "-".to_owned() },
             node.peer.locality.clone(),
         ]);
@@ -253,7 +267,7 @@ pub fn table(nodes: &[NodeStatus]) -> String {
     text
 }
 
-fn uptime(seconds: u64) -> String {
+fn format_uptime(seconds: u64) -> String {
     let (days, hours, minutes) = (seconds / 86_400, seconds / 3_600 % 24, seconds / 60 % 60);
     match (days, hours, minutes) {
         (0, 0, 0) => format!("{seconds}s"),
@@ -269,39 +283,46 @@ mod tests {
 
     use super::*;
     use crate::cluster::node_file::NodeFile;
-    use crate::connection::registry::Registry;
+    use crate::connection::registry::SessionRegistry;
+    use crate::env::SystemRng;
     use crate::node::NodeConfig;
-    use crate::seams::SystemRng;
-    use crate::transport::{Links, Me};
+    use crate::transport::{NodeConnector, NodeIdentity};
 
     #[tokio::test]
-    async fn a_member_that_is_started_again_does_not_pass_for_a_node_that_waits() {
+    async fn restarted_member_is_not_reported_as_waiting() {
         let root = tempfile::tempdir().unwrap();
         let started = || {
             let file = NodeFile::open(root.path()).unwrap();
-            let clients = Registry::new(1, Arc::new(SystemRng));
+            let clients = SessionRegistry::new(1, Arc::new(SystemRng));
             let config = NodeConfig { join: vec!["b:1".into()], ..NodeConfig::default() };
-            Place::new(file, "a:1".into(), "a:2".into(), Links::default(), clients, &config).0
+            NodeState::new(file, "a:1".into(), "a:2".into(), NodeConnector::default(), clients, &config).0
         };
-        let waits = |status: NodeStatus| status.cluster.is_empty() && !status.is_founding;
-        let place = started();
-        assert!(waits(of_this(&place).await));
-        place.file.found(Me { cluster: [7; 16], node: 1 }).unwrap();
-        let place = started();
-        assert!(!waits(of_this(&place).await), "another node would found a second cluster");
+        let is_waiting = |status: NodeStatus| status.cluster.is_empty() && !status.is_bootstrapping;
+        let node_state = started();
+        assert!(is_waiting(local_status(&node_state).await));
+        node_state.file.mark_store_created(NodeIdentity { cluster: [7; 16], node: 1 }).unwrap();
+        let node_state = started();
+        assert!(
+            !is_waiting(local_status(&node_state).await),
+            "another node would bootstrap a second cluster"
+        );
     }
 
     #[tokio::test]
-    async fn a_new_node_that_joins_nobody_does_not_pass_for_one_that_waits() {
+    async fn new_node_without_join_is_not_reported_as_waiting() {
         let root = tempfile::tempdir().unwrap();
         let file = NodeFile::open(root.path()).unwrap();
-        let (clients, config) = (Registry::new(1, Arc::new(SystemRng)), NodeConfig::default());
-        let (place, _) = Place::new(file, "a:1".into(), "a:2".into(), Links::default(), clients, &config);
-        assert!(of_this(&place).await.is_founding, "another node would found a second cluster");
+        let (clients, config) = (SessionRegistry::new(1, Arc::new(SystemRng)), NodeConfig::default());
+        let (node_state, _) =
+            NodeState::new(file, "a:1".into(), "a:2".into(), NodeConnector::default(), clients, &config);
+        assert!(
+            local_status(&node_state).await.is_bootstrapping,
+            "another node would bootstrap a second cluster"
+        );
     }
 
     #[test]
-    fn the_table_shows_who_is_there() {
+    fn table_shows_liveness_and_membership() {
         let peer = |node, port| Peer {
             node,
             rpc_address: format!("a:{port}"),
@@ -309,10 +330,10 @@ mod tests {
             is_leaving: node > 2,
             locality: String::new(),
         };
-        let replica = |node: u64, role: &str, behind| ReplicaStatus {
+        let replica = |node: u64, role: &str, lag| ReplicaStatus {
             node,
             role: role.to_owned(),
-            behind,
+            lag,
             ..ReplicaStatus::default()
         };
         let leader = NodeStatus {
@@ -333,24 +354,24 @@ node  address  sql address  live  membership      lease  replica  behind  uptime
 2     a:20     a:21         no    active          no     learner  -       -       -
 3     a:30     a:31         no    decommissioned  no     -        -       -       -
 ";
-        assert_eq!(table(&[leader, dead, left]), expected);
+        assert_eq!(format_table(&[leader, dead, left]), expected);
     }
 
     #[test]
-    fn the_table_sums_up_what_several_leaseholders_say() {
-        let replica = |captain, node, role: &str, behind| ReplicaStatus {
-            captain,
+    fn table_aggregates_reports_of_several_leaseholders() {
+        let replica = |shard_id, node, role: &str, lag| ReplicaStatus {
+            shard_id,
             node,
             role: role.to_owned(),
-            behind,
+            lag,
             ..ReplicaStatus::default()
         };
-        let node = |node, captains, replicas| NodeStatus {
+        let node = |node, leased_shards, replicas| NodeStatus {
             peer: Peer { node, is_leaving: node == 3, ..Peer::default() },
             is_live: true,
             is_serving: true,
-            crews: 2,
-            captains,
+            shard_count: 2,
+            leased_shards,
             replicas,
             ..NodeStatus::default()
         };
@@ -363,17 +384,20 @@ node  address  sql address  live  membership       lease  replica            beh
 2                           yes   active           1      voter in 1 of 2    7       0s
 3                           yes   decommissioning  0      learner in 1 of 2  0       0s
 ";
-        assert_eq!(table(&[first.clone(), second, third.clone()]), expected);
-        assert!(table(&[first, third]).contains("decommissioning"), "not all leaseholders have answered");
+        assert_eq!(format_table(&[first.clone(), second, third.clone()]), expected);
+        assert!(
+            format_table(&[first, third]).contains("decommissioning"),
+            "not all leaseholders have answered"
+        );
     }
 
     #[test]
-    fn voters_are_counted_as_they_will_be() {
+    fn voter_count_uses_the_new_configuration() {
         let replica = |role: &str| ReplicaStatus { role: role.to_owned(), ..ReplicaStatus::default() };
         let roles = ["voter", "voter", "voter (incoming)", "voter (outgoing)", "learner"];
         let replicas = roles.map(replica).into();
         let leader = NodeStatus { has_lease: true, replicas, ..NodeStatus::default() };
-        assert_eq!(voters(&[NodeStatus::default(), leader]), Some(3));
-        assert_eq!(voters(&[NodeStatus::default()]), None);
+        assert_eq!(max_voter_count(&[NodeStatus::default(), leader]), Some(3));
+        assert_eq!(max_voter_count(&[NodeStatus::default()]), None);
     }
 }

@@ -1,74 +1,90 @@
-//! How heavy crews are for the nodes that have their replicas ([`super::seats`]): by what is replicated under them, and by their bytes.
+//! Shard weights for the replica allocator ([`super::seats`]). A weight combines a shard's
+//! replication load and its size.
 //!
-//! A vote that moves has all data copied. So the load that counts is that of many minutes, not of seconds as for leases ([`super::balance`]). A
-//! leaseholder measures it, and every node hears of it: whoever has the lease next goes on from there. Else a lease that moves would have votes move.
+//! Moving a replica copies all of its data, so load is averaged over many minutes, rather than over
+//! seconds as for leases ([`super::lease_rebalancer`]). The leaseholder measures the weight and
+//! every node learns it, so the next leaseholder continues from the same average. Otherwise a lease
+//! transfer would trigger replica moves.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cairn_raft::RangeId;
 
-use super::message::Weight;
+use super::message::ShardWeight;
 
-/// A change of load shows by two thirds after so long.
-const MEMORY: Duration = Duration::from_secs(600);
+/// Time constant of the moving average: about two thirds of a load change shows after this time.
+const AVERAGING_WINDOW: Duration = Duration::from_secs(600);
 
-/// So many bytes weigh as much as an entry a second: a crew that is cut for its size half as much as one that is cut for its load.
-const BYTES: u64 = 8 << 20;
+/// Size that weighs as much as one entry per second. A shard at the size threshold for splitting
+/// then weighs half as much as one at the load threshold.
+const BYTES_PER_WEIGHT_UNIT: u64 = 8 << 20;
 
-/// What a leaseholder finds of its crew.
+/// A leaseholder's measurement of one shard.
 #[derive(Clone, Copy, Debug)]
-pub struct Reading {
-    /// Sequence of its lease.
+pub struct ShardSample {
+    /// Sequence number of the lease.
     pub lease: u64,
-    /// Entries so far, in all of its ranges.
+    /// Cumulative number of log entries in all ranges of the shard.
     pub entries: u64,
-    /// What it has in the node's files.
+    /// Size of the shard in this node's files.
     pub bytes: u64,
 }
 
-/// The weights of all crews, as far as a node knows them.
+/// The latest weights of all shards known to this node.
 #[derive(Debug, Default)]
-pub struct Weights {
-    known: BTreeMap<RangeId, Weight>,
-    /// The last ones, of the crews that were led here.
-    readings: BTreeMap<RangeId, Reading>,
-    /// Monotonic time of those.
-    nanos: u64,
+pub struct ShardWeights {
+    by_shard: BTreeMap<RangeId, ShardWeight>,
+    /// The previous sample of each shard that this node led.
+    samples: BTreeMap<RangeId, ShardSample>,
+    /// Monotonic time of those samples.
+    sampled_nanos: u64,
 }
 
-impl Weights {
-    /// At `nanos` of monotonic time the node leads these crews, by captain.
-    pub fn measure(&mut self, nanos: u64, readings: BTreeMap<RangeId, Reading>) {
-        let passed = Duration::from_nanos(nanos.saturating_sub(self.nanos)).as_secs_f64();
-        let memory = MEMORY.as_secs_f64();
-        for (&captain, now) in &readings {
-            let weight = self.known.entry(captain).or_insert(Weight { captain, load: 0.0, bytes: 0 });
-            weight.bytes = now.bytes;
-            // Between two leases ranges may have come, with all entries that they ever had.
-            if let Some(before) = self.readings.get(&captain).filter(|before| before.lease == now.lease) {
-                let entries = now.entries.saturating_sub(before.entries) as f64;
-                weight.load = (weight.load * memory + entries) / (memory + passed);
+impl ShardWeights {
+    /// Updates the weights of the shards that this node leads from samples taken at monotonic time
+    /// `nanos`.
+    pub fn measure(&mut self, nanos: u64, samples: BTreeMap<RangeId, ShardSample>) {
+        let elapsed_secs = Duration::from_nanos(nanos.saturating_sub(self.sampled_nanos)).as_secs_f64();
+        let window_secs = AVERAGING_WINDOW.as_secs_f64();
+        for (&shard_id, current) in &samples {
+            let weight =
+                self.by_shard.entry(shard_id).or_insert(ShardWeight { shard_id, load: 0.0, bytes: 0 });
+            weight.bytes = current.bytes;
+            // Compare only samples from the same lease. Between leases the shard may have gained
+            // ranges, along with their whole entry count.
+            if let Some(previous) =
+                self.samples.get(&shard_id).filter(|previous| previous.lease == current.lease)
+            {
+                let entries = current.entries.saturating_sub(previous.entries) as f64;
+                weight.load = (weight.load * window_secs + entries) / (window_secs + elapsed_secs);
             }
         }
-        (self.readings, self.nanos) = (readings, nanos);
+        (self.samples, self.sampled_nanos) = (samples, nanos);
     }
 
-    /// Other leaseholders have `told` of their crews. There are those of these `captains`, of which some are `led` here.
-    pub fn hear(&mut self, told: impl IntoIterator<Item = Weight>, captains: &[RangeId], led: &[RangeId]) {
-        let others = told.into_iter().filter(|weight| !led.contains(&weight.captain));
-        self.known.extend(others.map(|weight| (weight.captain, weight)));
-        self.known.retain(|captain, _| captains.contains(captain));
+    /// Adopts the weights reported by other leaseholders, except for the shards in `led`. Forgets
+    /// shards that are not in `shard_ids`.
+    pub fn merge_reported(
+        &mut self,
+        reported: impl IntoIterator<Item = ShardWeight>,
+        shard_ids: &[RangeId],
+        led: &[RangeId],
+    ) {
+        let others = reported.into_iter().filter(|weight| !led.contains(&weight.shard_id));
+        self.by_shard.extend(others.map(|weight| (weight.shard_id, weight)));
+        self.by_shard.retain(|shard_id, _| shard_ids.contains(shard_id));
     }
 
-    /// That of a captain's crew, in entries a second.
-    pub fn of(&self, captain: RangeId) -> u64 {
-        self.known.get(&captain).map_or(0, |weight| weight.load as u64 + weight.bytes / BYTES)
+    /// Returns a shard's weight in entries per second, or 0 if it is unknown.
+    pub fn get(&self, shard_id: RangeId) -> u64 {
+        self.by_shard
+            .get(&shard_id)
+            .map_or(0, |weight| weight.load as u64 + weight.bytes / BYTES_PER_WEIGHT_UNIT)
     }
 
-    /// All of them.
-    pub fn all(&self) -> Vec<Weight> {
-        self.known.values().copied().collect()
+    pub fn all(&self) -> Vec<ShardWeight> {
+        self.by_shard.values().copied().collect()
     }
 }
 
@@ -76,27 +92,27 @@ impl Weights {
 mod tests {
     use super::*;
 
-    fn measure(weights: &mut Weights, second: u64, lease: u64, entries: u64) {
-        let reading = Reading { lease, entries, bytes: 50 * BYTES };
-        weights.measure(second * 1_000_000_000, BTreeMap::from([(5, reading)]));
+    fn measure(weights: &mut ShardWeights, second: u64, lease: u64, entries: u64) {
+        let sample = ShardSample { lease, entries, bytes: 50 * BYTES_PER_WEIGHT_UNIT };
+        weights.measure(second * 1_000_000_000, BTreeMap::from([(5, sample)]));
     }
 
     #[test]
-    fn load_weighs_when_it_lasts_and_goes_with_the_lease() {
-        let (mut first, mut next) = (Weights::default(), Weights::default());
+    fn weight_tracks_sustained_load_across_lease_transfers() {
+        let (mut first, mut next) = (ShardWeights::default(), ShardWeights::default());
         for second in 0..3_600 {
             measure(&mut first, second, 1, 1_000 * second);
-            assert!(second > 10 || (50..70).contains(&first.of(5)), "{second}: {first:?}");
+            assert!(second > 10 || (50..70).contains(&first.get(5)), "{second}: {first:?}");
         }
-        assert!((1_040..=1_050).contains(&first.of(5)), "{first:?}");
-        next.hear(first.all(), &[1, 5], &[]);
+        assert!((1_040..=1_050).contains(&first.get(5)), "{first:?}");
+        next.merge_reported(first.all(), &[1, 5], &[]);
         measure(&mut next, 7, 2, 3_600_000);
-        // A range with a long log has joined it.
+        // A range with a long log has joined the shard.
         measure(&mut next, 8, 3, 90_000_000);
-        assert_eq!(next.of(5), first.of(5));
-        next.hear([Weight { captain: 5, load: 0.0, bytes: 0 }], &[1, 5], &[5]);
-        assert_eq!(next.of(5), first.of(5), "who leads knows best");
-        next.hear(first.all(), &[1], &[]);
-        assert_eq!(next.of(5), 0, "it has ended");
+        assert_eq!(next.get(5), first.get(5));
+        next.merge_reported([ShardWeight { shard_id: 5, load: 0.0, bytes: 0 }], &[1, 5], &[5]);
+        assert_eq!(next.get(5), first.get(5), "the leaseholder's own value wins");
+        next.merge_reported(first.all(), &[1], &[]);
+        assert_eq!(next.get(5), 0, "the shard no longer exists");
     }
 }

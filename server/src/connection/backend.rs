@@ -1,5 +1,6 @@
-//! What a connection needs of the SQL layer. One implementation serves clients, `cairn-sql`'s
-//! session; tests of the loop put in one that blocks, fails and panics at will.
+//! The interface between a connection and the SQL layer. In production it is implemented by the
+//! session of `cairn-sql`. Tests of the message loop use a mock that blocks, fails or panics on
+//! demand.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -13,9 +14,7 @@ use cairn_sql::session::{
 use cairn_sql::{Result, SqlError};
 use cairn_txn::CancelToken;
 
-/// Begins sessions.
-pub trait Connect: Send + Sync + 'static {
-    /// The sessions.
+pub trait SessionFactory: Send + Sync + 'static {
     type Session: Backend;
 
     /// See [`SqlNode::credentials`](cairn_sql::session::SqlNode::credentials).
@@ -25,7 +24,7 @@ pub trait Connect: Send + Sync + 'static {
     fn connect(&self, id: u32, client: ClientInfo) -> Result<Self::Session>;
 }
 
-/// A session; see [`Session`] for what the methods do.
+/// A SQL session. The methods are documented on [`Session`].
 #[expect(missing_docs, reason = "the methods are those of `Session`")]
 pub trait Backend: Send + 'static {
     fn reported_settings(&self) -> Vec<(String, String)>;
@@ -37,14 +36,14 @@ pub trait Backend: Send + 'static {
     fn on_notification(&self, _wake: Arc<dyn Fn() + Send + Sync>) {}
     fn notifications(&mut self, _sink: &mut dyn ResultSink) {}
     fn observe_notices(&mut self, _observer: Arc<dyn NoticeObserver>) {}
-    fn will_settle(&mut self) {}
-    fn settle(&mut self) -> impl Future<Output = ()> + Send {
+    fn defer_post_commit(&mut self) {}
+    fn run_post_commit(&mut self) -> impl Future<Output = ()> + Send {
         std::future::ready(())
     }
-    fn heeds_pauses(&self) -> bool {
+    fn needs_idle_callback(&self) -> bool {
         false
     }
-    fn heed_pause(&mut self) -> impl Future<Output = bool> + Send {
+    fn on_idle_in_transaction(&mut self) -> impl Future<Output = bool> + Send {
         std::future::ready(true)
     }
     fn status(&self) -> TransactionStatus;
@@ -103,7 +102,7 @@ impl Backend for Session {
     }
 
     fn notice(&self) -> Option<SqlError> {
-        Session::notice(self)
+        Session::startup_notice(self)
     }
 
     fn cancel_token(&self) -> CancelToken {
@@ -123,23 +122,23 @@ impl Backend for Session {
     }
 
     fn notifications(&mut self, sink: &mut dyn ResultSink) {
-        Session::notifications(self, sink);
+        Session::send_notifications(self, sink);
     }
 
-    fn will_settle(&mut self) {
-        Session::will_settle(self);
+    fn defer_post_commit(&mut self) {
+        Session::defer_post_commit(self);
     }
 
-    async fn settle(&mut self) {
-        Session::settle(self).await;
+    async fn run_post_commit(&mut self) {
+        Session::run_post_commit(self).await;
     }
 
-    fn heeds_pauses(&self) -> bool {
-        Session::heeds_pauses(self)
+    fn needs_idle_callback(&self) -> bool {
+        Session::needs_idle_callback(self)
     }
 
-    async fn heed_pause(&mut self) -> bool {
-        Session::heed_pause(self).await
+    async fn on_idle_in_transaction(&mut self) -> bool {
+        Session::on_idle_in_transaction(self).await
     }
 
     fn status(&self) -> TransactionStatus {

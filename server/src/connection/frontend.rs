@@ -1,21 +1,21 @@
-//! Messages of the client: framing and decoding.
+//! Framing and decoding of frontend (client) messages.
 //!
-//! pgwire's decoders read past the end of a short body (a panic), take the next message's bytes
-//! for their own and replace invalid UTF-8. A server that faces strangers needs a frame cut first
-//! and every read checked, so the messages of a running session are decoded here, borrowing their
-//! text from the frame. Only startup and cancel requests go through pgwire (`startup`).
+//! pgwire's decoders panic on a short body, can consume bytes of the next message, and replace
+//! invalid UTF-8. A server that faces untrusted clients must delimit the frame first and check
+//! every read. The messages of a running session are therefore decoded here, borrowing their text
+//! from the frame. Only startup and cancel requests go through pgwire (see `startup`).
 
 use bytes::Bytes;
 use cairn_sql::copy::Format;
-use cairn_sql::types::encoding::{Encoding, Way};
+use cairn_sql::types::encoding::{ConversionDirection, Encoding};
 use cairn_sql::{SqlError, SqlState};
 use smallvec::SmallVec;
 
-/// Largest message with a statement, parameters or COPY data. A value may have 64 MiB; as hex text
-/// it takes twice that.
+/// Maximum size of a message that carries a statement, parameters or COPY data. A value can have 64
+/// MiB, and twice that as hex text.
 pub const MAX_MESSAGE_BYTES: usize = 130 << 20;
 
-/// Largest message of any other kind.
+/// Maximum size of any other message.
 const MAX_SMALL_MESSAGE_BYTES: usize = 10_000;
 
 /// One message: its type byte and its body, without the length.
@@ -25,39 +25,40 @@ pub struct Frame {
     pub body: Bytes,
 }
 
-/// The type and the body's length of the message that starts `buffer`, or `None` when its header is
-/// incomplete.
-pub fn header(buffer: &[u8]) -> Result<Option<(u8, usize)>, SqlError> {
+/// Returns the type and body length of the message at the start of `buffer`, or `None` if its
+/// header is incomplete.
+pub fn parse_header(buffer: &[u8]) -> Result<Option<(u8, usize)>, SqlError> {
     let Some(&kind) = buffer.first() else { return Ok(None) };
     let large = match kind {
         b'Q' | b'P' | b'B' | b'd' | b'F' => true,
         b'E' | b'D' | b'C' | b'S' | b'H' | b'X' | b'c' | b'f' | b'p' => false,
-        _ => return Err(violation(format!("invalid frontend message type {kind}"))),
+        _ => return Err(protocol_violation(format!("invalid frontend message type {kind}"))),
     };
     let Some(length) = buffer.get(1..5) else { return Ok(None) };
     let length = i32::from_be_bytes(length.try_into().expect("four bytes"));
-    // A large message above our limit is refused without ending the connection (`Reader`), but a
-    // length that PostgreSQL's protocol does not allow means that the stream is out of step.
+    // A large message above our limit is rejected without closing the connection (see `Reader`).
+    // But a length that PostgreSQL's protocol does not allow means that the stream is out of sync.
     let limit = if large { 0x3fff_fffe } else { MAX_SMALL_MESSAGE_BYTES as i32 };
     if !(4..=limit).contains(&length) {
-        return Err(violation("invalid message length"));
+        return Err(protocol_violation("invalid message length"));
     }
     Ok(Some((kind, length as usize - 4)))
 }
 
-/// A protocol violation: the client and we no longer agree on what the bytes mean, so it is FATAL.
-pub fn violation(message: impl Into<std::borrow::Cow<'static, str>>) -> SqlError {
+/// Builds a protocol violation error. It is FATAL, because the client and the server no longer
+/// agree on the meaning of the byte stream.
+pub fn protocol_violation(message: impl Into<std::borrow::Cow<'static, str>>) -> SqlError {
     SqlError::new(SqlState::PROTOCOL_VIOLATION, message)
 }
 
-/// What Describe and Close name.
+/// The kind of object named by a Describe or Close message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Target {
     Statement,
     Portal,
 }
 
-/// A decoded message. It is moved several times, and so has no room of its own for values.
+/// A decoded message. It is moved several times, so parameter values are not stored inline.
 #[derive(Debug)]
 pub enum Message<'a> {
     Query { sql: &'a str },
@@ -76,7 +77,7 @@ pub enum Message<'a> {
     Password,
 }
 
-/// Bind.
+/// Body of a Bind message.
 #[derive(Debug)]
 pub struct Bind<'a> {
     pub portal: &'a str,
@@ -86,7 +87,7 @@ pub struct Bind<'a> {
     pub result_formats: SmallVec<[Format; 8]>,
 }
 
-/// FunctionCall.
+/// Body of a FunctionCall message.
 #[derive(Debug)]
 pub struct Call {
     pub function: u32,
@@ -96,10 +97,10 @@ pub struct Call {
 }
 
 impl Frame {
-    /// Brings the strings with which the body begins into UTF-8. Values and COPY's data are left to the session, which knows what
-    /// they are.
+    /// Converts the leading strings of the body from the client encoding to UTF-8. Parameter values
+    /// and COPY data are left to the session, which knows their formats.
     #[cold]
-    pub fn convert(&mut self, from: Encoding) -> Result<(), SqlError> {
+    pub fn convert_to_utf8(&mut self, from: Encoding) -> Result<(), SqlError> {
         let strings = match self.kind {
             b'P' | b'B' => 2,
             b'Q' | b'D' | b'E' | b'C' | b'f' => 1,
@@ -108,15 +109,16 @@ impl Frame {
         let end = self.body.split_inclusive(|byte| *byte == 0).take(strings).map(<[u8]>::len).sum();
         let (texts, rest) = self.body.split_at(end);
         if !texts.is_ascii() {
-            self.body = [&from.text(texts, Way::In)?[..], rest].concat().into();
+            self.body =
+                [&from.convert_text(texts, ConversionDirection::FromClient)?[..], rest].concat().into();
         }
         Ok(())
     }
 
-    /// Decodes the body. The error is a protocol violation (08P01, FATAL) or something wrong with
-    /// the contents that fails only the statement.
+    /// Decodes the body. An error is either a protocol violation (08P01, FATAL) or invalid content
+    /// that fails only the statement.
     pub fn decode(&self) -> Result<Message<'_>, SqlError> {
-        let mut body = Body { rest: &self.body };
+        let mut body = BodyReader { rest: &self.body };
         let message = match self.kind {
             b'Q' => Message::Query { sql: body.text()? },
             b'P' => {
@@ -132,7 +134,7 @@ impl Frame {
             b'D' => Message::Describe { target: body.target("DESCRIBE")?, name: body.text()? },
             b'E' => {
                 let portal = body.text()?;
-                // PostgreSQL takes a negative limit for none.
+                // PostgreSQL treats a negative limit as no limit.
                 let max_rows = (body.u32()? as i32).max(0) as u32;
                 Message::Execute { portal, max_rows }
             }
@@ -145,26 +147,26 @@ impl Frame {
             b'f' => Message::CopyFail { message: body.text()? },
             b'F' => Message::FunctionCall(body.call(&self.body)?),
             b'p' => return Ok(Message::Password),
-            kind => return Err(violation(format!("invalid frontend message type {kind}"))),
+            kind => return Err(protocol_violation(format!("invalid frontend message type {kind}"))),
         };
         if !body.rest.is_empty() {
-            return Err(violation("invalid message format"));
+            return Err(protocol_violation("invalid message format"));
         }
         Ok(message)
     }
 }
 
-/// What is left of a body.
-struct Body<'a> {
+/// A bounds-checked cursor over a message body.
+struct BodyReader<'a> {
     rest: &'a [u8],
 }
 
-impl<'a> Body<'a> {
+impl<'a> BodyReader<'a> {
     fn take(&mut self, length: usize) -> Result<&'a [u8], SqlError> {
         let (head, tail) = self
             .rest
             .split_at_checked(length)
-            .ok_or_else(|| violation("insufficient data left in message"))?;
+            .ok_or_else(|| protocol_violation("insufficient data left in message"))?;
         self.rest = tail;
         Ok(head)
     }
@@ -177,13 +179,13 @@ impl<'a> Body<'a> {
         Ok(u32::from_be_bytes(self.take(4)?.try_into().expect("four bytes")))
     }
 
-    /// A zero-terminated string.
+    /// Reads a NUL-terminated UTF-8 string.
     fn text(&mut self) -> Result<&'a str, SqlError> {
         let end = self
             .rest
             .iter()
             .position(|&byte| byte == 0)
-            .ok_or_else(|| violation("invalid string in message"))?;
+            .ok_or_else(|| protocol_violation("invalid string in message"))?;
         let text = self.take(end + 1)?;
         std::str::from_utf8(&text[..end]).map_err(|error| {
             let bad = &text[error.valid_up_to()..end];
@@ -202,7 +204,7 @@ impl<'a> Body<'a> {
         match self.take(1)?[0] {
             b'S' => Ok(Target::Statement),
             b'P' => Ok(Target::Portal),
-            kind => Err(violation(format!("invalid {message} message subtype {kind}"))),
+            kind => Err(protocol_violation(format!("invalid {message} message subtype {kind}"))),
         }
     }
 
@@ -222,17 +224,17 @@ impl<'a> Body<'a> {
         }
     }
 
-    /// Values, which are parts of the whole body.
+    /// Reads a list of values as zero-copy slices of `whole`, the entire body.
     fn values(&mut self, whole: &Bytes) -> Result<Vec<Option<Bytes>>, SqlError> {
         let count = self.u16()?;
-        // Each takes four bytes at least.
+        // Each value takes at least 4 bytes, which bounds the allocation.
         let mut values = Vec::with_capacity(usize::from(count).min(self.rest.len() / 4));
         for _ in 0..count {
             values.push(match self.u32()? as i32 {
                 -1 => None,
                 length => {
                     let length = usize::try_from(length)
-                        .map_err(|_| violation("insufficient data left in message"))?;
+                        .map_err(|_| protocol_violation("insufficient data left in message"))?;
                     Some(whole.slice_ref(self.take(length)?))
                 }
             });
@@ -243,7 +245,7 @@ impl<'a> Body<'a> {
     fn call(&mut self, whole: &Bytes) -> Result<Call, SqlError> {
         let (function, formats, args) = (self.u32()?, self.formats()?, self.values(whole)?);
         if formats.len() > 1 && formats.len() != args.len() {
-            return Err(violation(format!(
+            return Err(protocol_violation(format!(
                 "function call message contains {} argument formats but {} arguments",
                 formats.len(),
                 args.len()
@@ -259,7 +261,7 @@ impl<'a> Body<'a> {
         let result_formats = self.formats()?;
         let formats = parameter_formats.len();
         if formats > 1 && formats != parameters.len() {
-            return Err(violation(format!(
+            return Err(protocol_violation(format!(
                 "bind message has {formats} parameter formats but {} parameters",
                 parameters.len()
             )));
@@ -278,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bind_keeps_nulls_and_empty_values_apart() {
+    fn bind_distinguishes_null_from_empty() {
         let body = b"p\0s\0\0\x01\0\x01\0\x03\0\0\0\x02ab\xff\xff\xff\xff\0\0\0\0\0\x01\0\0";
         let frame = frame(b'B', body);
         let Message::Bind(bind) = frame.decode().unwrap() else { panic!("not a Bind") };
@@ -306,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_utf8_is_the_statements_error() {
+    fn invalid_utf8_fails_only_the_statement() {
         let error = frame(b'Q', b"select '\xc3\x28'\0").decode().unwrap_err();
         assert_eq!(error.to_string(), "22021: invalid byte sequence for encoding \"UTF8\": 0xc3");
     }
@@ -317,7 +319,7 @@ mod tests {
             let _ = frame(kind, &body).decode();
             let mut framed = vec![kind];
             framed.extend(&body);
-            let _ = header(&framed);
+            let _ = parse_header(&framed);
         }
 
         #[test]

@@ -1,4 +1,5 @@
-//! Accepting connections.
+//! The SQL listener: accepts connections, runs the handshake, moves each session to its own thread,
+//! and drains the sessions on shutdown.
 
 use std::future::Future;
 use std::io;
@@ -16,47 +17,52 @@ use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::backend::{Backend, Connect};
-use super::door::{Door, refuse};
+use super::backend::{Backend, SessionFactory};
+use super::handshake::{Handshake, refuse};
 use super::notice_relay::NoticeRelay;
 use super::output::Output;
-use super::reader::{Budget, Reader};
-use super::registry::{Handle, Phase, Registration, Registry};
-use super::startup::{self, Hello};
-use super::thread::Threads;
-use super::{Connection, Ending};
-use crate::tls::Detached;
+use super::reader::{MessageBudget, Reader};
+use super::registry::{ConnectionHandle, Registration, SessionRegistry, ShutdownPhase};
+use super::startup::{self, StartupParams};
+use super::thread::ConnectionThreads;
+use super::{CloseReason, Connection};
+use crate::tls::DetachedStream;
 use crate::unauthenticated::{SocketPool, SocketSlot};
 
-/// For all that comes before a session, as PostgreSQL's `authentication_timeout`.
+/// Time limit for the whole handshake, like PostgreSQL's `authentication_timeout`.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long a client that does not read may delay its connection's end.
-pub(super) const FAREWELL_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a client that does not read may delay the closing of its connection.
+pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long statements may take to notice that the node ends.
+/// How long to wait for sessions to exit after they were killed at shutdown.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A silent peer is asked for a sign of life after this time, then again, and given up after three.
+/// TCP keepalive idle time and probe interval. The connection is dropped after 3 failed probes.
 const KEEPALIVE: Duration = Duration::from_secs(30);
 
-/// Serves SQL clients on an address.
+/// Accepts and serves SQL clients.
 pub struct Listener<C> {
     sql: C,
-    registry: Arc<Registry>,
-    budget: Arc<Budget>,
-    door: Door,
-    threads: Threads,
+    registry: Arc<SessionRegistry>,
+    budget: Arc<MessageBudget>,
+    handshake: Handshake,
+    threads: ConnectionThreads,
 }
 
-impl<C: Connect + Clone> Listener<C> {
-    /// A listener whose sessions come from `sql`.
-    pub fn new(sql: C, registry: Arc<Registry>, budget: Arc<Budget>, door: Door) -> Listener<C> {
-        Listener { sql, registry, budget, door, threads: Threads::default() }
+impl<C: SessionFactory + Clone> Listener<C> {
+    /// Creates a listener whose sessions come from `sql`.
+    pub fn new(
+        sql: C,
+        registry: Arc<SessionRegistry>,
+        budget: Arc<MessageBudget>,
+        handshake: Handshake,
+    ) -> Listener<C> {
+        Listener { sql, registry, budget, handshake, threads: ConnectionThreads::default() }
     }
 
-    /// Accepts until `stop`, then ends the connections: sessions outside a transaction at once, the
-    /// others within `drain`.
+    /// Accepts connections until `stop` delivers a grace period. Then closes idle sessions
+    /// immediately, and sessions in a transaction when it ends or the grace period expires.
     pub async fn serve(self, listener: TcpListener, stop: oneshot::Receiver<Duration>) {
         let mut connections = JoinSet::new();
         let mut pool = SocketPool::for_sql(self.registry.limit());
@@ -71,9 +77,9 @@ impl<C: Connect + Clone> Listener<C> {
                 accepted = listener.accept() => match accepted {
                     Ok((stream, peer)) => {
                         let slot = pool.admit(peer.ip()).await;
-                        connections.spawn(Arc::clone(&shared).connection(stream, peer, slot));
+                        connections.spawn(Arc::clone(&shared).handle_connection(stream, peer, slot));
                     }
-                    // Out of file descriptors, mostly: those in use will come free.
+                    // Usually out of file descriptors. Wait for some to be released.
                     Err(error) => {
                         tracing::warn!(%error, "cannot accept a connection");
                         sleep(Duration::from_millis(100)).await;
@@ -82,40 +88,41 @@ impl<C: Connect + Clone> Listener<C> {
             }
         };
         drop(listener);
-        registry.enter(Phase::Draining);
-        if timeout(drain, all(&mut connections)).await.is_ok() {
+        registry.advance_phase(ShutdownPhase::Draining);
+        if timeout(drain, join_connections(&mut connections)).await.is_ok() {
             return;
         }
-        tracing::info!(sessions = registry.count(), "ending transactions that are still open");
-        registry.enter(Phase::Killed);
-        if timeout(KILL_TIMEOUT, all(&mut connections)).await.is_err() {
-            tracing::warn!(sessions = registry.count(), "sessions did not end in time: dropped");
+        tracing::info!(sessions = registry.count(), "drain timed out; aborting open transactions");
+        registry.advance_phase(ShutdownPhase::Killed);
+        if timeout(KILL_TIMEOUT, join_connections(&mut connections)).await.is_err() {
+            tracing::warn!(sessions = registry.count(), "dropped sessions that did not exit in time");
         }
     }
 
     /// Authenticates a client, then serves its session on a new thread. Until it has a session, a
     /// client costs one file descriptor and can be evicted.
-    async fn connection(self: Arc<Self>, stream: TcpStream, peer: SocketAddr, slot: SocketSlot) {
-        if let Err(error) = tune(&stream) {
+    async fn handle_connection(self: Arc<Self>, stream: TcpStream, peer: SocketAddr, slot: SocketSlot) {
+        if let Err(error) = set_socket_options(&stream) {
             tracing::debug!(%error, "cannot set socket options");
         }
-        let login = Box::pin(self.door.let_in(stream, peer, &self.sql, &self.registry));
-        let (stream, hello, registration) = match slot.run(timeout(STARTUP_TIMEOUT, login)).await {
+        let login = Box::pin(self.handshake.accept(stream, peer, &self.sql, &self.registry));
+        let (stream, startup_params, registration) = match slot.run(timeout(STARTUP_TIMEOUT, login)).await {
             Some(Ok(Some(admitted))) => admitted,
             Some(Ok(None)) | None => return,
             Some(Err(_)) => return tracing::debug!(%peer, "authentication timed out"),
         };
-        let session = stream.detach().map(|stream| Box::pin(self.session(stream, hello, registration)));
+        let session =
+            stream.detach().map(|stream| Box::pin(self.run_session(stream, startup_params, registration)));
         match session.and_then(|session| self.threads.start(session)) {
             Ok(ended) => ended.await,
             Err(error) => tracing::warn!(%peer, %error, "cannot start a session thread"),
         }
     }
 
-    fn session(
+    fn run_session(
         &self,
-        stream: Detached,
-        hello: Hello,
+        stream: DetachedStream,
+        startup_params: StartupParams,
         registration: Registration,
     ) -> impl Future<Output = ()> + Send + use<C> {
         let (sql, budget) = (self.sql.clone(), Arc::clone(&self.budget));
@@ -125,20 +132,26 @@ impl<C: Connect + Clone> Listener<C> {
                 Err(error) => return tracing::warn!(%error, "cannot move a socket to its session thread"),
             };
             let handle = registration.handle();
-            let session = match sql.connect(handle.id(), ClientInfo::clone(&hello.client)) {
+            let session = match sql.connect(handle.id(), ClientInfo::clone(&startup_params.client)) {
                 Ok(session) => session,
                 Err(error) => return refuse(stream, &error).await,
             };
-            // Whether it is encrypted or not, so that there is one copy of what serves it.
+            // One stream type for TLS and plaintext, so that the message loop is instantiated only
+            // once.
             let (read, write) = tokio::io::split(stream);
-            serve(session, hello, Reader::new(read, budget), write, handle).await;
+            serve(session, startup_params, Reader::new(read, budget), write, handle).await;
         }
     }
 }
 
-/// Serves a session to its end.
-async fn serve<B, R, W>(mut session: B, hello: Hello, reader: Reader<R>, write: W, handle: &Arc<Handle>)
-where
+/// Serves a session until its connection closes.
+async fn serve<B, R, W>(
+    mut session: B,
+    startup_params: StartupParams,
+    reader: Reader<R>,
+    write: W,
+    handle: &Arc<ConnectionHandle>,
+) where
     B: Backend,
     R: AsyncRead + Unpin + Send,
     W: AsyncWrite + Unpin + Send + 'static,
@@ -147,30 +160,30 @@ where
     session.observe_notices(relay.clone());
     let relay_task = tokio::spawn(Arc::clone(&relay).run());
     let mut output = Output::new(relay, Arc::clone(handle));
-    startup::welcome(&mut output, &hello, handle, &session);
+    startup::write_response(&mut output, &startup_params, handle, &session);
     let mut connection = Connection::new(session, reader, output, Arc::clone(handle));
-    // A broken assertion in one session must not take the others along.
-    let ending = AssertUnwindSafe(connection.serve()).catch_unwind().await;
+    // A panic in one session must not affect the others.
+    let close_reason = AssertUnwindSafe(connection.serve()).catch_unwind().await;
     relay_task.abort();
     let Connection { mut session, mut output, reader, .. } = connection;
-    let ending = match ending {
-        Ok(ending) => ending,
+    let close_reason = match close_reason {
+        Ok(close_reason) => close_reason,
         Err(_) => {
-            tracing::error!(session = handle.id(), "a session panicked: its connection ends");
+            tracing::error!(session = handle.id(), "session panicked; closing its connection");
             // The last message may be half written.
             output.clear();
-            // The session is told that it ends, as far as it still can listen.
+            // Try to close the session cleanly, although it may be inconsistent.
             let close = AssertUnwindSafe(session.close()).catch_unwind();
-            let _ = timeout(FAREWELL_TIMEOUT, close).await;
-            Ending::Fatal(SqlError::new(SqlState::INTERNAL, "internal error: this session has failed"))
+            let _ = timeout(CLOSE_TIMEOUT, close).await;
+            CloseReason::Fatal(SqlError::new(SqlState::INTERNAL, "internal error: this session has failed"))
         }
     };
     // After a panic, even dropping a session may fail.
     let _ = std::panic::catch_unwind(AssertUnwindSafe(|| drop(session)));
-    if let Ending::Fatal(error) = ending {
+    if let CloseReason::Fatal(error) = close_reason {
         output.error("FATAL", &error, "");
     }
-    let _ = timeout(FAREWELL_TIMEOUT, async {
+    let _ = timeout(CLOSE_TIMEOUT, async {
         let _ = output.send().await;
         output.shutdown().await;
     })
@@ -178,13 +191,13 @@ where
     drop(reader);
 }
 
-/// Waits until all connections have ended.
-async fn all(connections: &mut JoinSet<()>) {
+async fn join_connections(connections: &mut JoinSet<()>) {
     while connections.join_next().await.is_some() {}
 }
 
-/// Small answers go out at once, and a peer that vanished without a word is found out.
-fn tune(stream: &TcpStream) -> io::Result<()> {
+/// Disables Nagle's algorithm, and enables TCP keepalive to detect peers that vanish without
+/// closing.
+fn set_socket_options(stream: &TcpStream) -> io::Result<()> {
     use rustix::net::sockopt;
     stream.set_nodelay(true)?;
     sockopt::set_socket_keepalive(stream, true)?;

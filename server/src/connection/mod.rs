@@ -1,25 +1,29 @@
-//! Connections: PostgreSQL's protocol between a socket and a session.
+//! Client connections: the PostgreSQL wire protocol between a socket and a SQL session.
 //!
-//! A connection is one task on a [`thread`] of its own, and a statement runs on it: a message is read, decoded ([`frontend`]),
-//! handed to the session ([`backend`]) whose output is encoded straight into the write buffer
-//! ([`output`]), and one write answers the pipeline. So a round trip costs one read and one write
-//! and crosses no thread. While a statement waits, [`watch`] reads ahead ([`reader`]) and looks for
-//! what should end it. [`listener`] accepts, [`registry`] knows all connections. Before a session come [`door`], [`startup`]
-//! (what the client wants), [`authentication`] (who it is), and [`gate`], which opens with the database.
+//! Each connection is one task on its own [`thread`], which also executes its statements. A message
+//! is read, decoded ([`frontend`]) and passed to the session ([`backend`]). The session's output is
+//! encoded directly into the write buffer ([`output`]), and one write responds to the whole
+//! pipeline. A round trip therefore costs one read and one write, with no hand-off between threads.
+//! While a statement is waiting, [`watch`] reads ahead ([`reader`]) and checks for a disconnect, a
+//! timeout or a shutdown.
 //!
-//! The loop is our own because pgwire's awaits its handler before it reads again and flushes after
-//! every message (DESIGN §6); pgwire encodes and decodes the messages of the startup.
+//! [`listener`] accepts connections and [`registry`] tracks them. Before a session starts,
+//! [`handshake`] negotiates TLS, reads the startup message ([`startup`]) and authenticates the
+//! client ([`authentication`]). [`readiness`] rejects clients until the database is open.
+//!
+//! We use our own message loop because pgwire's does not read while its handler runs, and flushes
+//! after every message. pgwire only encodes and decodes the startup messages.
 
 mod authentication;
 pub mod backend;
-pub mod door;
 mod frontend;
-pub mod gate;
+pub mod handshake;
+mod idle;
 pub mod listener;
 mod notice_relay;
 mod output;
-mod pause;
 mod reader;
+pub mod readiness;
 pub mod registry;
 mod scram;
 mod startup;
@@ -40,63 +44,63 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use backend::Backend;
 use frontend::{Bind, Call, Frame, Message, Target};
+use idle::IdleDetector;
 use output::Output;
-use pause::Pauses;
-pub use reader::Budget;
-use reader::{End, Incoming, Reader};
-use registry::{Handle, Phase};
-use watch::{Cause, Pace, Watch};
+pub use reader::MessageBudget;
+use reader::{EndOfInput, Incoming, Reader};
+use registry::{ConnectionHandle, ShutdownPhase};
+use watch::{InterruptCause, InterruptConditions, StatementTimer};
 
-/// Why a connection ends.
+/// The reason for closing a connection.
 #[derive(Debug)]
-enum Ending {
-    /// The client said goodbye or is gone.
-    Quiet,
-    /// The client is told.
+enum CloseReason {
+    /// The client sent Terminate or disconnected, so there is nothing to report.
+    ClientGone,
+    /// The error is sent to the client with severity FATAL.
     Fatal(SqlError),
 }
 
-/// How a statement failed.
 #[derive(Debug)]
-enum Failure {
-    /// The client is told and goes on.
+enum StatementFailure {
+    /// The error is reported and the connection continues.
     Error(SqlError),
-    /// The connection ends.
-    Ending(Ending),
+    /// The connection must be closed.
+    Close(CloseReason),
 }
 
-impl From<Ending> for Failure {
-    fn from(ending: Ending) -> Failure {
-        Failure::Ending(ending)
+impl From<CloseReason> for StatementFailure {
+    fn from(close_reason: CloseReason) -> StatementFailure {
+        StatementFailure::Close(close_reason)
     }
 }
 
-/// What a wait for the client is part of.
+/// The protocol state in which the connection waits for the next message.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Waiting {
-    /// Between pipelines: idle timeouts run, and the node's end comes at once outside a
-    /// transaction.
+enum WaitState {
+    /// Between pipelines. Idle timeouts apply, and a drain closes the connection immediately unless
+    /// it is in a transaction.
     Ready,
-    /// Within a pipeline.
+    /// Inside an extended-protocol pipeline, before Sync.
     Pipeline,
-    /// For COPY data: a cancel request ends the wait.
+    /// Waiting for COPY data. A cancel request ends the wait.
     Copy,
 }
 
-/// A connection with a session.
+/// The message loop of an authenticated connection.
 struct Connection<B, R, W> {
     session: B,
     reader: Reader<R>,
     output: Output<W>,
-    handle: Arc<Handle>,
+    handle: Arc<ConnectionHandle>,
     cancel: CancelToken,
-    pace: Arc<Pace>,
-    pauses: Pauses,
-    /// After an error in the extended protocol everything is skipped up to Sync.
-    skipping: bool,
-    /// Extended messages since the last Sync.
-    pipeline: bool,
-    /// The pipeline's newest statement, to which an error's position refers; see [`text_of`].
+    pace: Arc<StatementTimer>,
+    idle_detector: IdleDetector,
+    /// Set after an error in the extended protocol: messages are ignored until Sync.
+    skip_until_sync: bool,
+    /// True if extended-protocol messages have arrived since the last Sync.
+    in_pipeline: bool,
+    /// Text of the pipeline's latest statement, for computing error positions; see
+    /// [`statement_text`].
     statement: Bytes,
 }
 
@@ -106,15 +110,15 @@ where
     R: AsyncRead + Unpin + Send,
     W: AsyncWrite + Unpin + Send,
 {
-    fn new(mut session: B, reader: Reader<R>, output: Output<W>, handle: Arc<Handle>) -> Self {
-        session.will_settle();
+    fn new(mut session: B, reader: Reader<R>, output: Output<W>, handle: Arc<ConnectionHandle>) -> Self {
+        session.defer_post_commit();
         let cancel = session.cancel_token();
         handle.set_cancel(cancel.clone());
         let terminated = Arc::clone(&handle);
         session.on_terminate(Arc::new(move || terminated.terminate()));
         let notified = Arc::clone(&handle);
         session.on_notification(Arc::new(move || notified.notify()));
-        let pace = output.pace();
+        let pace = output.statement_timer();
         cairn_sql::interrupt::set_source(watch::interrupt_source(
             handle.clone(),
             cancel.clone(),
@@ -127,127 +131,135 @@ where
             handle,
             cancel,
             pace,
-            pauses: Pauses::default(),
-            skipping: false,
-            pipeline: false,
+            idle_detector: IdleDetector::default(),
+            skip_until_sync: false,
+            in_pipeline: false,
             statement: Bytes::new(),
         }
     }
 
-    /// Sends the welcome and serves the client until it leaves.
-    async fn serve(&mut self) -> Ending {
-        let mut served = self.send().await;
-        let ending = loop {
-            match served {
-                Ok(()) => served = self.step().await,
-                Err(ending) => break ending,
+    /// Flushes the startup response and serves the client until the connection closes.
+    async fn serve(&mut self) -> CloseReason {
+        let mut result = self.send().await;
+        let close_reason = loop {
+            match result {
+                Ok(()) => result = self.step().await,
+                Err(close_reason) => break close_reason,
             }
         };
         self.session.close().await;
-        ending
+        close_reason
     }
 
-    /// Takes one message and answers it.
-    async fn step(&mut self) -> Result<(), Ending> {
-        if self.output.broken().is_some() {
-            return Err(Ending::Quiet);
+    /// Reads and handles one message.
+    async fn step(&mut self) -> Result<(), CloseReason> {
+        if self.output.io_error().is_some() {
+            return Err(CloseReason::ClientGone);
         }
-        let waiting = if self.pipeline { Waiting::Pipeline } else { Waiting::Ready };
-        let mut frame = match self.next(waiting).await? {
+        let wait_state = if self.in_pipeline { WaitState::Pipeline } else { WaitState::Ready };
+        let mut frame = match self.next_message(wait_state).await? {
             Some(Incoming::Message(frame)) => frame,
-            Some(Incoming::Refused(kind, error)) => return Box::pin(self.refuse(kind, error)).await,
+            Some(Incoming::Rejected(kind, error)) => return Box::pin(self.reject_message(kind, error)).await,
             None => {
-                self.tell_notifications();
+                self.append_notifications();
                 return self.send().await;
             }
         };
         let encoding = self.output.encoding();
-        let converted = if encoding.converts() { frame.convert(encoding) } else { Ok(()) };
+        let converted = if encoding.needs_conversion() { frame.convert_to_utf8(encoding) } else { Ok(()) };
         let message = match converted.and_then(|()| frame.decode()) {
             Ok(message) => message,
-            Err(error) if error.state() == SqlState::PROTOCOL_VIOLATION => return Err(Ending::Fatal(error)),
-            Err(error) => return Box::pin(self.refuse(frame.kind, error)).await,
+            Err(error) if error.state() == SqlState::PROTOCOL_VIOLATION => {
+                return Err(CloseReason::Fatal(error));
+            }
+            Err(error) => return Box::pin(self.reject_message(frame.kind, error)).await,
         };
-        self.answer(&message, &frame).await?;
+        self.dispatch(&message, &frame).await?;
         drop(message);
         drop(frame);
-        self.reader.done();
+        self.reader.finish_message();
         Ok(())
     }
 
-    async fn answer(&mut self, message: &Message<'_>, frame: &Frame) -> Result<(), Ending> {
+    async fn dispatch(&mut self, message: &Message<'_>, frame: &Frame) -> Result<(), CloseReason> {
         match message {
-            Message::Terminate => Err(Ending::Quiet),
-            Message::Password => Err(Ending::Fatal(frontend::violation("invalid frontend message type 112"))),
-            // What is left of a COPY that failed.
+            Message::Terminate => Err(CloseReason::ClientGone),
+            Message::Password => {
+                Err(CloseReason::Fatal(frontend::protocol_violation("invalid frontend message type 112")))
+            }
+            // Ignore the remaining messages of a failed COPY.
             Message::CopyData(_) | Message::CopyDone | Message::CopyFail { .. } => Ok(()),
-            _ if self.skipping && !matches!(message, Message::Sync | Message::Flush) => Ok(()),
+            _ if self.skip_until_sync && !matches!(message, Message::Sync | Message::Flush) => Ok(()),
             Message::Query { sql } => {
-                self.begin();
-                self.statement = text_of(frame, sql);
+                self.reset_cancel();
+                self.statement = statement_text(frame, sql);
                 let result = Box::pin(self.query(sql)).await;
                 self.finish_simple(result).await
             }
             Message::FunctionCall(call) => {
-                self.begin();
+                self.reset_cancel();
                 let result = Box::pin(self.call(call)).await;
                 self.finish_simple(result).await
             }
             Message::Sync => {
-                if !self.pipeline {
-                    self.begin();
+                if !self.in_pipeline {
+                    self.reset_cancel();
                 }
                 self.sync().await
             }
             Message::Flush => self.send().await,
             message => {
-                if !self.pipeline {
-                    self.begin();
-                    self.pipeline = true;
+                if !self.in_pipeline {
+                    self.reset_cancel();
+                    self.in_pipeline = true;
                 }
-                let result = self.extended(message, frame).await;
+                let result = self.handle_extended(message, frame).await;
                 self.finish_extended(result).await
             }
         }
     }
 
-    /// A new statement or pipeline begins: a cancel request that came before it is late.
-    fn begin(&mut self) {
+    /// Discards any cancel request that arrived before this statement or pipeline started.
+    fn reset_cancel(&mut self) {
         self.cancel.reset();
     }
 
-    async fn query(&mut self, sql: &str) -> Result<(), Failure> {
+    async fn query(&mut self, sql: &str) -> Result<(), StatementFailure> {
         let (result, cause) = {
-            let watch = watching(&self.session, &self.handle, &self.cancel, &self.pace);
+            let watch = interrupt_conditions(&self.session, &self.handle, &self.cancel, &self.pace);
             let statement = pin!(self.session.simple_query(sql, &mut self.output));
             watch::run(statement, &mut self.reader, watch).await
         };
-        let outcome = self.settle(result, cause)?;
+        let outcome = self.resolve_result(result, cause)?;
         self.copy_in(outcome).await
     }
 
-    async fn call(&mut self, call: &Call) -> Result<(), Failure> {
+    async fn call(&mut self, call: &Call) -> Result<(), StatementFailure> {
         let Call { function, formats, args, result_format } = call;
         let (result, cause) = {
-            let watch = watching(&self.session, &self.handle, &self.cancel, &self.pace);
+            let watch = interrupt_conditions(&self.session, &self.handle, &self.cancel, &self.pace);
             let called = self.session.call(*function, formats, args, *result_format, &mut self.output);
             watch::run(pin!(called), &mut self.reader, watch).await
         };
-        let value = self.settle(result, cause)?;
+        let value = self.resolve_result(result, cause)?;
         self.output.function_result(value.as_deref());
         Ok(())
     }
 
-    async fn extended(&mut self, message: &Message<'_>, frame: &Frame) -> Result<(), Failure> {
-        let watch = watching(&self.session, &self.handle, &self.cancel, &self.pace);
+    async fn handle_extended(
+        &mut self,
+        message: &Message<'_>,
+        frame: &Frame,
+    ) -> Result<(), StatementFailure> {
+        let watch = interrupt_conditions(&self.session, &self.handle, &self.cancel, &self.pace);
         match message {
             Message::Parse { name, sql, types } => {
-                self.statement = text_of(frame, sql);
+                self.statement = statement_text(frame, sql);
                 let (result, cause) = {
                     let statement = pin!(self.session.parse(name, sql, types));
                     watch::run(statement, &mut self.reader, watch).await
                 };
-                self.settle(result, cause)?;
+                self.resolve_result(result, cause)?;
                 self.output.parse_complete();
             }
             Message::Bind(Bind { portal, statement, parameter_formats, parameters, result_formats }) => {
@@ -261,7 +273,7 @@ where
                     ));
                     watch::run(statement, &mut self.reader, watch).await
                 };
-                self.settle(result, cause)?;
+                self.resolve_result(result, cause)?;
                 self.output.bind_complete();
             }
             Message::Describe { target: Target::Statement, name } => {
@@ -269,21 +281,21 @@ where
                     let statement = pin!(self.session.describe_statement(name, &mut self.output));
                     watch::run(statement, &mut self.reader, watch).await
                 };
-                self.settle(result, cause)?;
+                self.resolve_result(result, cause)?;
             }
             Message::Describe { target: Target::Portal, name } => {
                 let (result, cause) = {
                     let statement = pin!(self.session.describe_portal(name, &mut self.output));
                     watch::run(statement, &mut self.reader, watch).await
                 };
-                self.settle(result, cause)?;
+                self.resolve_result(result, cause)?;
             }
             Message::Execute { portal, max_rows } => {
                 let (result, cause) = {
                     let statement = pin!(self.session.execute(portal, *max_rows, &mut self.output));
                     watch::run(statement, &mut self.reader, watch).await
                 };
-                let outcome = self.settle(result, cause)?;
+                let outcome = self.resolve_result(result, cause)?;
                 if outcome == Outcome::CopyIn {
                     Box::pin(self.copy_in(outcome)).await?;
                 }
@@ -295,49 +307,51 @@ where
                 }
                 self.output.close_complete();
             }
-            _ => unreachable!("the other messages are answered by the caller"),
+            _ => unreachable!("the caller handles the other messages"),
         }
         Ok(())
     }
 
-    /// Feeds COPY FROM STDIN until the client ends it or it fails.
-    async fn copy_in(&mut self, mut outcome: Outcome) -> Result<(), Failure> {
-        // One statement, however many messages it takes and however long the client lets it wait.
+    /// Passes COPY FROM STDIN data to the session until the client ends the COPY or it fails.
+    async fn copy_in(&mut self, mut outcome: Outcome) -> Result<(), StatementFailure> {
+        // The statement timeout covers the whole COPY, including the time spent waiting for the
+        // client.
         let deadline = self.session.statement_timeout().map(|timeout| Instant::now() + timeout);
         let mut joined = Vec::new();
         while outcome == Outcome::CopyIn {
             self.send().await?;
             outcome = loop {
                 let incoming = match deadline {
-                    None => self.next(Waiting::Copy).await,
-                    Some(deadline) => match timeout_at(deadline, self.next(Waiting::Copy)).await {
+                    None => self.next_message(WaitState::Copy).await,
+                    Some(deadline) => match timeout_at(deadline, self.next_message(WaitState::Copy)).await {
                         Ok(incoming) if Instant::now() < deadline => incoming,
                         _ => {
                             let error = SqlError::statement_timeout();
                             self.session.copy_fail(error.message()).await;
-                            return Err(Failure::Error(error));
+                            return Err(StatementFailure::Error(error));
                         }
                     },
                 };
                 let mut frame = match incoming {
                     Ok(Some(Incoming::Message(frame))) => frame,
                     Ok(None) => continue,
-                    Ok(Some(Incoming::Refused(_, error))) => {
+                    Ok(Some(Incoming::Rejected(_, error))) => {
                         self.session.copy_fail(error.message()).await;
-                        return Err(Failure::Error(error));
+                        return Err(StatementFailure::Error(error));
                     }
-                    Err(Ending::Fatal(error)) if error.state() == SqlState::QUERY_CANCELED => {
+                    Err(CloseReason::Fatal(error)) if error.state() == SqlState::QUERY_CANCELED => {
                         self.session.copy_fail(error.message()).await;
-                        return Err(Failure::Error(error));
+                        return Err(StatementFailure::Error(error));
                     }
-                    Err(ending) => return Err(Failure::Ending(ending)),
+                    Err(close_reason) => return Err(StatementFailure::Close(close_reason)),
                 };
                 let encoding = self.output.encoding();
-                let converted = if encoding.converts() { frame.convert(encoding) } else { Ok(()) };
+                let converted =
+                    if encoding.needs_conversion() { frame.convert_to_utf8(encoding) } else { Ok(()) };
                 let message = converted
                     .and_then(|()| frame.decode())
-                    .map_err(|error| Failure::Ending(Ending::Fatal(error)))?;
-                let mut watch = watching(&self.session, &self.handle, &self.cancel, &self.pace);
+                    .map_err(|error| StatementFailure::Close(CloseReason::Fatal(error)))?;
+                let mut watch = interrupt_conditions(&self.session, &self.handle, &self.cancel, &self.pace);
                 watch.timeout = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
                 match message {
                     Message::CopyData(data) => {
@@ -348,26 +362,29 @@ where
                             watch::run(statement, &mut self.reader, watch).await
                         };
                         drop(frame);
-                        self.reader.done();
-                        self.settle(result, cause)?;
+                        self.reader.finish_message();
+                        self.resolve_result(result, cause)?;
                     }
                     Message::CopyDone => {
                         let (result, cause) = {
                             let statement = pin!(self.session.copy_done(&mut self.output));
                             watch::run(statement, &mut self.reader, watch).await
                         };
-                        break self.settle(result, cause)?;
+                        break self.resolve_result(result, cause)?;
                     }
                     Message::CopyFail { message } => {
-                        return Err(Failure::Error(self.session.copy_fail(message).await));
+                        return Err(StatementFailure::Error(self.session.copy_fail(message).await));
                     }
                     Message::Flush | Message::Sync => {}
-                    Message::Terminate => return Err(Failure::Ending(Ending::Quiet)),
+                    Message::Terminate => return Err(StatementFailure::Close(CloseReason::ClientGone)),
                     _ => {
                         let message =
                             format!("unexpected message type 0x{:02X} during COPY from stdin", frame.kind);
                         self.session.copy_fail(&message).await;
-                        return Err(Failure::Error(SqlError::new(SqlState::PROTOCOL_VIOLATION, message)));
+                        return Err(StatementFailure::Error(SqlError::new(
+                            SqlState::PROTOCOL_VIOLATION,
+                            message,
+                        )));
                     }
                 }
             };
@@ -375,73 +392,76 @@ where
         Ok(())
     }
 
-    async fn sync(&mut self) -> Result<(), Ending> {
-        let failed = std::mem::take(&mut self.skipping);
-        self.pipeline = false;
+    async fn sync(&mut self) -> Result<(), CloseReason> {
+        let failed = std::mem::take(&mut self.skip_until_sync);
+        self.in_pipeline = false;
         let (result, cause) = {
-            let watch = watching(&self.session, &self.handle, &self.cancel, &self.pace);
+            let watch = interrupt_conditions(&self.session, &self.handle, &self.cancel, &self.pace);
             let statement = pin!(self.session.sync(failed, &mut self.output));
             watch::run(statement, &mut self.reader, watch).await
         };
-        let result = self.settle(result, cause);
+        let result = self.resolve_result(result, cause);
         self.finish_simple(result).await
     }
 
-    /// Answers a message that was not even tried.
-    async fn refuse(&mut self, kind: u8, error: SqlError) -> Result<(), Ending> {
+    /// Reports an error for a message that was rejected before it reached the session.
+    async fn reject_message(&mut self, kind: u8, error: SqlError) -> Result<(), CloseReason> {
         match kind {
             b'd' => Ok(()),
-            _ if self.skipping => Ok(()),
+            _ if self.skip_until_sync => Ok(()),
             b'Q' | b'F' => {
-                self.begin();
-                // The session has not seen the error: an open transaction fails all the same.
+                self.reset_cancel();
+                // The session has not seen the error, but an open transaction must still be
+                // aborted.
                 let failed = self.session.sync(true, &mut self.output).await;
-                self.finish_simple(failed.and(Err(error)).map_err(Failure::Error)).await
+                self.finish_simple(failed.and(Err(error)).map_err(StatementFailure::Error)).await
             }
             _ => {
-                self.pipeline = true;
-                self.finish_extended(Err(Failure::Error(error))).await
+                self.in_pipeline = true;
+                self.finish_extended(Err(StatementFailure::Error(error))).await
             }
         }
     }
 
-    /// Ends a simple query or a pipeline: ReadyForQuery, all sent.
-    async fn finish_simple(&mut self, result: Result<(), Failure>) -> Result<(), Ending> {
+    /// Completes a simple query or a pipeline: sends ReadyForQuery and flushes the output.
+    async fn finish_simple(&mut self, result: Result<(), StatementFailure>) -> Result<(), CloseReason> {
         match result {
             Ok(()) => {}
-            Err(Failure::Error(error)) => self.report(&error),
-            Err(Failure::Ending(ending)) => return Err(ending),
+            Err(StatementFailure::Error(error)) => self.report(&error),
+            Err(StatementFailure::Close(close_reason)) => return Err(close_reason),
         }
         self.statement = Bytes::new();
-        self.tell_notifications();
+        self.append_notifications();
         self.output.ready_for_query(self.session.status());
         let Connection { session, output, .. } = self;
         let mut sending = pin!(output.send());
         let sent = poll_fn(|cx| Poll::Ready(sending.as_mut().poll(cx))).await;
-        // Others may wait for it: it does not wait for a client who does not read.
-        session.settle().await;
+        // Other transactions may be waiting for the post-commit work, so run it after one attempt
+        // to send. It must not wait for a client that is not reading.
+        session.run_post_commit().await;
         let sent = match sent {
             Poll::Ready(sent) => sent,
             Poll::Pending => sending.await,
         };
-        sent.map_err(|_| Ending::Quiet)
+        sent.map_err(|_| CloseReason::ClientGone)
     }
 
     /// Ends a message of the extended protocol. An error is sent at once, because the client may
     /// wait for it before it sends Sync; other responses wait for the end of the pipeline.
-    async fn finish_extended(&mut self, result: Result<(), Failure>) -> Result<(), Ending> {
+    async fn finish_extended(&mut self, result: Result<(), StatementFailure>) -> Result<(), CloseReason> {
         match result {
             Ok(()) => {}
-            Err(Failure::Error(error)) => {
+            Err(StatementFailure::Error(error)) => {
                 self.report(&error);
-                self.skipping = true;
+                self.skip_until_sync = true;
             }
-            Err(Failure::Ending(ending)) => return Err(ending),
+            Err(StatementFailure::Close(close_reason)) => return Err(close_reason),
         }
-        let must_send = self.skipping || self.output.is_full();
-        // Others wait for what a COMMIT has left, the log among them: only for an answer that is sent at once is it put off.
-        if must_send || !self.reader.sees_sync() {
-            self.session.settle().await;
+        let must_send = self.skip_until_sync || self.output.is_full();
+        // Other transactions and the log wait for a COMMIT's post-commit work. Defer it only if a
+        // Sync is already buffered, in which case the response is about to be sent.
+        if must_send || !self.reader.next_is_sync() {
+            self.session.run_post_commit().await;
         }
         if must_send {
             return self.send().await;
@@ -454,140 +474,152 @@ where
         self.output.error("ERROR", error, statement);
     }
 
-    /// Adds what there is of notifications, which a client gets between transactions.
-    fn tell_notifications(&mut self) {
+    /// Appends pending LISTEN notifications to the output. They are delivered only between
+    /// transactions.
+    fn append_notifications(&mut self) {
         if self.handle.is_notified() && self.session.status() == TransactionStatus::Idle {
-            self.handle.heed_notification();
+            self.handle.clear_notified();
             self.session.notifications(&mut self.output);
         }
     }
 
-    /// Sends what is buffered, unless the client is gone.
-    async fn send(&mut self) -> Result<(), Ending> {
-        self.output.send().await.map_err(|_| Ending::Quiet)
+    /// Flushes the output. Fails if the client has disconnected.
+    async fn send(&mut self) -> Result<(), CloseReason> {
+        self.output.send().await.map_err(|_| CloseReason::ClientGone)
     }
 
-    /// Puts together what a statement returned and why it was told to end.
-    fn settle<T>(&mut self, result: Result<T, SqlError>, cause: Option<Cause>) -> Result<T, Failure> {
-        let result = match self.output.take_refused() {
+    /// Combines a statement's result with the reason, if any, for which it was interrupted.
+    fn resolve_result<T>(
+        &mut self,
+        result: Result<T, SqlError>,
+        cause: Option<InterruptCause>,
+    ) -> Result<T, StatementFailure> {
+        let result = match self.output.take_encode_error() {
             Some(error) => Err(error),
             None => result,
         };
         let error = match result {
             Ok(value) => {
                 if cause.is_some() {
-                    // It was done first; the next one is not to be hit instead.
+                    // The statement finished before the interrupt took effect. Do not cancel the
+                    // next one instead.
                     self.cancel.reset();
                 }
                 return Ok(value);
             }
             Err(error) => error,
         };
-        if self.output.broken().is_some() {
-            return Err(Failure::Ending(Ending::Quiet));
+        if self.output.io_error().is_some() {
+            return Err(StatementFailure::Close(CloseReason::ClientGone));
         }
         Err(match cause {
-            Some(Cause::Gone) => Failure::Ending(Ending::Quiet),
-            Some(Cause::Shutdown) => Failure::Ending(Ending::Fatal(admin_shutdown())),
-            Some(Cause::Timeout) if error.state() == SqlState::QUERY_CANCELED => {
-                Failure::Error(SqlError::statement_timeout())
+            Some(InterruptCause::ClientGone) => StatementFailure::Close(CloseReason::ClientGone),
+            Some(InterruptCause::Shutdown) => StatementFailure::Close(CloseReason::Fatal(admin_shutdown())),
+            Some(InterruptCause::Timeout) if error.state() == SqlState::QUERY_CANCELED => {
+                StatementFailure::Error(SqlError::statement_timeout())
             }
-            // The session must not go on.
-            _ if error.state() == SqlState::ADMIN_SHUTDOWN => Failure::Ending(Ending::Fatal(error)),
-            _ => Failure::Error(error),
+            // The session was terminated, so close the connection.
+            _ if error.state() == SqlState::ADMIN_SHUTDOWN => {
+                StatementFailure::Close(CloseReason::Fatal(error))
+            }
+            _ => StatementFailure::Error(error),
         })
     }
 
-    /// The next message. `None`: the client, which is idle, is to be told of notifications first.
-    async fn next(&mut self, waiting: Waiting) -> Result<Option<Incoming>, Ending> {
-        let Connection { session, reader, handle, cancel, pauses, .. } = self;
-        let idle = match waiting {
-            Waiting::Ready => session.idle_timeout(),
-            Waiting::Pipeline | Waiting::Copy => None,
+    /// Waits for the next message. Returns `None` if the client is idle and notifications must be
+    /// delivered first.
+    async fn next_message(&mut self, wait_state: WaitState) -> Result<Option<Incoming>, CloseReason> {
+        let Connection { session, reader, handle, cancel, idle_detector, .. } = self;
+        let idle = match wait_state {
+            WaitState::Ready => session.idle_timeout(),
+            WaitState::Pipeline | WaitState::Copy => None,
         };
         let mut idle = pin!(idle.map(sleep));
-        let mut canceled = pin!((waiting == Waiting::Copy).then(|| cancel.canceled()));
+        let mut canceled = pin!((wait_state == WaitState::Copy).then(|| cancel.canceled()));
         let in_transaction = session.status() != TransactionStatus::Idle;
-        let heeds_pauses = waiting == Waiting::Ready && in_transaction && session.heeds_pauses();
-        let mut poll = |cx: &mut Context<'_>, pauses: &mut Pauses| {
+        let reports_idle = wait_state == WaitState::Ready && in_transaction && session.needs_idle_callback();
+        let mut poll = |cx: &mut Context<'_>, idle_detector: &mut IdleDetector| {
             let phase = handle.phase();
             loop {
                 match phase {
-                    Phase::Serving => {}
-                    Phase::Draining if waiting != Waiting::Ready || in_transaction => {}
-                    Phase::Draining | Phase::Killed => {
-                        return Poll::Ready(Err(Ending::Fatal(admin_shutdown())));
+                    ShutdownPhase::Serving => {}
+                    ShutdownPhase::Draining if wait_state != WaitState::Ready || in_transaction => {}
+                    ShutdownPhase::Draining | ShutdownPhase::Killed => {
+                        return Poll::Ready(Err(CloseReason::Fatal(admin_shutdown())));
                     }
                 }
                 match reader.take() {
                     Ok(Some(incoming)) => {
-                        pauses.begin_anew();
+                        idle_detector.reset();
                         return Poll::Ready(Ok(Some(incoming)));
                     }
                     Ok(None) => {}
-                    Err(violation) => return Poll::Ready(Err(Ending::Fatal(violation))),
+                    Err(violation) => return Poll::Ready(Err(CloseReason::Fatal(violation))),
                 }
                 match reader.end() {
                     None => {}
-                    Some(End::Closed) => return Poll::Ready(Err(Ending::Quiet)),
-                    Some(End::Broken(error)) => {
+                    Some(EndOfInput::Closed) => return Poll::Ready(Err(CloseReason::ClientGone)),
+                    Some(EndOfInput::Broken(error)) => {
                         tracing::debug!(session = handle.id(), %error, "connection broke");
-                        return Poll::Ready(Err(Ending::Quiet));
+                        return Poll::Ready(Err(CloseReason::ClientGone));
                     }
                 }
                 if reader.poll_fill(cx).is_pending() {
                     break;
                 }
             }
-            handle.watch(cx.waker());
-            if waiting == Waiting::Ready && !in_transaction && handle.is_notified() {
+            handle.register_waker(cx.waker());
+            if wait_state == WaitState::Ready && !in_transaction && handle.is_notified() {
                 return Poll::Ready(Ok(None));
             }
             if let Some(canceled) = canceled.as_mut().as_pin_mut()
                 && canceled.poll(cx).is_ready()
             {
                 let message = "canceling statement due to user request";
-                return Poll::Ready(Err(Ending::Fatal(SqlError::new(SqlState::QUERY_CANCELED, message))));
+                return Poll::Ready(Err(CloseReason::Fatal(SqlError::new(
+                    SqlState::QUERY_CANCELED,
+                    message,
+                ))));
             }
             if let Some(idle) = idle.as_mut().as_pin_mut()
                 && idle.poll(cx).is_ready()
             {
-                return Poll::Ready(Err(Ending::Fatal(idle_timeout(in_transaction))));
+                return Poll::Ready(Err(CloseReason::Fatal(idle_timeout(in_transaction))));
             }
-            if heeds_pauses && pauses.poll_pause(cx).is_ready() {
+            if reports_idle && idle_detector.poll_idle(cx).is_ready() {
                 return Poll::Ready(Ok(None));
             }
-            // The phase may have changed between the look at it and the registration.
+            // The phase may have changed between reading it and registering the waker.
             if handle.phase() != phase {
                 cx.waker().wake_by_ref();
             }
             Poll::Pending
         };
         loop {
-            match poll_fn(|cx| poll(cx, pauses)).await {
-                Ok(None) if heeds_pauses => {}
+            match poll_fn(|cx| poll(cx, idle_detector)).await {
+                Ok(None) if reports_idle => {}
                 next => return next,
             }
-            if !Box::pin(session.heed_pause()).await {
-                pauses.begin_anew();
+            if !Box::pin(session.on_idle_in_transaction()).await {
+                idle_detector.reset();
             }
         }
     }
 }
 
-/// What to watch while `session` runs a statement.
-fn watching<'a, B: Backend>(
+/// Returns the conditions to monitor while `session` runs a statement.
+fn interrupt_conditions<'a, B: Backend>(
     session: &B,
-    handle: &'a Handle,
+    handle: &'a ConnectionHandle,
     cancel: &'a CancelToken,
-    pace: &'a Pace,
-) -> Watch<'a> {
-    Watch { handle, cancel, timeout: session.statement_timeout(), pace }
+    timer: &'a StatementTimer,
+) -> InterruptConditions<'a> {
+    InterruptConditions { handle, cancel, timeout: session.statement_timeout(), timer }
 }
 
-/// The part of a frame that holds `text`, to find positions in it. In ASCII a position is known
-/// without it.
-fn text_of(frame: &Frame, text: &str) -> Bytes {
+/// Returns the slice of `frame` that holds `text`, for converting byte offsets to character
+/// positions. Returns an empty slice for ASCII text, where the two are equal.
+fn statement_text(frame: &Frame, text: &str) -> Bytes {
     if text.is_ascii() { Bytes::new() } else { frame.body.slice_ref(text.as_bytes()) }
 }
 
@@ -612,18 +644,19 @@ mod tests {
     use super::*;
     use crate::tls::Stream;
 
-    type Served = Connection<Session, ReadHalf<Stream>, WriteHalf<Stream>>;
+    type TestConnection = Connection<Session, ReadHalf<Stream>, WriteHalf<Stream>>;
 
-    /// Bytes of the future that a function returns.
-    fn returned<A, F: Future>(_: impl FnOnce(A) -> F) -> usize {
+    /// Returns the size in bytes of the future that a function returns.
+    fn future_size<A, F: Future>(_: impl FnOnce(A) -> F) -> usize {
         size_of::<F>()
     }
 
-    /// A future is moved as a whole into the one that awaits it, at every level. With room in it for what hardly ever
-    /// happens that was 100 KB for each message, and an eighth of the processor's time. Such things are boxed.
+    /// A future is moved whole into its parent at every level of `await`. When rare paths were
+    /// inline, that copied 100 kB per message and took an eighth of the CPU time. Such paths must
+    /// be boxed.
     #[test]
-    fn what_each_message_moves_is_small() {
-        let size = returned(|connection: &'static mut Served| connection.step());
+    fn per_message_future_is_small() {
+        let size = future_size(|connection: &'static mut TestConnection| connection.step());
         assert!(size <= 3_000, "{size}");
     }
 }

@@ -40,13 +40,13 @@ const OVERTAKE_DELAY: Duration = Duration::from_millis(500);
 ///
 /// Positions count bytes of output since the connection began, like `ResultSink::mark`.
 pub struct NoticeRelay<W> {
-    state: Mutex<State<W>>,
+    state: Mutex<RelayState<W>>,
     /// The output buffer holds rows or command tags.
     has_results: AtomicBool,
     added: Notify,
 }
 
-struct State<W> {
+struct RelayState<W> {
     stream: W,
     encoding: Encoding,
     /// Notices in the output buffer. They precede those in `queued`.
@@ -59,7 +59,7 @@ struct State<W> {
     outgoing: Bytes,
     /// The output buffer is being written, so the stream may be in the middle of a message.
     is_writing: bool,
-    /// The session is replaying a statement whose notices the client already has.
+    /// The session is retrying a statement whose notices the client already has.
     is_muted: bool,
 }
 
@@ -67,10 +67,10 @@ struct State<W> {
 struct Notices {
     /// The position and hash of each notice that the client has.
     sent: Vec<(Range<usize>, u64)>,
-    unsent: VecDeque<Unsent>,
+    unsent: VecDeque<UnsentNotice>,
 }
 
-struct Unsent {
+struct UnsentNotice {
     position: usize,
     message: Vec<u8>,
     due: Instant,
@@ -79,7 +79,7 @@ struct Unsent {
 impl<W: AsyncWrite + Unpin + Send> NoticeRelay<W> {
     /// Wraps `stream`. Notices are sent early only while [`NoticeRelay::run`] is polled.
     pub fn new(stream: W) -> Arc<NoticeRelay<W>> {
-        let state = Mutex::new(State {
+        let state = Mutex::new(RelayState {
             stream,
             encoding: Encoding::default(),
             buffered: Notices::default(),
@@ -133,8 +133,9 @@ impl<W: AsyncWrite + Unpin + Send> NoticeRelay<W> {
         self.state.lock().unmatched.clear();
     }
 
-    /// Removes the notices that the client already has from `buffer`, which starts at `position`, and
-    /// returns their size in bytes. The caller must then finish [`NoticeRelay::poll_write_all`].
+    /// Removes the notices that the client already has from `buffer`, which starts at `position`,
+    /// and returns their size in bytes. The caller must then finish
+    /// [`NoticeRelay::poll_write_all`].
     pub fn begin_write(&self, buffer: &mut Vec<u8>, position: usize) -> usize {
         self.has_results.store(false, Ordering::Relaxed);
         let mut state = self.state.lock();
@@ -181,7 +182,7 @@ impl<W: AsyncWrite + Unpin + Send> NoticeRelay<W> {
             notices.sent.push((position..position + message.len(), hash));
         } else {
             let delay = if self.has_results.load(Ordering::Relaxed) { OVERTAKE_DELAY } else { DELAY };
-            notices.unsent.push_back(Unsent { position, message, due: Instant::now() + delay });
+            notices.unsent.push_back(UnsentNotice { position, message, due: Instant::now() + delay });
             self.added.notify_one();
         }
     }
@@ -202,7 +203,7 @@ impl<W: AsyncWrite + Unpin + Send> NoticeObserver for NoticeRelay<W> {
     }
 }
 
-impl<W: AsyncWrite + Unpin> State<W> {
+impl<W: AsyncWrite + Unpin> RelayState<W> {
     /// Sends the notices that are due, without waiting. Returns whether nothing is left to send.
     fn send_due(&mut self) -> bool {
         if self.is_writing {
@@ -229,7 +230,7 @@ impl Notices {
     fn take_due(&mut self, out: &mut Vec<u8>) -> bool {
         let now = Instant::now();
         let count = self.unsent.iter().take_while(|notice| notice.due <= now).count();
-        for Unsent { position, message, .. } in self.unsent.drain(..count) {
+        for UnsentNotice { position, message, .. } in self.unsent.drain(..count) {
             self.sent.push((position..position + message.len(), hash_of(&message)));
             out.extend(message);
         }

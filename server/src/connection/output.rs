@@ -1,5 +1,5 @@
-//! The writing half of a connection: messages to the client are encoded into one buffer, which is
-//! sent when a pipeline ends or fails, or the buffer is full. [`NoticeRelay`] sends notices sooner.
+//! The write half of a connection. Backend messages are encoded into one buffer, which is flushed
+//! when a pipeline ends or fails, or when the buffer is full. [`NoticeRelay`] sends notices sooner.
 
 use std::borrow::Cow;
 use std::future::{poll_fn, ready};
@@ -9,123 +9,121 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::BufMut;
-use cairn_kv::seam::BoxFuture;
+use cairn_kv::env::BoxFuture;
 use cairn_sql::copy::Format;
 use cairn_sql::plan::OutputColumn;
 use cairn_sql::session::{ResultSink, Severity, TransactionStatus};
-use cairn_sql::types::encoding::{Encoding, Way};
+use cairn_sql::types::encoding::{ConversionDirection, Encoding};
 use cairn_sql::types::{Datum, TextContext, Type, TypeKind, write_binary, write_text};
 use cairn_sql::{Result, SqlError, SqlState};
 use tokio::io::AsyncWrite;
 
 use super::notice_relay::NoticeRelay;
-use super::registry::Handle;
-use super::watch::Pace;
+use super::registry::ConnectionHandle;
+use super::watch::StatementTimer;
 
-/// When this much is buffered, it should be sent before more is produced.
-const FULL: usize = 64 << 10;
+/// Buffer size at which the output should be flushed before more is produced.
+const FLUSH_THRESHOLD: usize = 64 << 10;
 
-/// What stays allocated for an idle connection.
-const KEPT: usize = 16 << 10;
+/// Capacity to which an oversized buffer shrinks after a flush.
+const RETAINED_CAPACITY: usize = 16 << 10;
 
-/// Largest message that PostgreSQL's clients take.
+/// Largest message that PostgreSQL's clients accept.
 const MAX_MESSAGE: usize = 0x3fff_fffe;
 
-/// The writing half.
+/// Encodes and buffers the messages to one client.
 pub struct Output<W> {
     relay: Arc<NoticeRelay<W>>,
     buffer: Vec<u8>,
-    /// Bytes of `buffer` that are sent already.
+    /// Bytes of `buffer` that have already been written.
     written: usize,
     /// Bytes sent before those in `buffer`.
     sent: usize,
-    /// Counts completed statements: `statement_timeout` holds for each of a query string, and for what runs again
-    /// for one of them.
-    pace: Arc<Pace>,
-    /// A row that the protocol cannot carry: the statement fails instead.
-    refused: Option<SqlError>,
-    /// Nothing is sent while a statement runs.
+    /// Tracks `statement_timeout`, which restarts for each statement of a query string. Statements
+    /// re-executed during a retry count against the current statement.
+    statement_timer: Arc<StatementTimer>,
+    /// Set if a row could not be encoded. The statement then fails with this error.
+    encode_error: Option<SqlError>,
+    /// Set while the session re-executes statements for a retry. Their output must not be sent.
     is_held: bool,
-    /// The error of the stream; from then on output goes nowhere.
-    broken: Option<io::Error>,
-    handle: Arc<Handle>,
-    /// What the text form of values depends on.
+    /// The error that broke the stream. Once set, all output is discarded.
+    io_error: Option<io::Error>,
+    handle: Arc<ConnectionHandle>,
+    /// Settings that affect the text representation of values.
     context: Arc<TextContext>,
-    /// What the client speaks.
+    /// The client encoding.
     encoding: Encoding,
 }
 
 impl<W: AsyncWrite + Unpin + Send> Output<W> {
-    /// An empty buffer in front of the relay's stream.
-    pub fn new(relay: Arc<NoticeRelay<W>>, handle: Arc<Handle>) -> Output<W> {
+    pub fn new(relay: Arc<NoticeRelay<W>>, handle: Arc<ConnectionHandle>) -> Output<W> {
         Output {
             relay,
-            buffer: Vec::with_capacity(KEPT / 4),
+            buffer: Vec::with_capacity(RETAINED_CAPACITY / 4),
             written: 0,
             sent: 0,
-            pace: Arc::default(),
-            refused: None,
+            statement_timer: Arc::default(),
+            encode_error: None,
             is_held: false,
-            broken: None,
+            io_error: None,
             handle,
             context: Arc::default(),
             encoding: Encoding::default(),
         }
     }
 
-    /// What the client speaks.
+    /// Returns the client encoding.
     pub fn encoding(&self) -> Encoding {
         self.encoding
     }
 
-    /// How far statements have come, to watch while one runs.
-    pub fn pace(&self) -> Arc<Pace> {
-        Arc::clone(&self.pace)
+    pub fn statement_timer(&self) -> Arc<StatementTimer> {
+        Arc::clone(&self.statement_timer)
     }
 
-    /// The error that broke the stream.
-    pub fn broken(&self) -> Option<&io::Error> {
-        self.broken.as_ref()
+    /// Returns the error that broke the stream, if any.
+    pub fn io_error(&self) -> Option<&io::Error> {
+        self.io_error.as_ref()
     }
 
-    /// The error of a row that could not be sent.
-    pub fn take_refused(&mut self) -> Option<SqlError> {
-        self.refused.take()
+    /// Takes the error of a row that could not be encoded.
+    pub fn take_encode_error(&mut self) -> Option<SqlError> {
+        self.encode_error.take()
     }
 
-    /// Forgets everything unsent. After a panic the end may be half a message.
+    /// Discards all unsent output. After a panic, it may end in a partial message.
     pub fn clear(&mut self) {
         self.relay.rewind(self.sent);
         self.buffer.clear();
         self.written = 0;
-        (self.refused, self.is_held) = (None, false);
+        (self.encode_error, self.is_held) = (None, false);
     }
 
-    /// A message that pgwire encodes.
-    pub fn pgwire<M: pgwire::messages::Message>(&mut self, message: &M) {
+    /// Appends a message encoded by pgwire.
+    pub fn put_pgwire_message<M: pgwire::messages::Message>(&mut self, message: &M) {
         let mut encoded = bytes::BytesMut::new();
-        message.encode(&mut encoded).expect("messages of the startup are small");
+        message.encode(&mut encoded).expect("startup messages are small");
         self.buffer.put_slice(&encoded);
     }
 
-    /// ParseComplete
+    /// Appends ParseComplete.
     pub fn parse_complete(&mut self) {
         self.buffer.put_slice(b"1\0\0\0\x04");
     }
 
-    /// BindComplete
+    /// Appends BindComplete.
     pub fn bind_complete(&mut self) {
         self.buffer.put_slice(b"2\0\0\0\x04");
     }
 
-    /// CloseComplete
+    /// Appends CloseComplete.
     pub fn close_complete(&mut self) {
         self.buffer.put_slice(b"3\0\0\0\x04");
     }
 
-    /// FunctionCallResponse
+    /// Appends FunctionCallResponse.
     pub fn function_result(&mut self, value: Option<&[u8]>) {
-        let start = self.begin(b'V');
+        let start = self.begin_message(b'V');
         match value {
             Some(value) => {
                 self.buffer.put_u32(value.len() as u32);
@@ -133,10 +131,10 @@ impl<W: AsyncWrite + Unpin + Send> Output<W> {
             }
             None => self.buffer.put_i32(-1),
         }
-        self.end(start);
+        self.end_message(start);
     }
 
-    /// ReadyForQuery
+    /// Appends ReadyForQuery.
     pub fn ready_for_query(&mut self, status: TransactionStatus) {
         self.relay.end_request();
         let status = match status {
@@ -147,66 +145,67 @@ impl<W: AsyncWrite + Unpin + Send> Output<W> {
         self.buffer.put_slice(&[b'Z', 0, 0, 0, 5, status]);
     }
 
-    /// ErrorResponse. `statement` is the text that the error's position refers to.
+    /// Appends an ErrorResponse. `statement` is the text that the error's position refers to.
     pub fn error(&mut self, severity: &str, error: &SqlError, statement: &str) {
-        report(&mut self.buffer, b'E', severity, error, statement, self.encoding);
+        encode_report(&mut self.buffer, b'E', severity, error, statement, self.encoding);
     }
 
-    /// Sends what is buffered.
+    /// Writes the buffer to the stream.
     pub async fn send(&mut self) -> Result<()> {
         self.sent += self.relay.begin_write(&mut self.buffer, self.sent);
         poll_fn(|cx| self.poll_send(cx)).await
     }
 
     fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<Result<()>> {
-        if self.broken.is_none() {
+        if self.io_error.is_none() {
             let mut unsent = &self.buffer[self.written..];
             let progress = self.relay.poll_write_all(cx, &mut unsent);
             self.written = self.buffer.len() - unsent.len();
             match progress {
-                Poll::Ready(result) => self.broken = result.err(),
-                // A client that does not read must not hold up the end of the node, nor its own.
-                Poll::Pending if self.is_killed(cx) => self.broken = Some(io::ErrorKind::TimedOut.into()),
+                Poll::Ready(result) => self.io_error = result.err(),
+                // A client that does not read must not block a shutdown or the termination of its
+                // session.
+                Poll::Pending if self.is_killed(cx) => self.io_error = Some(io::ErrorKind::TimedOut.into()),
                 Poll::Pending => return Poll::Pending,
             }
         }
         self.sent += self.buffer.len();
         self.written = 0;
-        if self.buffer.capacity() > FULL + KEPT {
-            self.buffer = Vec::with_capacity(KEPT);
+        if self.buffer.capacity() > FLUSH_THRESHOLD + RETAINED_CAPACITY {
+            self.buffer = Vec::with_capacity(RETAINED_CAPACITY);
         } else {
             self.buffer.clear();
         }
-        Poll::Ready(match (&self.broken, self.refused.take()) {
+        Poll::Ready(match (&self.io_error, self.encode_error.take()) {
             (Some(error), _) => Err(connection_failure(error)),
             (None, Some(error)) => Err(error),
             (None, None) => Ok(()),
         })
     }
 
-    /// Whether everything ends now; else whoever ends it wakes the connection.
+    /// Returns true if the connection must close now. Otherwise registers to be woken when it must.
     fn is_killed(&self, cx: &Context<'_>) -> bool {
-        self.handle.watch(cx.waker());
+        self.handle.register_waker(cx.waker());
         self.handle.is_killed()
     }
 
-    /// Ends the stream.
+    /// Closes the stream.
     pub async fn shutdown(&mut self) {
         let _ = poll_fn(|cx| self.relay.poll_shutdown(cx)).await;
     }
 
-    fn begin(&mut self, kind: u8) -> usize {
+    fn begin_message(&mut self, kind: u8) -> usize {
         self.buffer.put_u8(kind);
         self.buffer.put_u32(0);
         self.buffer.len() - 4
     }
 
-    fn end(&mut self, start: usize) {
+    fn end_message(&mut self, start: usize) {
         let length = self.buffer.len() - start;
         if length > MAX_MESSAGE {
             self.buffer.truncate(start - 1);
             let message = format!("a message of {length} bytes exceeds the limit of {MAX_MESSAGE} bytes");
-            self.refused = Some(SqlError::new(SqlState::PROGRAM_LIMIT, message));
+            self.encode_error = Some(SqlError::new(SqlState::PROGRAM_LIMIT, message));
             return;
         }
         self.buffer[start..start + 4].copy_from_slice(&(length as u32).to_be_bytes());
@@ -226,7 +225,7 @@ impl<W: AsyncWrite + Unpin + Send> Output<W> {
                 Format::Text => write_text(datum, column.ty, &self.context, &mut self.buffer),
                 Format::Binary => write_binary(datum, column.ty, &self.context, &mut self.buffer),
             }
-            if self.encoding.converts() {
+            if self.encoding.needs_conversion() {
                 self.convert(value, column.ty.kind, format_of(formats, i))?;
             }
             let length = (self.buffer.len() - value) as u32;
@@ -235,13 +234,15 @@ impl<W: AsyncWrite + Unpin + Send> Output<W> {
         Ok(())
     }
 
-    /// Brings the value with which the buffer ends into the client's encoding.
+    /// Converts the last value in the buffer, which begins at `start`, to the client encoding.
     #[cold]
     fn convert(&mut self, start: usize, kind: TypeKind, format: Format) -> Result<()> {
         let value = &self.buffer[start..];
         let converted = match format {
-            Format::Text => self.encoding.text(value, Way::Out)?,
-            Format::Binary => self.encoding.binary(value, kind, Way::Out, &self.context)?,
+            Format::Text => self.encoding.convert_text(value, ConversionDirection::ToClient)?,
+            Format::Binary => {
+                self.encoding.convert_binary(value, kind, ConversionDirection::ToClient, &self.context)?
+            }
         };
         if let Cow::Owned(converted) = converted {
             self.buffer.truncate(start);
@@ -251,20 +252,20 @@ impl<W: AsyncWrite + Unpin + Send> Output<W> {
     }
 
     fn copy_response(&mut self, kind: u8, columns: usize, format: Format) {
-        let start = self.begin(kind);
+        let start = self.begin_message(kind);
         self.buffer.put_u8(format as u8);
         self.buffer.put_u16(columns as u16);
         for _ in 0..columns {
             self.buffer.put_u16(format as u16);
         }
-        self.end(start);
+        self.end_message(start);
     }
 }
 
-/// The bytes of a FATAL ErrorResponse, for a client without a session.
-pub fn fatal(error: &SqlError) -> Vec<u8> {
+/// Encodes a FATAL ErrorResponse for a client that has no session.
+pub fn encode_fatal(error: &SqlError) -> Vec<u8> {
     let mut buffer = Vec::new();
-    report(&mut buffer, b'E', "FATAL", error, "", Encoding::default());
+    encode_report(&mut buffer, b'E', "FATAL", error, "", Encoding::default());
     buffer
 }
 
@@ -275,11 +276,11 @@ pub fn encode_notice(buffer: &mut Vec<u8>, severity: Severity, notice: &SqlError
         Severity::Warning => "WARNING",
         Severity::Info => "INFO",
     };
-    report(buffer, b'N', severity, notice, "", encoding);
+    encode_report(buffer, b'N', severity, notice, "", encoding);
 }
 
-/// ErrorResponse or NoticeResponse.
-fn report(
+/// Appends an ErrorResponse or a NoticeResponse.
+fn encode_report(
     buffer: &mut Vec<u8>,
     kind: u8,
     severity: &str,
@@ -288,8 +289,9 @@ fn report(
     encoding: Encoding,
 ) {
     let fields = error.fields();
-    let position = fields.position.map(|byte| characters_before(statement, byte).to_string());
-    let inner = fields.inner.as_ref().map(|(byte, text)| characters_before(text, *byte).to_string());
+    let position = fields.position.map(|byte| character_position(statement, byte).to_string());
+    let inner =
+        fields.internal_query.as_ref().map(|(byte, text)| character_position(text, *byte).to_string());
     buffer.put_u8(kind);
     let start = buffer.len();
     buffer.put_u32(0);
@@ -302,7 +304,7 @@ fn report(
         (b'H', fields.hint.as_deref()),
         (b'P', position.as_deref()),
         (b'p', inner.as_deref()),
-        (b'q', fields.inner.as_ref().map(|(_, text)| text.as_str())),
+        (b'q', fields.internal_query.as_ref().map(|(_, text)| text.as_str())),
         (b'W', fields.context.as_deref()),
         (b's', fields.schema.as_deref()),
         (b't', fields.table.as_deref()),
@@ -321,16 +323,16 @@ fn report(
     buffer[start..start + 4].copy_from_slice(&length.to_be_bytes());
 }
 
-/// A zero-terminated string.
+/// Appends a NUL-terminated string.
 fn put_text(buffer: &mut Vec<u8>, text: &str, encoding: Encoding) {
-    // A zero within would end the field early and leave the rest to be misread.
+    // An embedded NUL would end the field early, and the client would misparse the rest.
     let text = text.split('\0').next().unwrap_or_default();
-    buffer.put_slice(&encoding.lossy(text));
+    buffer.put_slice(&encoding.encode_lossy(text));
     buffer.put_u8(0);
 }
 
-/// PostgreSQL counts an error's position in characters, from 1.
-fn characters_before(statement: &str, byte: usize) -> usize {
+/// Converts a byte offset to PostgreSQL's error position, which counts characters from 1.
+fn character_position(statement: &str, byte: usize) -> usize {
     match statement.get(..byte) {
         Some(before) => before.chars().count() + 1,
         None => byte + 1,
@@ -342,12 +344,12 @@ fn connection_failure(error: &io::Error) -> SqlError {
 }
 
 impl<W: AsyncWrite + Unpin + Send> ResultSink for Output<W> {
-    fn text_context(&mut self, context: &Arc<TextContext>) {
+    fn set_text_context(&mut self, context: &Arc<TextContext>) {
         self.context = Arc::clone(context);
     }
 
     fn row_description(&mut self, columns: &[OutputColumn], formats: &[Format]) {
-        let start = self.begin(b'T');
+        let start = self.begin_message(b'T');
         self.buffer.put_u16(columns.len() as u16);
         for (i, column) in columns.iter().enumerate() {
             put_text(&mut self.buffer, &column.name, self.encoding);
@@ -356,12 +358,12 @@ impl<W: AsyncWrite + Unpin + Send> ResultSink for Output<W> {
             self.buffer.put_i16(attribute);
             self.buffer.put_u32(column.ty.oid());
             self.buffer.put_i16(column.ty.kind.info().length);
-            // That of a record is our own affair.
+            // A record's typmod is internal to Cairn.
             let is_record = matches!(column.ty.kind, TypeKind::Record | TypeKind::RecordArray);
             self.buffer.put_i32(if is_record { -1 } else { column.ty.modifier });
             self.buffer.put_u16(format_of(formats, i) as u16);
         }
-        self.end(start);
+        self.end_message(start);
     }
 
     fn no_data(&mut self) {
@@ -369,44 +371,44 @@ impl<W: AsyncWrite + Unpin + Send> ResultSink for Output<W> {
     }
 
     fn parameter_description(&mut self, types: &[Type]) {
-        let start = self.begin(b't');
+        let start = self.begin_message(b't');
         self.buffer.put_u16(types.len() as u16);
         for ty in types {
             self.buffer.put_u32(ty.oid());
         }
-        self.end(start);
+        self.end_message(start);
     }
 
     fn row(&mut self, row: &[Datum], columns: &[OutputColumn], formats: &[Format]) {
         self.relay.result_buffered();
-        let start = self.begin(b'D');
+        let start = self.begin_message(b'D');
         match cairn_sql::interrupt::catch(|| self.put_values(row, columns, formats)) {
-            Ok(()) => self.end(start),
+            Ok(()) => self.end_message(start),
             Err(error) => {
                 self.buffer.truncate(start - 1);
-                self.refused = Some(error);
+                self.encode_error = Some(error);
             }
         }
     }
 
     fn check_rows(&mut self) -> Result<()> {
-        self.refused.take().map_or(Ok(()), Err)
+        self.encode_error.take().map_or(Ok(()), Err)
     }
 
-    fn client_encoding(&mut self, encoding: Encoding) {
+    fn set_client_encoding(&mut self, encoding: Encoding) {
         if self.encoding != encoding {
             self.encoding = encoding;
             self.relay.set_encoding(encoding);
         }
     }
 
-    fn time_limit(&mut self, timeout: Option<Duration>) {
-        self.pace.limit(timeout);
+    fn set_statement_timeout(&mut self, timeout: Option<Duration>) {
+        self.statement_timer.set_timeout(timeout);
     }
 
     fn complete(&mut self, tag: &str) {
         if !self.is_held {
-            self.pace.complete();
+            self.statement_timer.complete();
         }
         self.relay.result_buffered();
         self.buffer.put_u8(b'C');
@@ -430,18 +432,18 @@ impl<W: AsyncWrite + Unpin + Send> ResultSink for Output<W> {
     }
 
     fn parameter_status(&mut self, name: &str, value: &str) {
-        let start = self.begin(b'S');
+        let start = self.begin_message(b'S');
         put_text(&mut self.buffer, name, self.encoding);
         put_text(&mut self.buffer, value, self.encoding);
-        self.end(start);
+        self.end_message(start);
     }
 
     fn notification(&mut self, pid: i32, channel: &str, payload: &str) {
-        let start = self.begin(b'A');
+        let start = self.begin_message(b'A');
         self.buffer.put_i32(pid);
         put_text(&mut self.buffer, channel, self.encoding);
         put_text(&mut self.buffer, payload, self.encoding);
-        self.end(start);
+        self.end_message(start);
     }
 
     fn copy_out(&mut self, columns: usize, format: Format) {
@@ -450,9 +452,9 @@ impl<W: AsyncWrite + Unpin + Send> ResultSink for Output<W> {
 
     fn copy_data(&mut self, data: &[u8]) {
         self.relay.result_buffered();
-        let start = self.begin(b'd');
+        let start = self.begin_message(b'd');
         self.buffer.put_slice(data);
-        self.end(start);
+        self.end_message(start);
     }
 
     fn copy_done(&mut self) {
@@ -473,11 +475,11 @@ impl<W: AsyncWrite + Unpin + Send> ResultSink for Output<W> {
         }
         self.relay.rewind(mark);
         self.buffer.truncate(mark - self.sent);
-        self.refused = None;
+        self.encode_error = None;
         true
     }
 
-    fn cut(&mut self, mark: usize) -> Option<Vec<u8>> {
+    fn take_since(&mut self, mark: usize) -> Option<Vec<u8>> {
         let whole = self.written == 0 && mark >= self.sent;
         whole.then(|| {
             self.relay.rewind(mark);
@@ -485,7 +487,7 @@ impl<W: AsyncWrite + Unpin + Send> ResultSink for Output<W> {
         })
     }
 
-    fn put(&mut self, encoded: &[u8]) {
+    fn put_encoded(&mut self, encoded: &[u8]) {
         let mut rest = encoded;
         while let Some(&[kind, length @ ..]) = rest.first_chunk::<5>() {
             let (message, after) = rest.split_at(1 + u32::from_be_bytes(length) as usize);
@@ -497,30 +499,31 @@ impl<W: AsyncWrite + Unpin + Send> ResultSink for Output<W> {
         }
     }
 
-    fn answered(&self, mark: usize) -> Option<Cow<'_, [u8]>> {
+    fn output_since(&self, mark: usize) -> Option<Cow<'_, [u8]>> {
         let is_whole = self.written == 0 && mark >= self.sent;
         is_whole.then(|| Cow::Borrowed(&self.buffer[mark - self.sent..]))
     }
 
-    fn hold(&mut self, holds: bool) {
+    fn set_flush_blocked(&mut self, holds: bool) {
         self.is_held = holds;
         self.relay.set_muted(holds);
     }
 
     fn is_full(&self) -> bool {
-        self.buffer.len() >= FULL || self.refused.is_some()
+        self.buffer.len() >= FLUSH_THRESHOLD || self.encode_error.is_some()
     }
 
     fn flush(&mut self) -> BoxFuture<'_, Result<()>> {
         if self.is_held {
-            let error = SqlError::new(SqlState::INTERNAL, "an answer that is held grows too long");
+            let error =
+                SqlError::new(SqlState::INTERNAL, "output held back during a retry exceeded the buffer size");
             return Box::pin(ready(Err(error)));
         }
         Box::pin(self.send())
     }
 }
 
-/// One format code stands for all columns; none means text.
+/// Returns a column's format. A single format code applies to all columns, and none means text.
 fn format_of(formats: &[Format], column: usize) -> Format {
     match formats {
         [] => Format::Text,
@@ -534,9 +537,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn drivers_are_told_what_they_know_an_error_by() {
+    fn error_includes_routine_field() {
         let error =
             SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, "changed").routine("RevalidateCachedQuery");
-        assert!(fatal(&error).ends_with(b"Mchanged\0RRevalidateCachedQuery\0\0"));
+        assert!(encode_fatal(&error).ends_with(b"Mchanged\0RRevalidateCachedQuery\0\0"));
     }
 }

@@ -1,4 +1,5 @@
-//! The reading half of a connection: a buffer that is filled also while a statement runs.
+//! The read half of a connection: splits the input into messages, reads ahead while a statement
+//! runs, and limits the memory used by large messages.
 
 use std::future::Future;
 use std::io;
@@ -13,108 +14,106 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 
 use super::frontend::{self, Frame, MAX_MESSAGE_BYTES};
 
-/// How much is read ahead of the message at work. Enough to keep COPY busy; a client that pipelines
-/// more waits in its socket.
+/// Maximum bytes read ahead of the current message. This is enough to keep COPY busy. A client that
+/// pipelines more is held back by TCP flow control.
 const READ_AHEAD: usize = 64 << 10;
 
-/// Room offered to a read. What a client sends in one go mostly fits.
+/// Buffer space reserved for one read. A typical pipeline fits.
 const READ_BYTES: usize = 8 << 10;
 
-/// Messages up to this size are not counted against [`Budget`].
-const UNCOUNTED: usize = 1 << 20;
+/// Messages up to this size are not counted against [`MessageBudget`].
+const MAX_UNBUDGETED_BYTES: usize = 1 << 20;
 
-/// Bytes of large messages that all connections together may hold (R8: memory is bounded by a
-/// stated limit, whoever connects).
+/// A limit on the memory that large messages of all connections may occupy together, so that
+/// clients cannot exhaust the node's memory (invariant `command-size-limit`).
 #[derive(Debug)]
-pub struct Budget {
+pub struct MessageBudget {
     free: AtomicUsize,
 }
 
-impl Budget {
-    /// A budget of `bytes`.
-    pub fn new(bytes: usize) -> Arc<Budget> {
-        Arc::new(Budget { free: AtomicUsize::new(bytes) })
+impl MessageBudget {
+    pub fn new(bytes: usize) -> Arc<MessageBudget> {
+        Arc::new(MessageBudget { free: AtomicUsize::new(bytes) })
     }
 
-    fn try_take(self: &Arc<Budget>, bytes: usize) -> Option<Grant> {
+    fn try_take(self: &Arc<MessageBudget>, bytes: usize) -> Option<Reservation> {
         self.free
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |free| free.checked_sub(bytes))
             .ok()
-            .map(|_| Grant { budget: Arc::clone(self), bytes })
+            .map(|_| Reservation { budget: Arc::clone(self), bytes })
     }
 }
 
-/// A part of a [`Budget`], given back when dropped.
+/// A reservation in a [`MessageBudget`], released on drop.
 #[derive(Debug)]
-struct Grant {
-    budget: Arc<Budget>,
+struct Reservation {
+    budget: Arc<MessageBudget>,
     bytes: usize,
 }
 
-impl Drop for Grant {
+impl Drop for Reservation {
     fn drop(&mut self) {
         self.budget.free.fetch_add(self.bytes, Ordering::Relaxed);
     }
 }
 
-/// Why nothing more will be read.
+/// The reason why no more input will arrive.
 #[derive(Debug)]
-pub enum End {
-    /// The client closed its side; what it sent before may still be answered.
+pub enum EndOfInput {
+    /// The client closed its side. Messages received before that can still be handled.
     Closed,
-    /// The connection broke.
+    /// A read failed.
     Broken(io::Error),
 }
 
-/// What [`Reader::take`] found.
+/// The result of [`Reader::take`].
 #[derive(Debug)]
 pub enum Incoming {
-    /// A message.
     Message(Frame),
-    /// A message of this type that was too large and has been skipped.
-    Refused(u8, SqlError),
+    /// A message of this type was skipped because it exceeded the size limit or the budget.
+    Rejected(u8, SqlError),
 }
 
-/// The reading half.
+/// Buffers the input of one client and splits it into messages.
 pub struct Reader<R> {
     stream: R,
     buffer: BytesMut,
-    end: Option<End>,
-    budget: Arc<Budget>,
-    /// Held for the large message that is being read.
-    reading: Option<Grant>,
-    /// Held for the large message that is being worked on.
-    working: Option<Grant>,
-    /// The message at work was so large that its memory should be given back.
-    large: bool,
-    /// Bytes still to skip of a refused message, and its error once that is done.
+    end: Option<EndOfInput>,
+    budget: Arc<MessageBudget>,
+    /// Reservation for the large message that is being read.
+    pending_reservation: Option<Reservation>,
+    /// Reservation for the large message that is being handled.
+    active_reservation: Option<Reservation>,
+    /// The current message is large, so the buffer should be reallocated after it is handled.
+    should_shrink: bool,
+    /// For a rejected message: the bytes left to skip, its type, and the error to report
+    /// afterwards.
     skip: Option<(usize, u8, SqlError)>,
-    /// Prefix of `buffer` known to hold whole messages without a Terminate.
+    /// Length of the prefix of `buffer` known to hold whole messages and no Terminate.
     scanned: usize,
 }
 
 impl<R: AsyncRead + Unpin> Reader<R> {
-    /// A reader with nothing read yet.
-    pub fn new(stream: R, budget: Arc<Budget>) -> Reader<R> {
+    pub fn new(stream: R, budget: Arc<MessageBudget>) -> Reader<R> {
         Reader {
             stream,
             buffer: BytesMut::new(),
             end: None,
             budget,
-            reading: None,
-            working: None,
-            large: false,
+            pending_reservation: None,
+            active_reservation: None,
+            should_shrink: false,
             skip: None,
             scanned: 0,
         }
     }
 
-    /// Why nothing more will be read, once that is so.
-    pub fn end(&self) -> Option<&End> {
+    /// Returns the reason why the input ended, or `None` while it is open.
+    pub fn end(&self) -> Option<&EndOfInput> {
         self.end.as_ref()
     }
 
-    /// The next message if it is complete. An error is a protocol violation.
+    /// Returns the next message if it is completely buffered. An error is a protocol violation.
     pub fn take(&mut self) -> Result<Option<Incoming>, SqlError> {
         if let Some((left, kind, error)) = &mut self.skip {
             let skipped = self.buffer.len().min(*left);
@@ -123,20 +122,20 @@ impl<R: AsyncRead + Unpin> Reader<R> {
             if *left > 0 {
                 return Ok(None);
             }
-            let refused = Incoming::Refused(*kind, error.clone());
+            let refused = Incoming::Rejected(*kind, error.clone());
             self.skip = None;
             return Ok(Some(refused));
         }
-        let Some((kind, length)) = frontend::header(&self.buffer)? else { return Ok(None) };
+        let Some((kind, length)) = frontend::parse_header(&self.buffer)? else { return Ok(None) };
         if self.buffer.len() >= 5 + length {
             let mut body = self.buffer.split_to(5 + length).freeze();
             body.advance(5);
             self.scanned = self.scanned.saturating_sub(5 + length);
-            self.working = self.reading.take();
-            self.large = length > READ_AHEAD;
+            self.active_reservation = self.pending_reservation.take();
+            self.should_shrink = length > READ_AHEAD;
             return Ok(Some(Incoming::Message(Frame { kind, body })));
         }
-        if let Err(error) = self.admit(length) {
+        if let Err(error) = self.reserve_memory(length) {
             self.scanned = 0;
             self.skip = Some((5 + length, kind, error));
             return self.take();
@@ -144,12 +143,13 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         Ok(None)
     }
 
-    /// Clients send each line of a COPY as a message: puts the data of those that are here behind `data`, that of the last one,
-    /// into `joined`. False: there are none.
+    /// Concatenates `data` and the payloads of the following buffered CopyData messages into
+    /// `joined`. Returns false if there are none. This batches the input of clients that send one
+    /// message per line.
     pub fn join_copy_data(&mut self, data: &[u8], joined: &mut Vec<u8>) -> bool {
         joined.clear();
         while self.skip.is_none() && joined.len().max(data.len()) < READ_AHEAD {
-            let Ok(Some((b'd', length))) = frontend::header(&self.buffer) else { break };
+            let Ok(Some((b'd', length))) = frontend::parse_header(&self.buffer) else { break };
             if length > READ_AHEAD || self.buffer.len() < 5 + length {
                 break;
             }
@@ -163,21 +163,21 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         !joined.is_empty()
     }
 
-    /// Forgets what the last message needed, now that it has been dealt with.
-    pub fn done(&mut self) {
-        if self.large {
+    /// Releases the memory of the last message. Call this after handling it.
+    pub fn finish_message(&mut self) {
+        if self.should_shrink {
             self.buffer = BytesMut::from(&self.buffer[..]);
-            self.large = false;
+            self.should_shrink = false;
         }
-        self.working = None;
+        self.active_reservation = None;
     }
 
-    /// Whether a Terminate waits behind the messages that were read ahead.
-    pub fn sees_terminate(&mut self) -> bool {
+    /// Returns true if a Terminate is among the buffered messages.
+    pub fn has_buffered_terminate(&mut self) -> bool {
         if self.skip.is_some() {
             return false;
         }
-        while let Ok(Some((kind, length))) = frontend::header(&self.buffer[self.scanned..]) {
+        while let Ok(Some((kind, length))) = frontend::parse_header(&self.buffer[self.scanned..]) {
             if kind == b'X' {
                 return true;
             }
@@ -189,68 +189,69 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         false
     }
 
-    /// Whether a Sync comes next, and is here already.
-    pub fn sees_sync(&self) -> bool {
-        self.skip.is_none() && matches!(frontend::header(&self.buffer), Ok(Some((b'S', _))))
+    /// Returns true if the next buffered message is a Sync.
+    pub fn next_is_sync(&self) -> bool {
+        self.skip.is_none() && matches!(frontend::parse_header(&self.buffer), Ok(Some((b'S', _))))
     }
 
-    /// Waits until more has been read, or the end. Nothing happens while so much is buffered that
-    /// reading on would only cost memory.
+    /// Returns `Ready` once more input has been read or the input has ended. Returns `Pending`
+    /// without reading if the read-ahead limit is reached.
     pub fn poll_fill(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if self.end.is_some() {
             return Poll::Ready(());
         }
-        let wanted = match (&self.skip, frontend::header(&self.buffer)) {
-            (None, Ok(Some((_, length)))) if length > READ_AHEAD && self.grant_allows(length) => 5 + length,
+        let target_len = match (&self.skip, frontend::parse_header(&self.buffer)) {
+            (None, Ok(Some((_, length)))) if length > READ_AHEAD && self.may_buffer(length) => 5 + length,
             _ => READ_AHEAD,
         };
-        if self.buffer.len() >= wanted {
+        if self.buffer.len() >= target_len {
             return Poll::Pending;
         }
         if self.buffer.is_empty() {
-            // Into the same memory each time, which is in the processor's cache, unless somebody still needs what is there.
+            // Reuse the same memory, which is in the CPU cache, unless a message still refers to
+            // it.
             let _ = self.buffer.try_reclaim(READ_BYTES);
         }
         if self.buffer.capacity() - self.buffer.len() < READ_BYTES / 2 {
-            let missing = wanted - self.buffer.len();
-            self.buffer.reserve(if wanted > READ_AHEAD { missing } else { READ_BYTES });
+            let missing = target_len - self.buffer.len();
+            self.buffer.reserve(if target_len > READ_AHEAD { missing } else { READ_BYTES });
         }
-        // Dropping the future of `read_buf` loses nothing: it reads at once or not at all.
+        // Dropping the `read_buf` future loses no data: it reads in a single poll or not at all.
         match pin!(self.stream.read_buf(&mut self.buffer)).poll(cx) {
             Poll::Pending => Poll::Pending,
             Poll::Ready(Ok(0)) => {
-                self.end = Some(End::Closed);
+                self.end = Some(EndOfInput::Closed);
                 Poll::Ready(())
             }
             Poll::Ready(Ok(_)) => Poll::Ready(()),
             Poll::Ready(Err(error)) => {
-                self.end = Some(End::Broken(error));
+                self.end = Some(EndOfInput::Broken(error));
                 Poll::Ready(())
             }
         }
     }
 
-    fn grant_allows(&self, length: usize) -> bool {
-        length <= UNCOUNTED || self.reading.is_some()
+    fn may_buffer(&self, length: usize) -> bool {
+        length <= MAX_UNBUDGETED_BYTES || self.pending_reservation.is_some()
     }
 
-    /// Takes memory for a message of `length` whose end has not been read yet.
-    fn admit(&mut self, length: usize) -> Result<(), SqlError> {
-        if self.grant_allows(length) {
+    /// Reserves budget for a partially read message of `length` bytes.
+    fn reserve_memory(&mut self, length: usize) -> Result<(), SqlError> {
+        if self.may_buffer(length) {
             return Ok(());
         }
         if length > MAX_MESSAGE_BYTES {
             let message = format!("message of {length} bytes exceeds the limit of {MAX_MESSAGE_BYTES} bytes");
             return Err(SqlError::new(SqlState::PROGRAM_LIMIT, message));
         }
-        let Some(grant) = self.budget.try_take(length) else {
+        let Some(reservation) = self.budget.try_take(length) else {
             return Err(SqlError::new(SqlState::OUT_OF_MEMORY, "out of memory")
                 .detail(format!(
-                    "A message of {length} bytes does not fit beside the large messages of other sessions."
+                    "A message of {length} bytes does not fit in the memory budget shared with the large messages of other sessions."
                 ))
                 .hint("Try again later."));
         };
-        self.reading = Some(grant);
+        self.pending_reservation = Some(reservation);
         Ok(())
     }
 }
@@ -280,42 +281,42 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_message_beyond_the_limit_is_skipped_and_the_next_one_read() {
+    async fn oversized_message_is_skipped() {
         let mut bytes = message(b'Q', &vec![b'x'; MAX_MESSAGE_BYTES + 1]);
         bytes.extend(message(b'S', b""));
-        let mut reader = Reader::new(&bytes[..], Budget::new(usize::MAX));
-        let Some(Incoming::Refused(b'Q', error)) = next(&mut reader).await else { panic!("not refused") };
+        let mut reader = Reader::new(&bytes[..], MessageBudget::new(usize::MAX));
+        let Some(Incoming::Rejected(b'Q', error)) = next(&mut reader).await else { panic!("not refused") };
         assert_eq!(error.state(), SqlState::PROGRAM_LIMIT);
         assert!(reader.buffer.capacity() < 1 << 20, "the refused message was not buffered");
-        let Some(Incoming::Message(frame)) = next(&mut reader).await else { panic!("lost step") };
+        let Some(Incoming::Message(frame)) = next(&mut reader).await else { panic!("out of sync") };
         assert_eq!(frame.kind, b'S');
     }
 
     #[tokio::test]
-    async fn a_large_message_takes_from_the_budget_and_gives_back() {
-        let budget = Budget::new(3 << 20);
+    async fn large_message_reserves_and_releases_budget() {
+        let budget = MessageBudget::new(3 << 20);
         let mut bytes = message(b'd', &vec![1; 2 << 20]);
         bytes.extend(message(b'd', &vec![2; 2 << 20]));
         let mut one = Reader::new(&bytes[..], Arc::clone(&budget));
         let mut two = Reader::new(&bytes[..], Arc::clone(&budget));
         let first = next(&mut one).await;
         assert!(matches!(&first, Some(Incoming::Message(frame)) if frame.body.len() == 2 << 20));
-        let Some(Incoming::Refused(b'd', error)) = next(&mut two).await else { panic!("over the budget") };
+        let Some(Incoming::Rejected(b'd', error)) = next(&mut two).await else { panic!("over the budget") };
         assert_eq!(error.state(), SqlState::OUT_OF_MEMORY);
         drop(first);
-        one.done();
+        one.finish_message();
         assert!(matches!(next(&mut two).await, Some(Incoming::Message(_))));
-        two.done();
+        two.finish_message();
         assert_eq!(budget.free.load(Ordering::Relaxed), 3 << 20);
     }
 
     #[tokio::test]
-    async fn lines_of_a_copy_are_joined_as_far_as_they_are_here() {
+    async fn buffered_copy_messages_are_joined() {
         let mut bytes = message(b'd', b"1\n");
         bytes.extend(message(b'd', b"2\n"));
         bytes.extend(message(b'd', b"3\n"));
         bytes.extend(message(b'c', b""));
-        let mut reader = Reader::new(&bytes[..], Budget::new(0));
+        let mut reader = Reader::new(&bytes[..], MessageBudget::new(0));
         let mut joined = Vec::new();
         let Some(Incoming::Message(frame)) = next(&mut reader).await else { panic!("a message") };
         assert!(reader.join_copy_data(&frame.body, &mut joined));
@@ -325,13 +326,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_terminate_is_seen_behind_other_messages() {
+    async fn finds_terminate_after_other_messages() {
         let mut bytes = message(b'Q', b"select 1\0");
         bytes.extend(message(b'd', b"X"));
         bytes.extend(message(b'X', b""));
-        let mut reader = Reader::new(&bytes[..], Budget::new(0));
+        let mut reader = Reader::new(&bytes[..], MessageBudget::new(0));
         poll_fn(|cx| reader.poll_fill(cx)).await;
         assert!(matches!(reader.take(), Ok(Some(Incoming::Message(_)))));
-        assert!(reader.sees_terminate());
+        assert!(reader.has_buffered_terminate());
     }
 }

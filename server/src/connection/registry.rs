@@ -1,94 +1,94 @@
-//! The node's connections: who may come, how one is cancelled, and how all end.
+//! The registry of a node's SQL sessions. It enforces the connection limit, assigns session ids and
+//! cancel keys, routes cancel requests, and signals shutdown to all connections.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::Waker;
 
-use cairn_kv::seam::Rng;
+use cairn_kv::env::Rng;
 use cairn_sql::{SqlError, SqlState};
 use cairn_txn::CancelToken;
 use futures_util::task::AtomicWaker;
 use parking_lot::Mutex;
 
-/// Bytes of a secret key where the client's protocol allows for a long one (3.2).
+/// Length of a cancel key in protocol 3.2, which allows long keys.
 pub const SECRET_BYTES: usize = 32;
 
-/// How far the node's end has come. Only grows.
+/// The shutdown phase of a node's SQL service. It only advances.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
-pub enum Phase {
-    /// Serving.
+pub enum ShutdownPhase {
     Serving,
-    /// Sessions outside a transaction end; transactions may finish.
+    /// Idle sessions are closed; open transactions may finish.
     Draining,
-    /// Everything ends now.
+    /// All sessions are closed immediately.
     Killed,
 }
 
-impl Phase {
-    fn from_byte(byte: u8) -> Phase {
+impl ShutdownPhase {
+    fn from_byte(byte: u8) -> ShutdownPhase {
         match byte {
-            0 => Phase::Serving,
-            1 => Phase::Draining,
-            _ => Phase::Killed,
+            0 => ShutdownPhase::Serving,
+            1 => ShutdownPhase::Draining,
+            _ => ShutdownPhase::Killed,
         }
     }
 }
 
-/// Clients show the number of a session as a process id, which is positive. Each node has so many of them.
-const SESSIONS_OF_NODE: u32 = 1 << 22;
+/// Size of each node's range of session ids. Clients treat a session id as a process id, so it must
+/// be a positive `i32`.
+const SESSION_IDS_PER_NODE: u32 = 1 << 22;
 
-/// All connections of a node.
-pub struct Registry {
+pub struct SessionRegistry {
     phase: AtomicU8,
     next_id: AtomicU32,
-    /// Where the numbers of this node's sessions begin.
+    /// Start of this node's range of session ids.
     first_id: AtomicU32,
     limit: usize,
     /// Slots within `limit` that only superusers may take.
     reserved: usize,
     rng: Arc<dyn Rng>,
-    handles: Mutex<BTreeMap<u32, Arc<Handle>>>,
-    /// Passes requests to cancel on to other nodes.
-    elsewhere: OnceLock<PassOn>,
+    handles: Mutex<BTreeMap<u32, Arc<ConnectionHandle>>>,
+    cancel_forwarder: OnceLock<CancelForwarder>,
 }
 
-/// Tells other nodes that a client wants what a session runs canceled, and the key that it gives.
-pub type PassOn = Box<dyn Fn(u32, &[u8]) + Send + Sync>;
+/// Forwards a cancel request, given as session id and key, to the other nodes.
+pub type CancelForwarder = Box<dyn Fn(u32, &[u8]) + Send + Sync>;
 
-impl Registry {
-    /// An empty registry for up to `limit` sessions.
-    pub fn new(limit: usize, rng: Arc<dyn Rng>) -> Arc<Registry> {
-        Registry::with_reserved(limit, 0, rng)
+impl SessionRegistry {
+    /// Creates a registry for up to `limit` sessions.
+    pub fn new(limit: usize, rng: Arc<dyn Rng>) -> Arc<SessionRegistry> {
+        SessionRegistry::with_reserved(limit, 0, rng)
     }
 
-    /// Creates a registry for up to `limit` sessions whose last `reserved` slots are for superusers.
-    pub fn with_reserved(limit: usize, reserved: usize, rng: Arc<dyn Rng>) -> Arc<Registry> {
-        Arc::new(Registry {
-            phase: AtomicU8::new(Phase::Serving as u8),
+    /// Creates a registry for up to `limit` sessions whose last `reserved` slots are for
+    /// superusers.
+    pub fn with_reserved(limit: usize, reserved: usize, rng: Arc<dyn Rng>) -> Arc<SessionRegistry> {
+        Arc::new(SessionRegistry {
+            phase: AtomicU8::new(ShutdownPhase::Serving as u8),
             next_id: AtomicU32::new(1),
             first_id: AtomicU32::new(0),
             limit,
             reserved,
             rng,
             handles: Mutex::default(),
-            elsewhere: OnceLock::new(),
+            cancel_forwarder: OnceLock::new(),
         })
     }
 
-    /// The number of the node is known: from now on its sessions have numbers that those of no other node have.
-    pub fn belongs_to(&self, node: u64) {
-        let place = node.saturating_sub(1) % u64::from(i32::MAX as u32 / SESSIONS_OF_NODE);
-        self.first_id.store(place as u32 * SESSIONS_OF_NODE, Ordering::Relaxed);
+    /// Selects this node's range of session ids, so that new ids differ from those of other nodes.
+    pub fn set_node_id(&self, node: u64) {
+        let range_index = node.saturating_sub(1) % u64::from(i32::MAX as u32 / SESSION_IDS_PER_NODE);
+        self.first_id.store(range_index as u32 * SESSION_IDS_PER_NODE, Ordering::Relaxed);
     }
 
-    /// Where secrets come from.
+    /// Returns the generator for cancel keys and nonces.
     pub fn rng(&self) -> &dyn Rng {
         &*self.rng
     }
 
-    /// Most sessions.
+    /// Returns the maximum number of sessions.
     pub fn limit(&self) -> usize {
         self.limit
     }
@@ -98,27 +98,26 @@ impl Registry {
         self.reserved
     }
 
-    /// How far the node's end has come.
-    pub fn phase(&self) -> Phase {
-        Phase::from_byte(self.phase.load(Ordering::SeqCst))
+    pub fn phase(&self) -> ShutdownPhase {
+        ShutdownPhase::from_byte(self.phase.load(Ordering::SeqCst))
     }
 
-    /// Moves on to `phase` and tells every connection.
-    pub fn enter(&self, phase: Phase) {
+    /// Advances to `phase` and wakes every connection.
+    pub fn advance_phase(&self, phase: ShutdownPhase) {
         self.phase.fetch_max(phase as u8, Ordering::SeqCst);
         for handle in self.handles.lock().values() {
             handle.waker.wake();
         }
     }
 
-    /// Sessions at present.
+    /// Returns the number of open sessions.
     pub fn count(&self) -> usize {
         self.handles.lock().len()
     }
 
-    /// A place for a new session, until the registration is dropped.
-    pub fn register(self: &Arc<Registry>, is_superuser: bool) -> Result<Registration, SqlError> {
-        if self.phase() != Phase::Serving {
+    /// Takes a session slot, which is held until the registration is dropped.
+    pub fn register(self: &Arc<SessionRegistry>, is_superuser: bool) -> Result<Registration, SqlError> {
+        if self.phase() != ShutdownPhase::Serving {
             return Err(SqlError::new(SqlState::CANNOT_CONNECT_NOW, "the database system is shutting down"));
         }
         let mut secret = [0; SECRET_BYTES];
@@ -134,16 +133,16 @@ impl Registry {
             return Err(SqlError::new(SqlState::TOO_MANY_CONNECTIONS, message));
         }
         let id = loop {
-            let number = self.next_id.fetch_add(1, Ordering::Relaxed) % SESSIONS_OF_NODE;
+            let number = self.next_id.fetch_add(1, Ordering::Relaxed) % SESSION_IDS_PER_NODE;
             let id = self.first_id.load(Ordering::Relaxed) + number;
             if id != 0 && !handles.contains_key(&id) {
                 break id;
             }
         };
-        let handle = Arc::new(Handle {
+        let handle = Arc::new(ConnectionHandle {
             id,
             secret,
-            told: OnceLock::new(),
+            key_len: OnceLock::new(),
             registry: Arc::clone(self),
             cancel: OnceLock::new(),
             is_terminated: AtomicBool::new(false),
@@ -154,24 +153,25 @@ impl Registry {
         Ok(Registration(handle))
     }
 
-    /// Says what passes requests to cancel on that are for sessions of other nodes.
-    pub fn on_unknown(&self, pass_on: PassOn) {
-        let _ = self.elsewhere.set(pass_on);
+    /// Installs the handler for cancel requests that name a session of another node.
+    pub fn set_cancel_forwarder(&self, forward: CancelForwarder) {
+        let _ = self.cancel_forwarder.set(forward);
     }
 
-    /// Cancels the statement that session `id` runs, on whatever node, if `secret` is the key that its client was told.
+    /// Cancels the running statement of session `id`, on any node, if `secret` matches its cancel
+    /// key.
     pub fn cancel(&self, id: u32, secret: &[u8]) {
-        match self.elsewhere.get() {
-            Some(pass_on) if !self.handles.lock().contains_key(&id) => pass_on(id, secret),
-            _ => self.cancel_here(id, secret),
+        match self.cancel_forwarder.get() {
+            Some(forward) if !self.handles.lock().contains_key(&id) => forward(id, secret),
+            _ => self.cancel_local(id, secret),
         }
     }
 
-    /// The same for sessions of this node.
-    pub fn cancel_here(&self, id: u32, secret: &[u8]) {
+    /// Like [`SessionRegistry::cancel`], for sessions of this node only.
+    pub fn cancel_local(&self, id: u32, secret: &[u8]) {
         let handle = self.handles.lock().get(&id).cloned();
         if let Some(handle) = handle
-            && is_same(handle.told.get().copied().unwrap_or_default(), &handle.secret, secret)
+            && key_matches(handle.key_len.get().copied().unwrap_or_default(), &handle.secret, secret)
             && let Some(cancel) = handle.cancel.get()
         {
             cancel.cancel();
@@ -179,85 +179,84 @@ impl Registry {
     }
 }
 
-/// Whether `given` are the first `told` bytes of a secret, found out in a time that does not say how many of them are.
-fn is_same(told: usize, secret: &[u8; SECRET_BYTES], given: &[u8]) -> bool {
-    let difference = secret.iter().zip(given).fold(0, |found, (own, given)| found | (own ^ given));
-    told > 0 && given.len() == told && std::hint::black_box(difference) == 0
+/// Compares `given` with the first `key_len` bytes of `secret` in constant time.
+fn key_matches(key_len: usize, secret: &[u8; SECRET_BYTES], given: &[u8]) -> bool {
+    let difference = secret.iter().zip(given).fold(0, |diff, (own, given)| diff | (own ^ given));
+    key_len > 0 && given.len() == key_len && std::hint::black_box(difference) == 0
 }
 
-/// What the node knows of one connection.
-pub struct Handle {
+/// The state of a connection that other threads can access.
+pub struct ConnectionHandle {
     id: u32,
     secret: [u8; SECRET_BYTES],
-    /// How many bytes of it the client knows.
-    told: OnceLock<usize>,
-    registry: Arc<Registry>,
+    /// Number of bytes of `secret` that were sent to the client.
+    key_len: OnceLock<usize>,
+    registry: Arc<SessionRegistry>,
     cancel: OnceLock<CancelToken>,
     is_terminated: AtomicBool,
     is_notified: AtomicBool,
     waker: AtomicWaker,
 }
 
-impl Handle {
-    /// The process id that clients see.
+impl ConnectionHandle {
+    /// Returns the session id, which clients see as the process id.
     pub fn id(&self) -> u32 {
         self.id
     }
 
-    /// The key of cancel requests, of so many bytes, which the client is told.
+    /// Returns the cancel key to send to the client. The first call fixes its length.
     pub fn secret(&self, bytes: usize) -> &[u8] {
-        &self.secret[..*self.told.get_or_init(|| bytes)]
+        &self.secret[..*self.key_len.get_or_init(|| bytes)]
     }
 
-    /// Connects cancel requests with the session.
+    /// Sets the token that cancel requests trigger.
     pub fn set_cancel(&self, token: CancelToken) {
         let _ = self.cancel.set(token);
     }
 
-    /// How far the end has come, of the node or of this connection.
-    pub fn phase(&self) -> Phase {
-        if self.is_terminated.load(Ordering::SeqCst) { Phase::Killed } else { self.registry.phase() }
+    /// Returns the node's phase, or `Killed` if this connection was terminated.
+    pub fn phase(&self) -> ShutdownPhase {
+        if self.is_terminated.load(Ordering::SeqCst) { ShutdownPhase::Killed } else { self.registry.phase() }
     }
 
-    /// Ends this connection now.
+    /// Makes the connection close immediately.
     pub fn terminate(&self) {
         self.is_terminated.store(true, Ordering::SeqCst);
         self.waker.wake();
     }
 
-    /// There are notifications for the client.
+    /// Signals that LISTEN notifications are pending for the client.
     pub fn notify(&self) {
         self.is_notified.store(true, Ordering::SeqCst);
         self.waker.wake();
     }
 
-    /// Whether there are.
+    /// Returns true if notifications are pending.
     pub fn is_notified(&self) -> bool {
         self.is_notified.load(Ordering::SeqCst)
     }
 
-    /// They are about to be taken.
-    pub fn heed_notification(&self) {
+    /// Clears the pending flag. Call this before fetching the notifications.
+    pub fn clear_notified(&self) {
         self.is_notified.store(false, Ordering::SeqCst);
     }
 
-    /// Whether everything ends now.
+    /// Returns true if the connection must close immediately.
     pub fn is_killed(&self) -> bool {
-        self.phase() == Phase::Killed
+        self.phase() == ShutdownPhase::Killed
     }
 
-    /// Has the connection's task woken when the phase changes, or something is to be told.
-    pub fn watch(&self, waker: &Waker) {
+    /// Registers a waker for phase changes, termination and notifications.
+    pub fn register_waker(&self, waker: &Waker) {
         self.waker.register(waker);
     }
 }
 
-/// A session's place in the registry.
-pub struct Registration(Arc<Handle>);
+/// A session's slot in the registry, released on drop.
+pub struct Registration(Arc<ConnectionHandle>);
 
 impl Registration {
-    /// The handle.
-    pub fn handle(&self) -> &Arc<Handle> {
+    pub fn handle(&self) -> &Arc<ConnectionHandle> {
         &self.0
     }
 }

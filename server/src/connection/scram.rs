@@ -1,53 +1,55 @@
-//! The server's side of SCRAM-SHA-256 and SCRAM-SHA-256-PLUS (RFC 5802, RFC 7677): three messages, without any I/O.
+//! The server side of SCRAM-SHA-256 and SCRAM-SHA-256-PLUS (RFC 5802, RFC 7677), without any I/O.
 //!
-//! What is signed in the end has a nonce of each side, so that no exchange can be repeated. With -PLUS it has the
-//! server's certificate as the client has seen it, too (`tls-server-end-point`, RFC 5929), so that nobody can sit
-//! between them. A client that could do that and was made to believe that the server cannot says so, and is refused.
+//! The signed message includes a nonce from each side, which prevents replay. With -PLUS it also
+//! includes the hash of the server certificate as the client saw it (`tls-server-end-point`, RFC
+//! 5929), which defeats a man in the middle. A client that supports channel binding but was led to
+//! believe that the server does not says so in its first message, and is rejected as a downgrade.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use cairn_sql::role::Verifier;
 use cairn_sql::{Result, SqlError, SqlState};
 
-/// The mechanism.
+/// SASL mechanism name without channel binding.
 pub const SCRAM: &str = "SCRAM-SHA-256";
 
-/// With channel binding.
+/// SASL mechanism name with channel binding.
 pub const SCRAM_PLUS: &str = "SCRAM-SHA-256-PLUS";
 
-/// The only way of channel binding that PostgreSQL's clients have.
-const BINDING: &str = "tls-server-end-point";
+/// The only channel binding type that PostgreSQL's clients support.
+const CHANNEL_BINDING_TYPE: &str = "tls-server-end-point";
 
-/// An exchange that the client has begun.
+/// The state of an exchange after the client-first-message.
 #[derive(Debug)]
-pub struct Exchange {
+pub struct ScramExchange {
     verifier: Verifier,
-    /// The nonces of both sides.
+    /// The client's nonce followed by the server's.
     nonce: String,
-    /// What the client must repeat of its first message, with the certificate's hash where that is bound.
-    channel: Vec<u8>,
-    /// Both first messages, as they are signed.
-    begun: String,
+    /// Expected value of the `c=` attribute: the GS2 header, followed by the certificate hash if
+    /// channel binding is used.
+    channel_binding: Vec<u8>,
+    /// The first two parts of the AuthMessage: client-first-message-bare and server-first-message.
+    auth_message_prefix: String,
 }
 
-impl Exchange {
-    /// Takes the first message of a client that chose `mechanism`, and makes the answer. `end_point` is the hash of
-    /// the server's certificate where the connection is encrypted, `nonce` new and secret up to now.
+impl ScramExchange {
+    /// Processes the client-first-message and returns the server-first-message. `certificate_hash`
+    /// is present if the connection uses TLS. `nonce` must be fresh and unpredictable.
     pub fn begin(
         mechanism: &str,
         first: &[u8],
-        end_point: Option<&[u8]>,
+        certificate_hash: Option<&[u8]>,
         verifier: Verifier,
         nonce: &str,
-    ) -> Result<(Exchange, String)> {
+    ) -> Result<(ScramExchange, String)> {
         let first = text(first)?;
-        let (flag, rest) = first.split_once(',').ok_or_else(|| malformed("It ends too early."))?;
-        let (authorized, bare) = rest.split_once(',').ok_or_else(|| malformed("It ends too early."))?;
-        if !authorized.is_empty() {
+        let (flag, rest) = first.split_once(',').ok_or_else(|| malformed("The message is truncated."))?;
+        let (authzid, bare) = rest.split_once(',').ok_or_else(|| malformed("The message is truncated."))?;
+        if !authzid.is_empty() {
             return Err(SqlError::unsupported("a SCRAM authorization identity"));
         }
-        let mut channel = format!("{flag},,").into_bytes();
-        match (flag, mechanism, end_point) {
+        let mut channel_binding = format!("{flag},,").into_bytes();
+        match (flag, mechanism, certificate_hash) {
             ("n", SCRAM, _) | ("y", SCRAM, None) => {}
             ("y", SCRAM, Some(_)) => {
                 let message = "SCRAM channel binding negotiation error";
@@ -56,44 +58,56 @@ impl Exchange {
                      does support channel binding.",
                 ));
             }
-            (_, SCRAM_PLUS, Some(end_point)) if flag.strip_prefix("p=") == Some(BINDING) => {
-                channel.extend(end_point);
+            (_, SCRAM_PLUS, Some(certificate_hash))
+                if flag.strip_prefix("p=") == Some(CHANNEL_BINDING_TYPE) =>
+            {
+                channel_binding.extend(certificate_hash);
             }
-            _ => return Err(malformed("Its channel binding is not that of the mechanism chosen.")),
+            _ => return Err(malformed("The channel binding flag does not match the selected mechanism.")),
         }
-        // The name is that of the startup message: what is said here does not count, as with PostgreSQL.
+        // Like PostgreSQL, ignore this user name and use the one from the startup message.
         let mut attributes = bare.split(',');
         let _name = attribute(&mut attributes, "n=")?;
         let client_nonce = attribute(&mut attributes, "r=")?;
         if client_nonce.is_empty() || !client_nonce.bytes().all(|byte| byte.is_ascii_graphic()) {
-            return Err(malformed("Its nonce is not printable."));
+            return Err(malformed("The nonce is not printable."));
         }
         let nonce = format!("{client_nonce}{nonce}");
-        let answer = format!("r={nonce},s={},i={}", verifier.salt(), verifier.iterations());
-        Ok((Exchange { verifier, nonce, channel, begun: format!("{bare},{answer}") }, answer))
+        let server_message = format!("r={nonce},s={},i={}", verifier.salt(), verifier.iterations());
+        Ok((
+            ScramExchange {
+                verifier,
+                nonce,
+                channel_binding,
+                auth_message_prefix: format!("{bare},{server_message}"),
+            },
+            server_message,
+        ))
     }
 
-    /// Takes the client's last message; the answer to it, or `None`: the client does not know the password.
+    /// Verifies the client-final-message. Returns the server-final-message, or `None` if the proof
+    /// is wrong.
     pub fn finish(self, last: &[u8]) -> Result<Option<String>> {
         let last = text(last)?;
-        let (signed, proof) = last.rsplit_once(",p=").ok_or_else(|| malformed("It has no proof."))?;
+        let (signed, proof) = last.rsplit_once(",p=").ok_or_else(|| malformed("The proof is missing."))?;
         let mut attributes = signed.split(',');
         let channel = BASE64.decode(attribute(&mut attributes, "c=")?);
-        if channel.as_ref() != Ok(&self.channel) {
+        if channel.as_ref() != Ok(&self.channel_binding) {
             let message = "SCRAM channel binding check failed";
             return Err(SqlError::new(SqlState::INVALID_AUTHORIZATION, message));
         }
         if attribute(&mut attributes, "r=")? != self.nonce {
-            return Err(malformed("Its nonce is not that of this exchange."));
+            return Err(malformed("The nonce does not match."));
         }
-        let proof = BASE64.decode(proof).map_err(|_| malformed("Its proof is not in base64."))?;
-        let answer = self.verifier.check(format!("{},{signed}", self.begun).as_bytes(), &proof);
-        Ok(answer.map(|signature| format!("v={}", BASE64.encode(signature))))
+        let proof = BASE64.decode(proof).map_err(|_| malformed("The proof is not valid base64."))?;
+        let server_message =
+            self.verifier.check(format!("{},{signed}", self.auth_message_prefix).as_bytes(), &proof);
+        Ok(server_message.map(|signature| format!("v={}", BASE64.encode(signature))))
     }
 }
 
 fn text(message: &[u8]) -> Result<&str> {
-    std::str::from_utf8(message).map_err(|_| malformed("It is not text."))
+    std::str::from_utf8(message).map_err(|_| malformed("The message is not valid UTF-8."))
 }
 
 fn attribute<'a>(attributes: &mut std::str::Split<'a, char>, name: &str) -> Result<&'a str> {
@@ -120,8 +134,12 @@ mod tests {
         Verifier::new("pencil", BASE64.decode("W22ZaJ0SNY7soEsUEjb6gQ==").unwrap().try_into().unwrap())
     }
 
-    fn begin(mechanism: &str, first: &[u8], end_point: Option<&[u8]>) -> Result<(Exchange, String)> {
-        Exchange::begin(mechanism, first, end_point, verifier(), NONCE)
+    fn begin(
+        mechanism: &str,
+        first: &[u8],
+        certificate_hash: Option<&[u8]>,
+    ) -> Result<(ScramExchange, String)> {
+        ScramExchange::begin(mechanism, first, certificate_hash, verifier(), NONCE)
     }
 
     fn state(result: Result<impl std::fmt::Debug>) -> SqlState {
@@ -129,30 +147,33 @@ mod tests {
     }
 
     #[test]
-    fn the_example_of_the_standard_holds() {
-        let (exchange, answer) = begin(SCRAM, FIRST, None).unwrap();
-        assert_eq!(answer, format!("r=rOprNGfwEbeRWgbNEkqO{NONCE},s=W22ZaJ0SNY7soEsUEjb6gQ==,i=4096"));
-        let answer = exchange.finish(LAST.as_bytes()).unwrap();
-        assert_eq!(answer.as_deref(), Some("v=6rriTRBi23WpRR/wtup+mMhUZUn/dB5nLTJRsjl95G4="));
+    fn matches_rfc_7677_example() {
+        let (exchange, server_message) = begin(SCRAM, FIRST, None).unwrap();
+        assert_eq!(
+            server_message,
+            format!("r=rOprNGfwEbeRWgbNEkqO{NONCE},s=W22ZaJ0SNY7soEsUEjb6gQ==,i=4096")
+        );
+        let server_message = exchange.finish(LAST.as_bytes()).unwrap();
+        assert_eq!(server_message.as_deref(), Some("v=6rriTRBi23WpRR/wtup+mMhUZUn/dB5nLTJRsjl95G4="));
     }
 
     #[test]
-    fn an_exchange_cannot_be_repeated() {
-        let again = Exchange::begin(SCRAM, FIRST, None, verifier(), "another nonce").unwrap().0;
+    fn rejects_replayed_exchange() {
+        let again = ScramExchange::begin(SCRAM, FIRST, None, verifier(), "another nonce").unwrap().0;
         assert_eq!(state(again.finish(LAST.as_bytes())), SqlState::PROTOCOL_VIOLATION);
-        // Nor with the new nonce put in: the proof is of the old one.
-        let again = Exchange::begin(SCRAM, FIRST, None, verifier(), "another").unwrap().0;
+        // Substituting the new nonce does not help, because the proof covers the old one.
+        let again = ScramExchange::begin(SCRAM, FIRST, None, verifier(), "another").unwrap().0;
         let last = LAST.replace(NONCE, "another");
         assert_eq!(again.finish(last.as_bytes()).unwrap(), None);
     }
 
     #[test]
-    fn a_downgrade_is_refused() {
+    fn rejects_channel_binding_downgrade() {
         let hash = Some(&b"hash"[..]);
-        // The client was told of no channel binding, and would have had it.
+        // The client supports channel binding but believes that the server does not.
         assert_eq!(state(begin(SCRAM, b"y,,n=,r=a", hash)), SqlState::INVALID_AUTHORIZATION);
         assert!(begin(SCRAM, b"y,,n=,r=a", None).is_ok());
-        // It does not know of any.
+        // The client does not support channel binding.
         assert!(begin(SCRAM, b"n,,n=,r=a", hash).is_ok());
         for (mechanism, first, hash) in [
             (SCRAM_PLUS, "n,,n=,r=a", hash),
@@ -171,14 +192,14 @@ mod tests {
     }
 
     #[test]
-    fn another_certificate_is_noticed() {
+    fn rejects_different_server_certificate() {
         let first = b"p=tls-server-end-point,,n=,r=a";
         for (seen, expected) in
             [("hash", SqlState::PROTOCOL_VIOLATION), ("other", SqlState::INVALID_AUTHORIZATION)]
         {
             let (exchange, _) = begin(SCRAM_PLUS, first, Some(b"hash")).unwrap();
             let channel = BASE64.encode(format!("p=tls-server-end-point,,{seen}"));
-            // Behind the channel, the nonce is looked at.
+            // With the right hash, the check proceeds to the nonce, which is wrong.
             assert_eq!(state(exchange.finish(format!("c={channel},r=x,p=").as_bytes())), expected);
         }
     }

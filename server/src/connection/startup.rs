@@ -1,4 +1,6 @@
-//! The beginning of a connection: encryption requests, cancel requests, the startup message.
+//! The startup phase of the wire protocol: SSLRequest, GSSENCRequest, CancelRequest and
+//! StartupMessage, and the server's response after authentication. See "Message Flow: Start-up" in
+//! the PostgreSQL manual.
 
 use std::collections::BTreeMap;
 
@@ -14,118 +16,125 @@ use pgwire::messages::{DecodeContext, Message, ProtocolVersion};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use super::backend::Backend;
-use super::frontend::violation;
+use super::frontend::protocol_violation;
 use super::output::Output;
-use super::registry::{Handle, SECRET_BYTES};
+use super::registry::{ConnectionHandle, SECRET_BYTES};
 
-/// As in PostgreSQL: enough for a name, a database and some settings.
+/// The same limit as in PostgreSQL.
 const MAX_STARTUP_BYTES: usize = 10_000;
 
 const SSL_REQUEST: u32 = 80_877_103;
 const GSS_REQUEST: u32 = 80_877_104;
 const CANCEL_REQUEST: u32 = 80_877_102;
 
-/// The newest minor version of protocol 3 spoken here.
+/// Newest supported minor version of protocol 3.
 const NEWEST_MINOR: u16 = 2;
 
-/// What a client wants.
+/// The request in a client's startup packet.
 #[derive(Debug)]
-pub enum Greeting {
-    /// A session.
-    Session(Hello),
-    /// The end of another session's statement.
+pub enum StartupRequest {
+    /// A StartupMessage.
+    Session(StartupParams),
+    /// A CancelRequest for another session's statement.
     Cancel {
-        /// Process id.
+        /// Session id, which clients know as the process id.
         id: u32,
-        /// Its key.
+        /// Cancel key.
         secret: Bytes,
     },
-    /// To go on encrypted; it has been told that it can.
-    Encryption,
-    /// Nothing: the client left.
-    Nothing,
+    /// An SSLRequest that was accepted. The TLS handshake follows.
+    StartTls,
+    /// The client disconnected or sent a packet of invalid length.
+    Disconnected,
 }
 
-/// A startup message.
+/// A decoded StartupMessage.
 #[derive(Debug)]
-pub struct Hello {
-    /// Who connects.
+pub struct StartupParams {
     pub client: ClientInfo,
-    /// Minor protocol version to be spoken.
+    /// Negotiated minor protocol version.
     minor: u16,
-    /// Whether the client asked for something else and must be told.
+    /// True if NegotiateProtocolVersion must be sent, because the client asked for an unsupported
+    /// version or option.
     negotiate: bool,
-    /// Protocol options (`_pq_.…`) that are not known.
+    /// Unrecognized protocol options (`_pq_.…`).
     unsupported: Vec<String>,
 }
 
-/// Reads up to the startup message, or up to the wish for encryption where that can be had.
-pub async fn greet<S: AsyncRead + AsyncWrite + Unpin>(stream: &mut S, encrypts: bool) -> Result<Greeting> {
+/// Reads packets until a StartupMessage, a CancelRequest or an accepted SSLRequest. Other
+/// encryption requests are declined.
+pub async fn read_request<S: AsyncRead + AsyncWrite + Unpin>(
+    stream: &mut S,
+    allow_tls: bool,
+) -> Result<StartupRequest> {
     let mut declined = 0;
     loop {
-        let Some(packet) = read_packet(stream).await? else { return Ok(Greeting::Nothing) };
+        let Some(packet) = read_packet(stream).await? else { return Ok(StartupRequest::Disconnected) };
         let code = u32::from_be_bytes(packet[4..8].try_into().expect("four bytes"));
         match code {
-            // Nothing has been read beyond it, which somebody in between could have put there.
-            SSL_REQUEST if packet.len() == 8 && encrypts => {
-                let told = stream.write_all(b"S").await.is_ok();
-                return Ok(if told { Greeting::Encryption } else { Greeting::Nothing });
+            // Nothing beyond this packet has been read, so a man in the middle cannot inject
+            // plaintext ahead of the TLS handshake.
+            SSL_REQUEST if packet.len() == 8 && allow_tls => {
+                let is_sent = stream.write_all(b"S").await.is_ok();
+                return Ok(if is_sent { StartupRequest::StartTls } else { StartupRequest::Disconnected });
             }
-            // Either may be asked for once; a third time nobody means well.
+            // A legitimate client sends each of the two at most once.
             SSL_REQUEST | GSS_REQUEST if packet.len() == 8 && declined < 2 => {
                 declined += 1;
                 if stream.write_all(b"N").await.is_err() || stream.flush().await.is_err() {
-                    return Ok(Greeting::Nothing);
+                    return Ok(StartupRequest::Disconnected);
                 }
             }
             CANCEL_REQUEST => return decode_cancel(packet),
-            _ => return decode_startup(packet).map(Greeting::Session),
+            _ => return decode_startup(packet).map(StartupRequest::Session),
         }
     }
 }
 
-/// Answers the startup message of an accepted session.
-pub fn welcome<W: AsyncWrite + Unpin + Send>(
+/// Appends the response to an accepted StartupMessage, from AuthenticationOk to ReadyForQuery.
+pub fn write_response<W: AsyncWrite + Unpin + Send>(
     output: &mut Output<W>,
-    hello: &Hello,
-    handle: &Handle,
+    params: &StartupParams,
+    handle: &ConnectionHandle,
     session: &impl Backend,
 ) {
-    if hello.negotiate {
-        let newest = (3 << 16) | i32::from(hello.minor);
-        output.pgwire(&NegotiateProtocolVersion::new(newest, hello.unsupported.clone()));
+    if params.negotiate {
+        let newest = (3 << 16) | i32::from(params.minor);
+        output.put_pgwire_message(&NegotiateProtocolVersion::new(newest, params.unsupported.clone()));
     }
-    output.pgwire(&Authentication::Ok);
+    output.put_pgwire_message(&Authentication::Ok);
     for (name, value) in session.reported_settings() {
         if name == "client_encoding" {
-            output.client_encoding(Encoding::named(&value).unwrap_or_default());
+            output.set_client_encoding(Encoding::from_name(&value).unwrap_or_default());
         }
-        output.pgwire(&ParameterStatus::new(name, value));
+        output.put_pgwire_message(&ParameterStatus::new(name, value));
     }
-    let secret = match hello.minor {
+    let secret = match params.minor {
         0 => {
             let short = handle.secret(4).try_into().expect("four bytes");
             SecretKey::I32(i32::from_be_bytes(short))
         }
         _ => SecretKey::Bytes(Bytes::copy_from_slice(handle.secret(SECRET_BYTES))),
     };
-    output.pgwire(&BackendKeyData::new(handle.id() as i32, secret));
+    output.put_pgwire_message(&BackendKeyData::new(handle.id() as i32, secret));
     if let Some(notice) = session.notice() {
         output.notice(Severity::Notice, &notice);
     }
     output.ready_for_query(session.status());
 }
 
-/// A whole packet, length included; `None` when the client leaves before one.
+/// Reads a whole packet, including its length. Returns `None` if the client disconnects or the
+/// length is invalid.
 async fn read_packet<S: AsyncRead + Unpin>(stream: &mut S) -> Result<Option<BytesMut>> {
-    // No more than the length: a goodbye is shorter than any packet, and whoever has sent it may wait for the end.
+    // Read only the length first. A Terminate message is shorter than any startup packet, and its
+    // sender may be waiting for us to close.
     let mut packet = BytesMut::zeroed(4);
     if stream.read_exact(&mut packet[..]).await.is_err() {
         return Ok(None);
     }
     let length = u32::from_be_bytes(packet[..4].try_into().expect("four bytes")) as usize;
     if !(8..=MAX_STARTUP_BYTES).contains(&length) {
-        // Whoever sends that speaks another protocol or says goodbye already: the log is told, and not the client.
+        // The client speaks another protocol or is already leaving, so only log this.
         tracing::info!("invalid length of startup packet");
         return Ok(None);
     }
@@ -136,27 +145,27 @@ async fn read_packet<S: AsyncRead + Unpin>(stream: &mut S) -> Result<Option<Byte
     Ok(Some(packet))
 }
 
-fn decode_cancel(mut packet: BytesMut) -> Result<Greeting> {
-    // Read as 3.2, a key of 3.0 is a key of four bytes.
+fn decode_cancel(mut packet: BytesMut) -> Result<StartupRequest> {
+    // Decode as protocol 3.2, in which a 3.0 key is simply a 4-byte key.
     let context = DecodeContext::new(ProtocolVersion::PROTOCOL3_2);
     match CancelRequest::decode(&mut packet, &context) {
         Ok(Some(CancelRequest { pid, secret_key: SecretKey::Bytes(secret), .. })) => {
-            Ok(Greeting::Cancel { id: pid as u32, secret })
+            Ok(StartupRequest::Cancel { id: pid as u32, secret })
         }
-        _ => Err(violation("invalid length of cancel request packet")),
+        _ => Err(protocol_violation("invalid length of cancel request packet")),
     }
 }
 
-fn decode_startup(mut packet: BytesMut) -> Result<Hello> {
+fn decode_startup(mut packet: BytesMut) -> Result<StartupParams> {
     let (major, minor) = ((&packet[4..6]).get_u16(), (&packet[6..8]).get_u16());
     if major != 3 {
         let message =
             format!("unsupported frontend protocol {major}.{minor}: server supports 3.0 to 3.{NEWEST_MINOR}");
         return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));
     }
-    // pgwire takes what it finds up to an empty name; the terminator must be the packet's end.
+    // pgwire stops at the first empty name, so check that the terminator is the packet's last byte.
     if packet.len() < 9 || packet[packet.len() - 1] != 0 {
-        return Err(violation("invalid startup packet layout: expected terminator as last byte"));
+        return Err(protocol_violation("invalid startup packet layout: expected terminator as last byte"));
     }
     if std::str::from_utf8(&packet[8..]).is_err() {
         let message = "invalid byte sequence for encoding \"UTF8\" in the startup packet";
@@ -165,18 +174,18 @@ fn decode_startup(mut packet: BytesMut) -> Result<Hello> {
     let context = DecodeContext::new(ProtocolVersion::PROTOCOL3_2);
     let mut parameters = match Startup::decode(&mut packet, &context) {
         Ok(Some(startup)) if packet.is_empty() => startup.parameters,
-        _ => return Err(violation("invalid startup packet layout")),
+        _ => return Err(protocol_violation("invalid startup packet layout")),
     };
-    // 3.1 was never published: PostgreSQL speaks 3.0 with who asks for it.
-    let spoken = if minor >= NEWEST_MINOR { NEWEST_MINOR } else { 0 };
+    // Version 3.1 was never released. PostgreSQL uses 3.0 with clients that request it.
+    let negotiated_minor = if minor >= NEWEST_MINOR { NEWEST_MINOR } else { 0 };
     let unsupported: Vec<String> =
         parameters.keys().filter(|name| name.starts_with("_pq_.")).cloned().collect();
     parameters.retain(|name, _| !name.starts_with("_pq_."));
-    let negotiate = spoken != minor || !unsupported.is_empty();
-    Ok(Hello { client: client(parameters)?, minor: spoken, negotiate, unsupported })
+    let negotiate = negotiated_minor != minor || !unsupported.is_empty();
+    Ok(StartupParams { client: client_info(parameters)?, minor: negotiated_minor, negotiate, unsupported })
 }
 
-fn client(mut parameters: BTreeMap<String, String>) -> Result<ClientInfo> {
+fn client_info(mut parameters: BTreeMap<String, String>) -> Result<ClientInfo> {
     let Some(user) = parameters.remove("user").filter(|user| !user.is_empty()) else {
         let message = "no PostgreSQL user name specified in startup packet";
         return Err(SqlError::new(SqlState::INVALID_AUTHORIZATION, message));
@@ -190,15 +199,15 @@ fn client(mut parameters: BTreeMap<String, String>) -> Result<ClientInfo> {
     }
     let mut settings = Vec::new();
     if let Some(options) = parameters.remove("options") {
-        settings = settings_of_options(&options)?;
+        settings = parse_options(&options)?;
     }
     settings.extend(parameters);
     Ok(ClientInfo { user, database, connection: None, settings })
 }
 
-/// Settings in the `options` parameter: `-c name=value`, `-cname=value`, `--name=value`; a
-/// backslash takes the next character as it is.
-fn settings_of_options(options: &str) -> Result<Vec<(String, String)>> {
+/// Parses the settings in the `options` parameter: `-c name=value`, `-cname=value` or
+/// `--name=value`. A backslash escapes the next character.
+fn parse_options(options: &str) -> Result<Vec<(String, String)>> {
     let mut words: Vec<String> = Vec::new();
     let mut word: Option<String> = None;
     let mut characters = options.chars();
@@ -237,11 +246,11 @@ mod tests {
 
     #[test]
     fn options_are_split_like_a_command_line() {
-        let settings = settings_of_options(r"-c a=b  --search-path=x\ y\\ -cc=").unwrap();
+        let settings = parse_options(r"-c a=b  --search-path=x\ y\\ -cc=").unwrap();
         let expected = [("a", "b"), ("search_path", r"x y\"), ("c", "")];
         assert_eq!(settings, expected.map(|(name, value)| (name.to_owned(), value.to_owned())));
         for bad in ["-c", "-c a", "-x", "--a"] {
-            assert!(settings_of_options(bad).is_err(), "{bad}");
+            assert!(parse_options(bad).is_err(), "{bad}");
         }
     }
 }

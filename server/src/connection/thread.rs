@@ -1,13 +1,15 @@
-//! The threads of connections.
+//! Connection threads and CPU admission control.
 //!
-//! Each connection has a thread with a poll loop of its own, as PostgreSQL gives it a process: a message wakes the thread
-//! that answers it and no other, and a statement that computes for long, or syncs the log, holds up its own client only.
-//! Workers that share connections wake one another as soon as two messages are there, mostly in vain: eight clients
-//! reading single rows kept the processors idle for a twelfth of the time so.
+//! Each connection has its own thread and event loop, much as it has its own process in PostgreSQL.
+//! A message wakes only the thread that handles it, and a statement that computes for long or syncs
+//! the log delays only its own client. With a shared pool, workers wake each other whenever two
+//! messages are ready, mostly for nothing: with 8 clients reading single rows, that left the CPUs
+//! idle for a twelfth of the time.
 //!
-//! A thread that wakes may have to wait for all that compute, as the system sees to it that each gets its share. Other nodes
-//! must be answered in time whatever clients ask for. So long statements take *turns*: one that has been at work for a while
-//! goes on when it gets one, and gives it back when it waits for something or lets others run.
+//! Because the OS scheduler is fair, a waking thread may have to wait for all CPU-bound threads.
+//! But other nodes need timely responses whatever the client load is. So a statement that has run
+//! for a while must acquire a *CPU permit* to continue. It releases the permit when it waits or
+//! yields.
 
 use std::cell::RefCell;
 use std::io;
@@ -19,50 +21,51 @@ use rustix::process::{Resource, getrlimit};
 use tokio::runtime::Builder;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
-/// Bytes of a thread's stack, of which only those are there that were used. Statements nest deeply, most of all where the
-/// compiler does not optimize: 2 MiB have been too few.
-pub(crate) const STACK: usize = 8 << 20;
+/// Stack size of a connection thread. Only the pages in use occupy memory. Statements nest deeply,
+/// especially in debug builds, where 2 MiB was not enough.
+pub(crate) const STACK_BYTES: usize = 8 << 20;
 
-/// Events that a poll loop takes at a time: there is one socket, and whatever wakes the thread.
-const EVENTS: usize = 8;
+/// Events per poll. There is only one socket and the thread's waker.
+const MAX_IO_EVENTS: usize = 8;
 
-/// File descriptors that a connection takes: the socket, and what its thread's poll loop needs.
-const FILES: u64 = 5;
+/// File descriptors per connection: the socket and those of its event loop.
+const FDS_PER_CONNECTION: u64 = 5;
 
-/// Turns for each processor.
-const TURNS: usize = 2;
+const PERMITS_PER_CPU: usize = 2;
 
 thread_local! {
-    /// Of a connection's thread.
-    static TURN: RefCell<Option<Turn>> = const { RefCell::new(None) };
+    /// Set only on connection threads.
+    static TURN: RefCell<Option<CpuPermit>> = const { RefCell::new(None) };
 }
 
-/// What a connection's thread has of the node's turns.
-struct Turn {
-    turns: Arc<Semaphore>,
-    taken: Option<OwnedSemaphorePermit>,
+/// The node's pool of CPU permits, and the one that this thread holds, if any.
+struct CpuPermit {
+    permits: Arc<Semaphore>,
+    held: Option<OwnedSemaphorePermit>,
 }
 
-/// Starts the threads of a node's connections.
-pub struct Threads {
-    turns: Arc<Semaphore>,
+/// Starts connection threads, which share one pool of CPU permits.
+pub struct ConnectionThreads {
+    permits: Arc<Semaphore>,
 }
 
-impl Default for Threads {
-    fn default() -> Threads {
+impl Default for ConnectionThreads {
+    fn default() -> ConnectionThreads {
         let processors = std::thread::available_parallelism().map_or(2, usize::from);
-        Threads { turns: Arc::new(Semaphore::new(TURNS * processors)) }
+        ConnectionThreads { permits: Arc::new(Semaphore::new(PERMITS_PER_CPU * processors)) }
     }
 }
 
-impl Threads {
+impl ConnectionThreads {
     /// Returns how many sessions fit into half of the process's file descriptor limit.
-    pub fn most() -> usize {
+    pub fn max_sessions() -> usize {
         let files = getrlimit(Resource::Nofile).current;
-        files.map_or(usize::MAX, |files| usize::try_from(files / 2 / FILES).unwrap_or(usize::MAX))
+        files
+            .map_or(usize::MAX, |files| usize::try_from(files / 2 / FDS_PER_CONNECTION).unwrap_or(usize::MAX))
     }
 
-    /// Serves a connection on a new thread. What is returned completes when it has ended, and ends it when dropped.
+    /// Runs `connection` on a new thread. The returned future completes when the connection ends;
+    /// dropping it cancels the connection.
     pub fn start<F: Future<Output = ()> + Send + 'static>(
         &self,
         connection: F,
@@ -70,16 +73,16 @@ impl Threads {
         start_interrupt_timer()?;
         let runtime = Builder::new_current_thread()
             .enable_all()
-            .max_io_events_per_tick(EVENTS)
-            .on_thread_park(give_back)
+            .max_io_events_per_tick(MAX_IO_EVENTS)
+            .on_thread_park(release_permit)
             .build()?;
-        let turn = Turn { turns: Arc::clone(&self.turns), taken: None };
+        let slot = CpuPermit { permits: Arc::clone(&self.permits), held: None };
         let (stop, stopped) = oneshot::channel::<()>();
         let (done, ended) = oneshot::channel::<()>();
-        // Not on the stack, where it would be moved about.
+        // Box the future so that it is not copied around on the stack.
         let connection = Box::pin(connection);
         let run = move || {
-            TURN.set(Some(turn));
+            TURN.set(Some(slot));
             runtime.block_on(async {
                 tokio::select! {
                     biased;
@@ -90,16 +93,17 @@ impl Threads {
             TURN.set(None);
             drop((runtime, done));
         };
-        std::thread::Builder::new().name("cairn-sql".into()).stack_size(STACK).spawn(run)?;
+        std::thread::Builder::new().name("cairn-sql".into()).stack_size(STACK_BYTES).spawn(run)?;
         Ok(async move {
-            // An error is what comes: the other side is dropped.
+            // Always returns an error: the thread signals its exit by dropping the sender.
             let _ = ended.await;
             drop(stop);
         })
     }
 }
 
-/// Starts the timer of [`interrupt`], once per process. It has its own thread so that no busy runtime delays it.
+/// Starts the timer of [`interrupt`], once per process. It has its own thread so that no busy
+/// runtime delays it.
 fn start_interrupt_timer() -> io::Result<()> {
     static IS_STARTED: Mutex<bool> = Mutex::new(false);
     let mut is_started = IS_STARTED.lock();
@@ -115,34 +119,35 @@ fn start_interrupt_timer() -> io::Result<()> {
     Ok(())
 }
 
-/// Whether this is a connection's thread, which ends with it.
-pub fn is_connection() -> bool {
+/// Returns true on a connection's thread, which exits with the connection.
+pub fn is_connection_thread() -> bool {
     TURN.with_borrow(Option::is_some)
 }
 
-/// Lets others run, and waits for a turn where this is a connection's thread.
-pub async fn take_turns() {
+/// Yields to other tasks. On a connection thread, also releases the CPU permit and queues for a new
+/// one.
+pub async fn yield_for_permit() {
     tokio::task::yield_now().await;
-    let turns = TURN.with_borrow_mut(|turn| {
-        turn.as_mut().map(|turn| {
-            turn.taken = None;
-            Arc::clone(&turn.turns)
+    let permits = TURN.with_borrow_mut(|slot| {
+        slot.as_mut().map(|slot| {
+            slot.held = None;
+            Arc::clone(&slot.permits)
         })
     });
-    let Some(turns) = turns else { return };
-    let taken = turns.acquire_owned().await.ok();
-    TURN.with_borrow_mut(|turn| {
-        if let Some(turn) = turn {
-            turn.taken = taken;
+    let Some(permits) = permits else { return };
+    let permit = permits.acquire_owned().await.ok();
+    TURN.with_borrow_mut(|slot| {
+        if let Some(slot) = slot {
+            slot.held = permit;
         }
     });
 }
 
-/// The thread is about to wait.
-fn give_back() {
-    TURN.with_borrow_mut(|turn| {
-        if let Some(turn) = turn {
-            turn.taken = None;
+/// Releases the CPU permit. Called before the thread parks.
+fn release_permit() {
+    TURN.with_borrow_mut(|slot| {
+        if let Some(slot) = slot {
+            slot.held = None;
         }
     });
 }
@@ -154,60 +159,62 @@ mod tests {
 
     use super::*;
 
-    fn threads(turns: usize) -> Threads {
-        Threads { turns: Arc::new(Semaphore::new(turns)) }
+    fn threads(permits: usize) -> ConnectionThreads {
+        ConnectionThreads { permits: Arc::new(Semaphore::new(permits)) }
     }
 
     #[tokio::test]
-    async fn a_connection_ends_when_nobody_waits_for_its_end() {
+    async fn dropping_the_future_cancels_the_connection() {
         let (inside, outside) = oneshot::channel::<()>();
         let connection = async move {
             let _inside = inside;
             std::future::pending::<()>().await;
         };
-        drop(threads(1).start(connection).expect("there is room for a thread"));
-        assert!(outside.await.is_err(), "it was dropped");
+        drop(threads(1).start(connection).expect("a thread can be started"));
+        assert!(outside.await.is_err(), "the connection was dropped");
     }
 
     #[tokio::test]
-    async fn long_statements_take_turns() {
-        let (threads, at_work, most) =
+    async fn permits_limit_concurrent_statements() {
+        let (threads, active, max_active) =
             (threads(2), Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
         let statement = || {
-            let (at_work, most) = (Arc::clone(&at_work), Arc::clone(&most));
+            let (active, max_active) = (Arc::clone(&active), Arc::clone(&max_active));
             async move {
-                for turn in 0..100_000 {
-                    // Until two have met, however late the others begin.
-                    if turn >= 20 && most.load(Ordering::SeqCst) >= 2 {
+                for slot in 0..100_000 {
+                    // Continue until two statements have overlapped, however late the other threads
+                    // start.
+                    if slot >= 20 && max_active.load(Ordering::SeqCst) >= 2 {
                         break;
                     }
-                    take_turns().await;
-                    most.fetch_max(at_work.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
+                    yield_for_permit().await;
+                    max_active.fetch_max(active.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
                     std::thread::sleep(Duration::from_micros(100));
-                    at_work.fetch_sub(1, Ordering::SeqCst);
+                    active.fetch_sub(1, Ordering::SeqCst);
                 }
             }
         };
-        let running: Vec<_> = (0..6).map(|_| threads.start(statement()).expect("there is room")).collect();
+        let running: Vec<_> =
+            (0..6).map(|_| threads.start(statement()).expect("a thread can be started")).collect();
         for ended in running {
             ended.await;
         }
-        assert_eq!(most.load(Ordering::SeqCst), 2);
+        assert_eq!(max_active.load(Ordering::SeqCst), 2);
     }
 
     #[tokio::test]
-    async fn who_waits_gives_its_turn_back() {
+    async fn waiting_releases_the_permit() {
         let threads = threads(1);
-        let (told, waits) = oneshot::channel::<()>();
+        let (sender, receiver) = oneshot::channel::<()>();
         let first = threads.start(async move {
-            take_turns().await;
-            waits.await.expect("the other one gets a turn");
+            yield_for_permit().await;
+            receiver.await.expect("the other one gets the permit");
         });
         let second = threads.start(async move {
-            take_turns().await;
-            told.send(()).expect("the first one waits");
+            yield_for_permit().await;
+            sender.send(()).expect("the first one waits");
         });
-        first.expect("there is room").await;
-        second.expect("there is room").await;
+        first.expect("a thread can be started").await;
+        second.expect("a thread can be started").await;
     }
 }

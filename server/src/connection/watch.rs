@@ -1,10 +1,9 @@
-//! Running a statement while watching its client.
+//! Runs a statement while monitoring for a client disconnect, `statement_timeout` and shutdown.
 //!
-//! A statement is polled on its connection's task. As long as it never waits, nothing here costs
-//! anything: no system call, no timer. When it waits (for a lock, the log, a slow client), the
-//! socket is read ahead, so that a client that left is noticed, and time and the node's end are
-//! watched. Whatever happens, the statement is polled to its end: it is told through its cancel
-//! token, never dropped.
+//! A statement is polled on its connection's task. If it never waits, this costs no system call and
+//! no timer. While it waits (for a lock, the log or a slow client), we read ahead on the socket to
+//! detect a disconnect, and check the deadline and the shutdown phase. A statement is always polled
+//! to completion: it is interrupted through its cancel token, never dropped.
 
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
@@ -19,55 +18,53 @@ use parking_lot::Mutex;
 use tokio::io::AsyncRead;
 use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
-use super::reader::{End, Reader};
-use super::registry::Handle;
+use super::reader::{EndOfInput, Reader};
+use super::registry::ConnectionHandle;
 
-/// How long the work of a client that has said goodbye may go on: what was sent before (a
-/// fire-and-forget INSERT, then Terminate) should be done, but a lock is not waited for.
-const GOODBYE_GRACE: Duration = Duration::from_secs(1);
+/// How long a statement may continue after its client sent Terminate or closed the socket. A
+/// fire-and-forget INSERT should complete, but a lock wait should not go on.
+const DISCONNECT_GRACE: Duration = Duration::from_secs(1);
 
-/// Why a statement was told to end, when not by a cancel request.
+/// The reason for interrupting a statement, other than a cancel request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Cause {
-    /// `statement_timeout`.
+pub enum InterruptCause {
+    /// `statement_timeout` expired.
     Timeout,
-    /// The client is gone.
-    Gone,
-    /// The node ends.
+    ClientGone,
+    /// The node is shutting down, or the session was terminated.
     Shutdown,
 }
 
-/// What is watched beside the socket.
-pub struct Watch<'a> {
-    /// Of the connection.
-    pub handle: &'a Handle,
-    /// Of the session.
+/// The conditions to monitor in addition to the socket.
+pub struct InterruptConditions<'a> {
+    pub handle: &'a ConnectionHandle,
     pub cancel: &'a CancelToken,
-    /// `statement_timeout`, to begin with.
+    /// Initial value of `statement_timeout`.
     pub timeout: Option<Duration>,
-    /// What starts it anew.
-    pub pace: &'a Pace,
+    /// Restarts the timeout for each statement.
+    pub timer: &'a StatementTimer,
 }
 
-/// What statements tell while they run, and their session cannot be asked.
+/// The `statement_timeout` state, shared because the session is mutably borrowed while it runs. The
+/// running statements update it through the output sink.
 #[derive(Default)]
-pub struct Pace {
+pub struct StatementTimer {
     completed: AtomicU64,
-    /// Nanoseconds that the one at work may take; zero: any.
+    /// Timeout of the running statement in nanoseconds; 0 means none.
     limit: AtomicU64,
     /// When the running statement times out. Meaningless while `limit` is zero.
     deadline: Mutex<Option<Instant>>,
 }
 
-impl Pace {
-    /// A statement is complete: the next one has its own time.
+impl StatementTimer {
+    /// Records that a statement completed, and restarts the timeout for the next one.
     pub fn complete(&self) {
         self.completed.fetch_add(1, Ordering::Relaxed);
         self.restart_deadline();
     }
 
-    /// `statement_timeout` from now on.
-    pub fn limit(&self, timeout: Option<Duration>) {
+    /// Sets `statement_timeout` and restarts it.
+    pub fn set_timeout(&self, timeout: Option<Duration>) {
         let nanos = timeout.map_or(0, |timeout| (timeout.as_nanos() as u64).max(1));
         self.limit.store(nanos, Ordering::Relaxed);
         self.restart_deadline();
@@ -81,23 +78,30 @@ impl Pace {
     }
 
     fn has_timed_out(&self) -> bool {
-        self.limit.load(Ordering::Relaxed) > 0 && self.deadline.lock().is_some_and(|at| at <= Instant::now())
+        self.limit.load(Ordering::Relaxed) > 0
+            && self.deadline.lock().is_some_and(|deadline| deadline <= Instant::now())
     }
 
-    /// How many are complete, and the limit.
-    fn told(&self) -> (u64, u64) {
+    /// Returns the number of completed statements and the timeout. A change in either restarts the
+    /// timer.
+    fn snapshot(&self) -> (u64, u64) {
         (self.completed.load(Ordering::Relaxed), self.limit.load(Ordering::Relaxed))
     }
 }
 
-/// Returns what stops a statement that computes without yielding, which [`run`] cannot observe.
-pub fn interrupt_source(handle: Arc<Handle>, cancel: CancelToken, pace: Arc<Pace>) -> interrupt::Source {
+/// Returns the interrupt check for statements that compute without yielding, which [`run`] cannot
+/// observe.
+pub fn interrupt_source(
+    handle: Arc<ConnectionHandle>,
+    cancel: CancelToken,
+    statement_timer: Arc<StatementTimer>,
+) -> interrupt::Source {
     Box::new(move || {
         if handle.is_killed() {
             Err(super::admin_shutdown())
         } else if cancel.is_canceled() {
             Err(TxnError::Canceled.into())
-        } else if pace.has_timed_out() {
+        } else if statement_timer.has_timed_out() {
             Err(SqlError::statement_timeout())
         } else {
             Ok(())
@@ -105,35 +109,35 @@ pub fn interrupt_source(handle: Arc<Handle>, cancel: CancelToken, pace: Arc<Pace
     })
 }
 
-/// Polls `statement` to its end.
+/// Polls `statement` to completion. Also returns the reason if it was interrupted.
 pub async fn run<F: Future, R: AsyncRead + Unpin>(
     mut statement: Pin<&mut F>,
     reader: &mut Reader<R>,
-    watch: Watch<'_>,
-) -> (F::Output, Option<Cause>) {
+    watch: InterruptConditions<'_>,
+) -> (F::Output, Option<InterruptCause>) {
     memory::begin_statement();
-    watch.pace.limit(watch.timeout);
-    let mut timeout = Timeout::begin(watch.pace.told());
-    let mut goodbye: Option<Pin<Box<Sleep>>> = None;
+    watch.timer.set_timeout(watch.timeout);
+    let mut timeout = TimeoutFuture::begin(watch.timer.snapshot());
+    let mut grace_timer: Option<Pin<Box<Sleep>>> = None;
     let mut cause = None;
     poll_fn(|cx| {
         if let Poll::Ready(output) = statement.as_mut().poll(cx) {
             return Poll::Ready((output, cause));
         }
         if cause.is_none() {
-            watch.handle.watch(cx.waker());
+            watch.handle.register_waker(cx.waker());
             cause = if watch.handle.is_killed() {
-                Some(Cause::Shutdown)
-            } else if timeout.poll(watch.pace, cx) {
-                Some(Cause::Timeout)
-            } else if poll_gone(reader, &mut goodbye, cx) {
-                Some(Cause::Gone)
+                Some(InterruptCause::Shutdown)
+            } else if timeout.poll(watch.timer, cx) {
+                Some(InterruptCause::Timeout)
+            } else if poll_client_gone(reader, &mut grace_timer, cx) {
+                Some(InterruptCause::ClientGone)
             } else {
                 None
             };
             if cause.is_some() {
                 watch.cancel.cancel();
-                // A statement that yields rather than waits looks at the flag when polled again.
+                // Poll again, so that a statement that only yielded sees the cancel flag.
                 cx.waker().wake_by_ref();
             }
         }
@@ -142,25 +146,25 @@ pub async fn run<F: Future, R: AsyncRead + Unpin>(
     .await
 }
 
-/// `statement_timeout` of the statement at work.
-struct Timeout {
-    /// What [`Pace`] told when it began.
-    told: (u64, u64),
+/// The timer for the running statement's `statement_timeout`.
+struct TimeoutFuture {
+    /// State of the [`StatementTimer`] when this timer was started.
+    snapshot: (u64, u64),
     deadline: Option<Instant>,
     timer: Option<Pin<Box<Sleep>>>,
 }
 
-impl Timeout {
-    fn begin(told: (u64, u64)) -> Timeout {
-        let (_, nanos) = told;
+impl TimeoutFuture {
+    fn begin(snapshot: (u64, u64)) -> TimeoutFuture {
+        let (_, nanos) = snapshot;
         let deadline = (nanos > 0).then(|| Instant::now() + Duration::from_nanos(nanos));
-        Timeout { told, deadline, timer: None }
+        TimeoutFuture { snapshot, deadline, timer: None }
     }
 
-    fn poll(&mut self, pace: &Pace, cx: &mut Context<'_>) -> bool {
-        let told = pace.told();
-        if told != self.told {
-            *self = Timeout::begin(told);
+    fn poll(&mut self, statement_timer: &StatementTimer, cx: &mut Context<'_>) -> bool {
+        let snapshot = statement_timer.snapshot();
+        if snapshot != self.snapshot {
+            *self = TimeoutFuture::begin(snapshot);
         }
         let Some(deadline) = self.deadline else { return false };
         let timer = self.timer.get_or_insert_with(|| Box::pin(sleep_until(deadline)));
@@ -168,20 +172,21 @@ impl Timeout {
     }
 }
 
-/// Reads ahead; true when the client is gone for good.
-fn poll_gone<R: AsyncRead + Unpin>(
+/// Reads ahead. Returns true if the connection broke, or the client left and the grace period is
+/// over.
+fn poll_client_gone<R: AsyncRead + Unpin>(
     reader: &mut Reader<R>,
-    goodbye: &mut Option<Pin<Box<Sleep>>>,
+    grace_timer: &mut Option<Pin<Box<Sleep>>>,
     cx: &mut Context<'_>,
 ) -> bool {
     while reader.end().is_none() && reader.poll_fill(cx).is_ready() {}
     let leaving = match reader.end() {
-        Some(End::Broken(_)) => return true,
-        Some(End::Closed) => true,
-        None => reader.sees_terminate(),
+        Some(EndOfInput::Broken(_)) => return true,
+        Some(EndOfInput::Closed) => true,
+        None => reader.has_buffered_terminate(),
     };
     if !leaving {
         return false;
     }
-    goodbye.get_or_insert_with(|| Box::pin(sleep(GOODBYE_GRACE))).as_mut().poll(cx).is_ready()
+    grace_timer.get_or_insert_with(|| Box::pin(sleep(DISCONNECT_GRACE))).as_mut().poll(cx).is_ready()
 }

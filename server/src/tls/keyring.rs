@@ -1,7 +1,7 @@
-//! The certificates that a node has at present: their files may be replaced while it runs.
+//! Holds a node's current certificates and reloads them when their files change.
 //!
-//! Connections that are there stay as they are. Files that cannot be used change nothing: the node goes on with what it had, and
-//! says so.
+//! A reload does not affect existing connections. If the new files are unusable, the node logs an
+//! error and keeps the old certificates.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -10,77 +10,79 @@ use std::time::{Duration, SystemTime};
 use parking_lot::RwLock;
 use tokio::time::sleep;
 
-use super::{Certificates, Folder, NODE};
+use super::{Certificates, CertsDir, NODE_COMMON_NAME};
 use crate::error::Result;
 
-/// How often the files are looked at.
-const LOOK_INTERVAL: Duration = Duration::from_secs(60);
+/// Interval between checks for changed files.
+const POLL_INTERVAL: Duration = Duration::from_secs(60);
 
-/// An end that is so near is worth a warning.
-const SOON: Duration = Duration::from_secs(30 * 86_400);
+/// Warn if the node's certificate expires within this time.
+const EXPIRY_WARNING_WINDOW: Duration = Duration::from_secs(30 * 86_400);
 
-/// How often it is told.
-const REMINDERS: Duration = Duration::from_secs(86_400);
+const EXPIRY_WARNING_INTERVAL: Duration = Duration::from_secs(86_400);
 
-/// See the module.
+/// The reloadable certificates of a node.
 pub struct Keyring {
-    folder: PathBuf,
+    dir: PathBuf,
     current: RwLock<Arc<Certificates>>,
 }
 
 impl Keyring {
-    /// Reads the files in a folder.
+    /// Loads the certificates in a directory.
     pub fn load(folder: &Path) -> Result<Keyring> {
         let current = RwLock::new(Arc::new(Certificates::load(folder)?));
-        Ok(Keyring { folder: folder.to_owned(), current })
+        Ok(Keyring { dir: folder.to_owned(), current })
     }
 
-    /// The certificates for a new connection.
+    /// Returns the certificates to use for a new connection.
     pub fn current(&self) -> Arc<Certificates> {
         Arc::clone(&self.current.read())
     }
 
-    /// Reads the files anew, for connections that come from now on.
+    /// Reloads the files. Only new connections are affected.
     pub fn reload(&self) {
-        match Certificates::load(&self.folder) {
-            Ok(read) => {
-                tracing::info!(folder = %self.folder.display(), "certificates have been read");
-                *self.current.write() = Arc::new(read);
+        match Certificates::load(&self.dir) {
+            Ok(loaded) => {
+                tracing::info!(folder = %self.dir.display(), "reloaded certificates");
+                *self.current.write() = Arc::new(loaded);
             }
-            Err(error) => tracing::error!(%error, "new certificates cannot be used: those from before stay"),
+            Err(error) => tracing::error!(%error, "failed to reload certificates; kept the previous ones"),
         }
     }
 
-    /// When each of the files was written: one that is put in the place of another may be older than that.
-    fn changed(&self) -> [Option<SystemTime>; 3] {
-        let folder = Folder(self.folder.clone());
-        let files = [folder.authority(), folder.certificate(NODE), folder.key(NODE)];
-        files.map(|file| std::fs::metadata(file).and_then(|found| found.modified()).ok())
+    /// Returns the files' modification times. Compare them for equality, because a replacement file
+    /// may be older than the original.
+    fn modification_times(&self) -> [Option<SystemTime>; 3] {
+        let folder = CertsDir(self.dir.clone());
+        let files =
+            [folder.ca_certificate(), folder.certificate(NODE_COMMON_NAME), folder.key(NODE_COMMON_NAME)];
+        files.map(|file| std::fs::metadata(file).and_then(|metadata| metadata.modified()).ok())
     }
 
-    /// Reads the files whenever they have changed, and tells of an end that is near; never completes.
+    /// Reloads the files whenever they change, and warns before the certificate expires. Never
+    /// returns.
     pub async fn watch(&self) {
-        let (mut seen, mut told) = (self.changed(), None::<SystemTime>);
+        let (mut seen, mut last_warning) = (self.modification_times(), None::<SystemTime>);
         loop {
             let now = SystemTime::now();
             let left = self.current().valid_until().duration_since(now).unwrap_or_default();
-            let is_due = told.is_none_or(|told| now.duration_since(told).is_ok_and(|past| past >= REMINDERS));
-            if left < SOON && is_due {
-                told = Some(now);
+            let is_due = last_warning.is_none_or(|last_warning| {
+                now.duration_since(last_warning).is_ok_and(|past| past >= EXPIRY_WARNING_INTERVAL)
+            });
+            if left < EXPIRY_WARNING_WINDOW && is_due {
+                last_warning = Some(now);
                 match left.as_secs() / 86_400 {
                     _ if left.is_zero() => {
-                        tracing::error!(
-                            "the node's certificate has expired: nobody will trust new connections"
-                        );
+                        tracing::error!("the node's certificate has expired: new TLS connections will fail");
                     }
                     days => tracing::warn!(days, "the node's certificate expires soon"),
                 }
             }
-            sleep(LOOK_INTERVAL).await;
-            let changed = self.changed();
-            if changed != seen {
-                seen = changed;
-                told = None;
+            sleep(POLL_INTERVAL).await;
+            let mtimes = self.modification_times();
+            if mtimes != seen {
+                seen = mtimes;
+                last_warning = None;
                 self.reload();
             }
         }

@@ -1,8 +1,9 @@
-//! Encryption, and who somebody is by certificate.
+//! TLS configuration and certificate-based identity, for SQL clients and between nodes.
 //!
-//! A folder has the certificate of the cluster's authority (`ca.crt`) and that of the node with its key (`node.crt`,
-//! `node.key`), as `cairn cert` makes them ([`create`]) or any other tool. Whom the authority calls `node` is a node of
-//! the cluster, and everybody else is the SQL role of that name.
+//! The certificate directory holds the cluster's CA certificate (`ca.crt`) and the node's
+//! certificate and key (`node.crt`, `node.key`), created by `cairn cert` ([`create`]) or any other
+//! tool. A CA-signed certificate with the common name `node` identifies a node of the cluster. Any
+//! other common name identifies the SQL role of that name.
 
 pub mod create;
 mod keyring;
@@ -25,175 +26,180 @@ use tokio::net::TcpStream;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer;
 
-use crate::error::{Error, Result, reason};
+use crate::error::{Error, Result, describe_io_error};
 pub use keyring::Keyring;
-pub use stream::{Detached, Stream};
+pub use stream::{DetachedStream, Stream};
 
-/// The common name of nodes' certificates, which no role has in one.
-pub const NODE: &str = "node";
+/// Common name of node certificates. It never authenticates a SQL role.
+pub const NODE_COMMON_NAME: &str = "node";
 
-/// What PostgreSQL's clients call the protocol when they begin with TLS at once.
-const SQL_PROTOCOL: &[u8] = b"postgresql";
+/// ALPN protocol that PostgreSQL's clients request for direct TLS connections.
+const SQL_ALPN: &[u8] = b"postgresql";
 
-/// What nodes connect for: frames, and administration, which is gRPC.
-const NODE_PROTOCOLS: [&[u8]; 2] = [b"cairn", b"h2"];
+/// ALPN protocols between nodes, indexed by [`NodeProtocol`]: Cairn's frames, and gRPC for the
+/// Admin service.
+const NODE_ALPN: [&[u8]; 2] = [b"cairn", b"h2"];
 
-/// What another node connects for.
+/// The protocol of a connection to the RPC port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Purpose {
-    /// To send frames.
+pub enum NodeProtocol {
+    /// The framed transport between nodes.
     Frames,
-    /// To speak with the service for administration.
-    Administration,
+    /// The Admin gRPC service.
+    Admin,
 }
 
-/// A node's certificates, ready for use.
+/// The TLS configurations built from a node's certificates.
 pub struct Certificates {
-    /// Clients may show a certificate.
+    /// For SQL clients. A client certificate is optional.
     for_clients: Arc<ServerConfig>,
-    /// Nodes must.
+    /// For incoming node connections. A certificate is required.
     for_nodes: Arc<ServerConfig>,
     to_nodes: Arc<ClientConfig>,
-    end_point: Option<Vec<u8>>,
+    binding_hash: Option<Vec<u8>>,
     valid_until: SystemTime,
 }
 
-/// Files of a folder with certificates.
-pub struct Folder(pub PathBuf);
+/// Paths of the files in a certificate directory.
+pub struct CertsDir(pub PathBuf);
 
-impl Folder {
-    /// Certificate of the authority.
-    pub fn authority(&self) -> PathBuf {
+impl CertsDir {
+    /// Returns the path of the CA certificate.
+    pub fn ca_certificate(&self) -> PathBuf {
         self.0.join("ca.crt")
     }
 
-    /// Somebody's certificate.
-    pub fn certificate(&self, of: &str) -> PathBuf {
-        self.0.join(format!("{of}.crt"))
+    /// Returns the path of the certificate with this file stem.
+    pub fn certificate(&self, stem: &str) -> PathBuf {
+        self.0.join(format!("{stem}.crt"))
     }
 
-    /// The key to it.
-    pub fn key(&self, of: &str) -> PathBuf {
-        self.0.join(format!("{of}.key"))
+    /// Returns the path of the private key with this file stem.
+    pub fn key(&self, stem: &str) -> PathBuf {
+        self.0.join(format!("{stem}.key"))
     }
 }
 
 impl Certificates {
-    /// Reads the files in a folder.
-    pub fn load(folder: &Path) -> Result<Certificates> {
-        let folder = Folder(folder.to_owned());
-        let (authority, certificate, key) = (folder.authority(), folder.certificate(NODE), folder.key(NODE));
+    /// Loads and validates the files in a certificate directory.
+    pub fn load(dir: &Path) -> Result<Certificates> {
+        let dir = CertsDir(dir.to_owned());
+        let (ca_path, certificate, key) =
+            (dir.ca_certificate(), dir.certificate(NODE_COMMON_NAME), dir.key(NODE_COMMON_NAME));
         let mut roots = RootCertStore::empty();
-        for root in read_certificates(&authority)? {
-            roots.add(root).map_err(|error| unusable(&authority, &error))?;
+        for root in read_certificates(&ca_path)? {
+            roots.add(root).map_err(|error| unusable(&ca_path, &error))?;
         }
         let roots = Arc::new(roots);
         let chain = read_certificates(&certificate)?;
         let leaf = parse(&chain[0]).ok_or_else(|| unusable(&certificate, &"it does not decode"))?;
-        if common_name(&leaf) != Some(NODE) {
-            return Err(unusable(&certificate, &format!("its common name is not \"{NODE}\"")));
+        if common_name(&leaf) != Some(NODE_COMMON_NAME) {
+            return Err(unusable(&certificate, &format!("its common name is not \"{NODE_COMMON_NAME}\"")));
         }
         if !leaf.validity().is_valid() {
             return Err(unusable(&certificate, &"it has expired, or is not valid yet"));
         }
-        let end_point = end_point(&leaf, &chain[0]);
+        let binding_hash = server_end_point_hash(&leaf, &chain[0]);
         let seconds = u64::try_from(leaf.validity().not_after.timestamp()).unwrap_or_default();
         let valid_until = SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
 
         let provider = provider();
-        let server = |must_show: bool, protocols: &[&[u8]]| -> Result<Arc<ServerConfig>> {
+        let server = |require_certificate: bool, protocols: &[&[u8]]| -> Result<Arc<ServerConfig>> {
             let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
-            let verifier = if must_show { verifier } else { verifier.allow_unauthenticated() };
-            let verifier = verifier.build().map_err(|error| unusable(&authority, &error))?;
+            let verifier = if require_certificate { verifier } else { verifier.allow_unauthenticated() };
+            let verifier = verifier.build().map_err(|error| unusable(&ca_path, &error))?;
             let mut config = ServerConfig::builder_with_provider(provider.clone())
                 .with_safe_default_protocol_versions()
-                .expect("the provider has what they need")
+                .expect("the provider supports the default TLS versions")
                 .with_client_cert_verifier(verifier)
                 .with_single_cert(chain.clone(), read_key(&key)?)
                 .map_err(|error| unusable(&certificate, &error))?;
             config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
-            // No session is taken up again, as with PostgreSQL: the client's certificate would come along, expired or not.
+            // Disable session resumption, as PostgreSQL does. A resumed session would keep the
+            // client's certificate even after it expired.
             config.session_storage = Arc::new(NoServerSessionStorage {});
             Ok(Arc::new(config))
         };
         let to_nodes = ClientConfig::builder_with_provider(provider.clone())
             .with_safe_default_protocol_versions()
-            .expect("the provider has what they need")
+            .expect("the provider supports the default TLS versions")
             .with_root_certificates(roots.clone())
             .with_client_auth_cert(chain.clone(), read_key(&key)?)
             .map_err(|error| unusable(&certificate, &error))?;
         Ok(Certificates {
-            for_clients: server(false, &[SQL_PROTOCOL])?,
-            for_nodes: server(true, &NODE_PROTOCOLS)?,
+            for_clients: server(false, &[SQL_ALPN])?,
+            for_nodes: server(true, &NODE_ALPN)?,
             to_nodes: Arc::new(to_nodes),
-            end_point,
+            binding_hash,
             valid_until,
         })
     }
 
-    /// When the node's certificate expires.
+    /// Returns the expiry time of the node's certificate.
     pub fn valid_until(&self) -> SystemTime {
         self.valid_until
     }
 
-    /// Encrypts the connection of a SQL client. One that begins with TLS `at_once` has to say that it means SQL, so
-    /// that nobody can bring it here with what it meant to say to another server.
-    pub async fn accept_client(&self, stream: TcpStream, at_once: bool) -> io::Result<Stream> {
+    /// Performs the TLS handshake with a SQL client. A direct TLS connection, without SSLRequest,
+    /// must negotiate the PostgreSQL ALPN protocol. This prevents an attacker from redirecting here
+    /// a client that meant to talk to a different service.
+    pub async fn accept_client(&self, stream: TcpStream, is_direct_tls: bool) -> io::Result<Stream> {
         let stream = Stream::accept(&self.for_clients, stream).await?;
-        if at_once && stream.alpn_protocol().is_none() {
+        if is_direct_tls && stream.alpn_protocol().is_none() {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
-                "it does not ask for PostgreSQL's protocol",
+                "direct TLS connection did not request the PostgreSQL protocol with ALPN",
             ));
         }
         Ok(stream)
     }
 
-    /// Encrypts a connection that has come from another node.
-    pub async fn accept_node(&self, stream: TcpStream) -> io::Result<(Stream, Purpose)> {
+    /// Performs the TLS handshake on an incoming connection, and verifies that the peer is a node.
+    pub async fn accept_node(&self, stream: TcpStream) -> io::Result<(Stream, NodeProtocol)> {
         let stream = Stream::accept(&self.for_nodes, stream).await?;
-        let is_for_frames = stream.alpn_protocol() == Some(NODE_PROTOCOLS[Purpose::Frames as usize]);
-        let purpose = if is_for_frames { Purpose::Frames } else { Purpose::Administration };
-        Ok((of_node(stream)?, purpose))
+        let is_for_frames = stream.alpn_protocol() == Some(NODE_ALPN[NodeProtocol::Frames as usize]);
+        let purpose = if is_for_frames { NodeProtocol::Frames } else { NodeProtocol::Admin };
+        Ok((require_node_peer(stream)?, purpose))
     }
 
-    /// Encrypts a connection to the node at `address`.
+    /// Performs the TLS handshake with the node at `address`, and verifies that the peer is a node.
     pub async fn connect_node(
         &self,
         stream: TcpStream,
         address: &str,
-        purpose: Purpose,
+        purpose: NodeProtocol,
     ) -> io::Result<Stream> {
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         let host = host.trim_matches(['[', ']']).to_owned();
         let name =
             ServerName::try_from(host).map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
-        let protocol = NODE_PROTOCOLS[purpose as usize];
-        of_node(Stream::connect(&self.to_nodes, stream, name, protocol).await?)
+        let protocol = NODE_ALPN[purpose as usize];
+        require_node_peer(Stream::connect(&self.to_nodes, stream, name, protocol).await?)
     }
 
-    /// The hash of this node's certificate that SCRAM binds a connection to (RFC 5929); `None`: its signature has none.
-    pub fn end_point(&self) -> Option<&[u8]> {
-        self.end_point.as_deref()
+    /// Returns the certificate hash for SCRAM channel binding (RFC 5929), or `None` if the
+    /// certificate's signature algorithm does not define one.
+    pub fn binding_hash(&self) -> Option<&[u8]> {
+        self.binding_hash.as_deref()
     }
 }
 
-/// The stream, if the other side is a node.
-fn of_node(stream: Stream) -> io::Result<Stream> {
-    if stream.peer_name() == Some(NODE) {
+/// Returns the stream if the peer presented a node certificate.
+fn require_node_peer(stream: Stream) -> io::Result<Stream> {
+    if stream.peer_name() == Some(NODE_COMMON_NAME) {
         return Ok(stream);
     }
     Err(io::Error::new(io::ErrorKind::PermissionDenied, "its certificate is not that of a node"))
 }
 
-/// The algorithms.
+/// Returns the cryptographic provider.
 #[expect(
     deprecated,
-    reason = "it has no key exchange against quantum computers: the library that has one builds long"
+    reason = "ring has no post-quantum key exchange, but the library that has one is slow to build"
 )]
 pub fn provider() -> Arc<CryptoProvider> {
-    // What clients have begun with comes first: another one costs a round trip, and the library's own first choice
-    // 7 ms of a processor.
+    // Prefer the group for which clients send their first key share. Any other costs a round trip,
+    // and the library's own first choice costs 7 ms of CPU time.
     let kx_groups = vec![kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1];
     Arc::new(CryptoProvider { kx_groups, ..ring::default_provider() })
 }
@@ -220,30 +226,33 @@ fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>> {
 
 fn unreadable(path: &Path, error: pem::Error) -> Error {
     match error {
-        pem::Error::Io(error) => {
-            Error::new(format!("cannot read {}: {} (cairn cert --help)", path.display(), reason(&error)))
-        }
+        pem::Error::Io(error) => Error::new(format!(
+            "cannot read {}: {} (cairn cert --help)",
+            path.display(),
+            describe_io_error(&error)
+        )),
         error => unusable(path, &error),
     }
 }
 
-fn unusable(path: &Path, why: &dyn std::fmt::Display) -> Error {
-    Error::new(format!("cannot use {}: {why}", path.display()))
+fn unusable(path: &Path, cause: &dyn std::fmt::Display) -> Error {
+    Error::new(format!("cannot use {}: {cause}", path.display()))
 }
 
 fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
     X509Certificate::from_der(certificate).ok().map(|(_, certificate)| certificate)
 }
 
-/// Whom a certificate names; nobody, where it has several names.
+/// Returns the certificate's common name, or `None` unless it has exactly one.
 fn common_name<'a>(certificate: &'a X509Certificate<'_>) -> Option<&'a str> {
     let mut names = certificate.subject().iter_common_name();
     let name = names.next()?.as_str().ok()?;
     names.next().is_none().then_some(name)
 }
 
-/// RFC 5929, section 4.1: the hash of the certificate's own signature, but at least SHA-256.
-fn end_point(certificate: &X509Certificate<'_>, encoded: &[u8]) -> Option<Vec<u8>> {
+/// Computes the `tls-server-end-point` hash (RFC 5929, section 4.1). It uses the hash function of
+/// the certificate's signature, but at least SHA-256.
+fn server_end_point_hash(certificate: &X509Certificate<'_>, encoded: &[u8]) -> Option<Vec<u8>> {
     let algorithm = match certificate.signature_algorithm.algorithm.to_id_string().as_str() {
         // RSA and ECDSA with MD5, SHA-1 and SHA-256.
         "1.2.840.113549.1.1.4" | "1.2.840.113549.1.1.5" | "1.2.840.113549.1.1.11" => &digest::SHA256,

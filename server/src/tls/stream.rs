@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use cairn_sql::expr::Encryption;
+use cairn_sql::expr::TlsInfo;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, CommonState, Connection, ProtocolVersion, ServerConfig};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -17,18 +17,18 @@ use tonic::transport::server::Connected;
 pub struct Stream(Io);
 
 /// A [`Stream`] that is not registered with any runtime.
-pub struct Detached {
+pub struct DetachedStream {
     socket: std::net::TcpStream,
     io: Io,
 }
 
 enum Io {
     Plain(Socket),
-    Tls(Box<TlsStream<Socket>>, Box<Encryption>),
+    Tls(Box<TlsStream<Socket>>, Box<TlsInfo>),
 }
 
-/// A removable socket, empty only inside [`Detached`]. A `TlsStream` cannot be rebuilt from its
-/// parts, so the socket is replaced underneath it when the stream moves to another runtime.
+/// A removable socket, empty only inside [`DetachedStream`]. A `TlsStream` cannot be rebuilt from
+/// its parts, so the socket is replaced underneath it when the stream moves to another runtime.
 struct Socket(Option<TcpStream>);
 
 impl Stream {
@@ -43,7 +43,8 @@ impl Stream {
         Ok(Stream::encrypted(handshake.await?.into()))
     }
 
-    /// Performs the client side of a TLS handshake with the node `name`, offering the ALPN `protocol`.
+    /// Performs the client side of a TLS handshake with the node `name`, offering the ALPN
+    /// `protocol`.
     pub(super) async fn connect(
         config: &Arc<ClientConfig>,
         socket: TcpStream,
@@ -56,9 +57,10 @@ impl Stream {
         match handshake.await {
             Ok(tls) => Ok(Stream::encrypted(tls.into())),
             Err(error) => Err(match error.get_ref().and_then(|error| error.downcast_ref()) {
-                Some(rustls::Error::InvalidMessage(_)) => {
-                    io::Error::new(io::ErrorKind::InvalidData, "it has no certificates, or is no node")
-                }
+                Some(rustls::Error::InvalidMessage(_)) => io::Error::new(
+                    io::ErrorKind::InvalidData,
+                    "the peer has no certificates, or is not a Cairn node",
+                ),
                 _ => error,
             }),
         }
@@ -87,12 +89,12 @@ impl Stream {
     }
 
     /// Deregisters the socket from its runtime. Buffered data is preserved.
-    pub fn detach(mut self) -> io::Result<Detached> {
-        Ok(Detached { socket: self.0.socket().remove().into_std()?, io: self.0 })
+    pub fn detach(mut self) -> io::Result<DetachedStream> {
+        Ok(DetachedStream { socket: self.0.socket().remove().into_std()?, io: self.0 })
     }
 
     /// Returns the negotiated TLS parameters, or `None` for a plain stream.
-    pub fn encryption(&self) -> Option<&Encryption> {
+    pub fn encryption(&self) -> Option<&TlsInfo> {
         let Io::Tls(_, encryption) = &self.0 else { return None };
         Some(encryption)
     }
@@ -109,7 +111,7 @@ impl Stream {
     }
 }
 
-impl Detached {
+impl DetachedStream {
     /// Registers the socket with the current runtime.
     pub fn attach(mut self) -> io::Result<Stream> {
         *self.io.socket() = Socket(Some(TcpStream::from_std(self.socket)?));
@@ -137,7 +139,7 @@ impl Socket {
 }
 
 /// Describes a completed handshake for `pg_stat_ssl` and certificate authentication.
-fn describe(state: &CommonState) -> Encryption {
+fn describe(state: &CommonState) -> TlsInfo {
     let version = match state.protocol_version() {
         Some(ProtocolVersion::TLSv1_2) => "TLSv1.2",
         _ => "TLSv1.3",
@@ -147,7 +149,7 @@ fn describe(state: &CommonState) -> Encryption {
     let cipher = suite.unwrap_or_default().replacen("TLS13_", "TLS_", 1);
     let certificate = state.peer_certificates().and_then(|chain| super::parse(chain.first()?));
     let client = certificate.and_then(|certificate| super::common_name(&certificate).map(str::to_owned));
-    Encryption { version: version.to_owned(), cipher, client }
+    TlsInfo { version: version.to_owned(), cipher, client }
 }
 
 impl AsyncRead for Stream {

@@ -1,44 +1,46 @@
-//! What comes from the peers on one channel.
+//! The receive side of one channel: merges the frames from all peers' streams.
 
 use std::io;
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
-use cairn_kv::seam::NodeId;
+use cairn_kv::env::NodeId;
 use parking_lot::Mutex;
 
-use super::wire::Frames;
-use crate::tls::{Detached, Stream};
+use super::wire::FrameReader;
+use crate::tls::{DetachedStream, Stream};
 
-/// The streams of one channel. Whoever waits for its frames reads them, on its own thread: nobody has to be woken
-/// for it.
+/// The incoming streams of one channel. The task that waits for a frame reads the sockets on its
+/// own thread, so no other thread has to be woken.
 #[derive(Default)]
-pub struct Incoming {
-    state: Mutex<State>,
+pub struct IncomingChannel {
+    state: Mutex<IncomingState>,
 }
 
 #[derive(Default)]
-struct State {
-    /// Taken, and not yet known to the reader's runtime.
-    new: Vec<(NodeId, Detached)>,
-    streams: Vec<Source>,
-    /// The one to look at first, so that none waits behind another that never ends.
-    turn: usize,
+struct IncomingState {
+    /// Accepted streams that are not yet registered with the reader's runtime.
+    new: Vec<(NodeId, DetachedStream)>,
+    streams: Vec<PeerStream>,
+    /// Index of the stream to poll first. Polling is round-robin, so a busy stream cannot starve
+    /// others.
+    next_index: usize,
     reader: Option<Waker>,
-    has_ended: bool,
+    is_closed: bool,
 }
 
-struct Source {
+struct PeerStream {
     from: NodeId,
-    frames: Frames,
+    frames: FrameReader,
 }
 
-impl Incoming {
-    /// Takes a peer's stream, behind its greeting. It takes the place of an earlier one, which may have died unheard.
+impl IncomingChannel {
+    /// Adds a peer's stream after its hello. It replaces the peer's earlier stream, which may have
+    /// failed silently.
     pub fn add(&self, from: NodeId, stream: Stream) -> io::Result<()> {
         let stream = stream.detach()?;
         let mut state = self.state.lock();
-        if state.has_ended {
+        if state.is_closed {
             return Ok(());
         }
         state.new.push((from, stream));
@@ -48,45 +50,45 @@ impl Incoming {
         Ok(())
     }
 
-    /// Closes all streams, for good.
-    pub fn end(&self) {
-        *self.state.lock() = State { has_ended: true, ..State::default() };
+    /// Closes all streams and rejects new ones.
+    pub fn close(&self) {
+        *self.state.lock() = IncomingState { is_closed: true, ..IncomingState::default() };
     }
 
-    /// The next frame, and whose it is.
+    /// Waits for the next frame, and returns it with its sender.
     pub async fn next(&self) -> (NodeId, Bytes) {
         std::future::poll_fn(|context| self.state.lock().poll_next(context)).await
     }
 }
 
-impl State {
+impl IncomingState {
     fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<(NodeId, Bytes)> {
         for (from, stream) in std::mem::take(&mut self.new) {
             self.streams.retain(|stream| stream.from != from);
             match stream.attach() {
-                Ok(stream) => self.streams.push(Source { from, frames: Frames::new(stream) }),
-                Err(error) => tracing::warn!(from, %error, "a stream is not taken"),
+                Ok(stream) => self.streams.push(PeerStream { from, frames: FrameReader::new(stream) }),
+                Err(error) => tracing::warn!(from, %error, "failed to register an incoming stream"),
             }
         }
-        let mut looked = 0;
-        while looked < self.streams.len() {
-            let at = self.turn % self.streams.len();
-            let Source { from, frames } = &mut self.streams[at];
+        let mut polled = 0;
+        while polled < self.streams.len() {
+            let index = self.next_index % self.streams.len();
+            let PeerStream { from, frames } = &mut self.streams[index];
             match frames.poll_next(context) {
                 Poll::Ready(Ok(Some(frame))) => {
                     let from = *from;
-                    self.turn = at + 1;
+                    self.next_index = index + 1;
                     return Poll::Ready((from, frame));
                 }
                 Poll::Pending => {
-                    looked += 1;
-                    self.turn = at + 1;
+                    polled += 1;
+                    self.next_index = index + 1;
                 }
                 Poll::Ready(ended) => {
                     let error = ended.err();
-                    tracing::debug!(from, ?error, "a node's stream is over");
-                    self.streams.remove(at);
-                    looked = 0;
+                    tracing::debug!(from, ?error, "incoming stream closed");
+                    self.streams.remove(index);
+                    polled = 0;
                 }
             }
         }

@@ -1,8 +1,8 @@
-//! How connections between nodes begin and carry bytes: encrypted where there are certificates, which both sides show
-//! then, and plain otherwise.
+//! Establishes connections between nodes: mutual TLS if the node has certificates, plain TCP
+//! otherwise.
 //!
-//! Frames are written by whoever sends, without waiting and one at a time, so that behind its greeting a stream that they
-//! go out on is no longer tokio's, but an [`Outlet`].
+//! Senders write frames synchronously, one sender at a time and without blocking. So after its
+//! hello, an outgoing stream is converted from an async stream to an [`FrameWriter`].
 
 use std::io::{self, IoSlice, Write};
 use std::sync::Arc;
@@ -11,17 +11,18 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::{CONNECT_TIMEOUT, wire};
-use crate::tls::{Keyring, Purpose, Stream};
+use crate::tls::{Keyring, NodeProtocol, Stream};
 
-/// How nodes reach one another.
+/// Dials and accepts connections between nodes, with TLS if it has a keyring.
 #[derive(Clone, Default)]
-pub struct Links(pub Option<Arc<Keyring>>);
+pub struct NodeConnector(pub Option<Arc<Keyring>>);
 
-impl Links {
-    /// A connection to the node at `address`.
-    pub async fn connect(&self, address: &str, purpose: Purpose) -> io::Result<Stream> {
+impl NodeConnector {
+    /// Connects to the node at `address`.
+    pub async fn connect(&self, address: &str, purpose: NodeProtocol) -> io::Result<Stream> {
         let socket = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
-        let socket = socket.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "no answer"))??;
+        let socket =
+            socket.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "connection timed out"))??;
         socket.set_nodelay(true)?;
         match &self.0 {
             Some(keyring) => keyring.current().connect_node(socket, address, purpose).await,
@@ -29,38 +30,39 @@ impl Links {
         }
     }
 
-    /// What has been accepted, and what it is for.
-    pub async fn accept(&self, socket: TcpStream) -> io::Result<(Stream, Purpose)> {
+    /// Performs the TLS handshake, if any, on an accepted socket and determines its protocol.
+    pub async fn accept(&self, socket: TcpStream) -> io::Result<(Stream, NodeProtocol)> {
         if let Some(keyring) = &self.0 {
             return keyring.current().accept_node(socket).await;
         }
-        let is_for_frames = wire::begins_stream(&socket).await?;
-        let purpose = if is_for_frames { Purpose::Frames } else { Purpose::Administration };
+        let is_for_frames = wire::is_frame_stream(&socket).await?;
+        let purpose = if is_for_frames { NodeProtocol::Frames } else { NodeProtocol::Admin };
         Ok((Stream::plain(socket), purpose))
     }
 }
 
-/// Where frames go out.
-pub struct Outlet {
+/// The synchronous, non-blocking writer of an outgoing stream.
+pub struct FrameWriter {
     socket: Arc<TcpStream>,
     tls: Option<Box<rustls::Connection>>,
 }
 
-impl Outlet {
-    /// What follows the greeting.
-    pub fn new(stream: Stream) -> Outlet {
+impl FrameWriter {
+    /// Takes over a stream whose hello has been accepted.
+    pub fn new(stream: Stream) -> FrameWriter {
         let (socket, tls) = stream.into_parts();
-        Outlet { socket: Arc::new(socket), tls }
+        FrameWriter { socket: Arc::new(socket), tls }
     }
 
-    /// For those who wait until more can be written.
+    /// Returns the socket, for waiting until it is writable.
     pub fn socket(&self) -> &Arc<TcpStream> {
         &self.socket
     }
 
-    /// Takes as many bytes as it can now. They may be sent only by [`Outlet::try_flush`].
+    /// Writes as many bytes as possible without blocking. With TLS, they may stay buffered until
+    /// [`FrameWriter::try_flush`].
     pub fn try_write(&mut self, pieces: [&[u8]; 2]) -> io::Result<usize> {
-        // It would gather what the socket does not take.
+        // Flush first, or the TLS layer would accumulate data that the socket does not accept.
         self.try_flush()?;
         match &mut self.tls {
             None => self.socket.try_write_vectored(&pieces.map(IoSlice::new)),
@@ -68,7 +70,7 @@ impl Outlet {
         }
     }
 
-    /// Sends what it has taken.
+    /// Writes buffered TLS records to the socket.
     pub fn try_flush(&mut self) -> io::Result<()> {
         let Some(tls) = &mut self.tls else { return Ok(()) };
         while tls.wants_write() {
@@ -80,7 +82,8 @@ impl Outlet {
     }
 }
 
-/// Adapts a socket to the synchronous writer that rustls expects. A full socket yields `WouldBlock`.
+/// Adapts a socket to the synchronous writer that rustls expects. A full socket yields
+/// `WouldBlock`.
 struct NonBlocking<'a>(&'a TcpStream);
 
 impl Write for NonBlocking<'_> {

@@ -1,21 +1,24 @@
-//! The production side of [`Transport`]: streams of frames between nodes.
+//! The production [`Transport`]: TCP streams of frames between nodes.
 //!
-//! Each node keeps a stream for each channel to every peer, on which it sends; what it receives comes on the peer's
-//! streams to it. So whoever has something to say dials, and a direction that is cut is cut alone; and what is urgent
-//! does not wait behind what is large. Frames are lost when a queue is full or a stream breaks: whoever sent them is
-//! prepared for that. One more stream is for signs of life, which the transport itself gives; where one of a peer's
-//! streams breaks, all of them are opened anew.
+//! Streams are unidirectional. Each node opens one stream per channel to every peer and sends on
+//! it; it receives on the streams that the peers open. The two directions therefore fail
+//! independently, and urgent frames do not queue behind large ones. Frames are dropped when a queue
+//! is full or a stream breaks, and senders must tolerate that. One extra stream per peer carries
+//! the transport's keepalive probes. If any stream to a peer breaks, all of them are reopened.
 //!
-//! A stream begins with who sends, from where, to whom, in which cluster ([`wire`]). A node that is not meant refuses
-//! it; one that is dials back, so that nobody needs to be told of a node that knows somebody. The port is open before
-//! the node knows who it is, as a node that joins learns that from others: until then it takes no stream.
+//! A stream starts with a hello that names the sender, its address, the intended receiver and the
+//! cluster ([`wire`]). Any other receiver rejects the stream. The intended one dials back, so a new
+//! node only needs to know one peer to be reachable by it. The port opens before the node has an
+//! identity, because a joining node gets that from other nodes; until then it rejects all streams.
 //!
-//! Streams are TCP with frames of our own, and not gRPC: a commit costs six frames over three nodes, and each took some
-//! 20 µs of a core in HTTP/2 and for the tasks that it woke (ARCHITECTURE.md, "Ways not taken"). Here
-//! whoever sends writes to the socket itself when nothing waits ([`outgoing`]), and whoever receives reads from it
-//! ([`incoming`]), so that a frame wakes one thread. The gRPC service of [`crate::cluster::admin`] is served on the
-//! same port: what begins as a stream does cannot be HTTP. Where there are certificates all of it is encrypted, and only
-//! nodes are heard ([`link`]).
+//! We use our own framing instead of gRPC. A commit takes 6 frames on 3 nodes, and with gRPC each
+//! cost about 20 µs of CPU time in HTTP/2 and task wakeups. Here the sender writes to the socket
+//! itself if nothing is queued ([`outgoing`]), and the receiver reads the socket itself
+//! ([`incoming`]), so a frame wakes only one thread.
+//!
+//! The gRPC service of [`crate::cluster::admin`] shares the port; a stream's first byte cannot
+//! start an HTTP request. With certificates, all traffic is encrypted and only nodes are accepted
+//! ([`link`]).
 
 mod incoming;
 mod link;
@@ -29,7 +32,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_kv::seam::{BoxFuture, Channel, NodeId, Transport};
+use cairn_kv::env::{BoxFuture, Channel, NodeId, Transport};
 use futures_util::future::{select_all, try_join, try_join_all};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
@@ -43,175 +46,179 @@ use tonic::Status;
 use tonic::transport::{Endpoint, Server, Uri};
 
 use crate::cluster::admin::AdminServer;
-use crate::error::reason;
-use crate::tls::{Purpose, Stream};
+use crate::error::describe_io_error;
+use crate::tls::{NodeProtocol, Stream};
 use crate::unauthenticated::{SocketPool, SocketSlot};
-use incoming::Incoming;
-pub use link::Links;
-use link::Outlet;
-use outgoing::Outgoing;
+use incoming::IncomingChannel;
+use link::FrameWriter;
+pub use link::NodeConnector;
+use outgoing::OutgoingChannel;
 use wire::Hello;
 pub use wire::take_frame;
 
-/// Largest frame.
 const MAX_FRAME_BYTES: usize = 16 << 20;
 
-/// Bytes that wait in each queue; what comes on top is dropped.
+/// Capacity of each send queue. Frames that do not fit are dropped.
 const QUEUE_BYTES: usize = 64 << 20;
 
-/// A machine that does not answer is dialed anew after this.
+/// Time limit for a TCP connect, after which the peer is dialed again.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// How long the beginning of a connection may take first, and at most; see [`patience`].
-const PATIENCE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(2));
+/// Initial and maximum time limit for establishing the streams to a peer; see
+/// [`handshake_timeouts`].
+const HANDSHAKE_TIMEOUTS: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(2));
 
-/// Shortest and longest pause between attempts to reach a peer.
-const RETRY: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(250));
+/// Minimum and maximum delay between attempts to connect to a peer.
+const RECONNECT_BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(250));
 
-/// A stream is probed this often, and given up when no answer comes until the next time: TCP alone would repeat what
-/// a cut link has swallowed ever more seldom, and be late when the link is whole again.
-const PROBE: Duration = Duration::from_millis(300);
+/// Interval between keepalive probes, and the time limit for each response. Without probes, TCP's
+/// exponential retransmission backoff would delay recovery after a partition heals.
+const PROBE_INTERVAL: Duration = Duration::from_millis(300);
 
-/// Who asks for no sign of life for so long is gone; and so is who gives none on a connection for administration, where
-/// nobody repeats what was under way.
-const SILENCE: Duration = Duration::from_secs(5);
+/// A peer that sends no probe for this long is considered gone. Also the keepalive timeout of Admin
+/// connections, whose requests are not retried.
+const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Requests under way may delay the transport's end this long.
+/// How long shutdown waits for requests in flight.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Sockets that wait for the gRPC server to take them.
-const SOCKETS: usize = 16;
+/// Number of accepted sockets that may queue for the gRPC server.
+const ADMIN_BACKLOG: usize = 16;
 
-/// Who a node is to its peers.
+/// The cluster id and node id of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Me {
-    /// Its cluster.
+pub struct NodeIdentity {
     pub cluster: [u8; 16],
-    /// Its number there.
     pub node: NodeId,
 }
 
-/// The streams to and from the other nodes. Ends with [`TcpTransport::stop`].
+/// The streams to and from the other nodes. Runs until [`TcpTransport::stop`] is called.
 pub struct TcpTransport {
-    shared: Arc<Shared>,
-    /// The listener's task, and that of the gRPC server.
+    shared: Arc<TransportState>,
+    /// The tasks of the listener and the gRPC server.
     servers: Mutex<Vec<JoinHandle<()>>>,
     stopping: watch::Sender<bool>,
 }
 
-/// What the transport and the streams to it share.
-struct Shared {
-    /// Where its tasks run: they must not wait behind what a node does else.
+/// State shared by the transport and its tasks.
+struct TransportState {
+    /// The runtime for the transport's tasks, which must not queue behind the node's other work.
     handle: Handle,
-    me: OnceLock<Me>,
-    links: Links,
-    /// Where others reach this node.
+    identity: OnceLock<NodeIdentity>,
+    links: NodeConnector,
+    /// This node's advertised address.
     address: String,
-    incoming: [Incoming; Channel::ALL.len()],
-    /// None: the transport has ended.
-    peers: Mutex<Option<BTreeMap<NodeId, Peer>>>,
-    /// A peer came, or moved to another address.
-    met: Notify,
+    incoming: [IncomingChannel; Channel::ALL.len()],
+    /// `None` once the transport has stopped.
+    peers: Mutex<Option<BTreeMap<NodeId, PeerConnection>>>,
+    /// Notified when a peer is added or changes its address.
+    peers_changed: Notify,
 }
 
-struct Peer {
+struct PeerConnection {
     address: String,
-    /// When this node was told of it last, or greeted by it.
-    since: Instant,
-    streams: Arc<Streams>,
+    /// When the peer was last registered or last opened a stream to this node.
+    last_seen: Instant,
+    streams: Arc<PeerStreams>,
     task: JoinHandle<()>,
 }
 
-/// The streams to a peer.
+/// The outgoing streams to one peer.
 #[derive(Default)]
-struct Streams {
-    channels: [Outgoing; Channel::ALL.len()],
-    /// The peer has taken all of them.
+struct PeerStreams {
+    channels: [OutgoingChannel; Channel::ALL.len()],
+    /// True while the peer has accepted all streams.
     are_connected: AtomicBool,
 }
 
 impl TcpTransport {
-    /// Listens on `listener`, which others reach at `address`; there the node answers as `admin` too. All of its tasks
-    /// run on the present runtime.
+    /// Starts the transport on `listener`, which other nodes reach at `address`. The same port
+    /// serves `admin`. All tasks run on the current runtime.
     pub fn listen(
         listener: TcpListener,
         address: String,
-        links: Links,
+        links: NodeConnector,
         admin: Option<AdminServer>,
     ) -> Arc<TcpTransport> {
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(TransportState {
             handle: Handle::current(),
-            me: OnceLock::new(),
+            identity: OnceLock::new(),
             links,
             address,
             incoming: Default::default(),
             peers: Mutex::new(Some(BTreeMap::new())),
-            met: Notify::new(),
+            peers_changed: Notify::new(),
         });
         let (stopping, stop) = watch::channel(false);
-        let (for_admin, sockets) = mpsc::channel(SOCKETS);
+        let (for_admin, sockets) = mpsc::channel(ADMIN_BACKLOG);
         let mut servers =
             vec![shared.handle.spawn(listen(Arc::clone(&shared), listener, for_admin, stop.clone()))];
         if let Some(admin) = admin {
             let mut server = Server::builder()
-                .http2_keepalive_interval(Some(PROBE))
-                .http2_keepalive_timeout(Some(SILENCE));
+                .http2_keepalive_interval(Some(PROBE_INTERVAL))
+                .http2_keepalive_timeout(Some(PEER_TIMEOUT));
             let serve = server
                 .add_service(admin)
                 .serve_with_incoming_shutdown(ReceiverStream::new(sockets), stopped(stop));
             servers.push(shared.handle.spawn(async move {
                 if let Err(error) = serve.await {
-                    tracing::error!(%error, "the service for administration has ended");
+                    tracing::error!(%error, "the Admin service failed");
                 }
             }));
         }
         Arc::new(TcpTransport { shared, servers: Mutex::new(servers), stopping })
     }
 
-    /// Says who this node is. Once, and before it is told of peers.
-    pub fn identify(&self, me: Me) {
-        assert_eq!(*self.shared.me.get_or_init(|| me), me, "a node does not become another one");
+    /// Sets this node's identity. Must be called before any peer is added; the identity cannot
+    /// change.
+    pub fn set_identity(&self, identity: NodeIdentity) {
+        assert_eq!(
+            *self.shared.identity.get_or_init(|| identity),
+            identity,
+            "a node's identity cannot change"
+        );
     }
 
-    /// Sends to `node` at `address` (`HOST:PORT`) from now on, however often the stream breaks.
+    /// Adds or updates the peer `node` at `address` (`HOST:PORT`). Broken streams are reopened
+    /// indefinitely.
     pub fn connect(&self, node: NodeId, address: &str) {
-        let me = *self.shared.me.get().expect("who knows of peers knows who it is");
-        self.shared.connect(me, node, address);
+        let identity = *self.shared.identity.get().expect("the identity is set before peers are added");
+        self.shared.connect(identity, node, address);
     }
 
-    /// Sends nothing more to `node`, unless it comes again. Where it has come just now, it is still to be answered:
-    /// then this does nothing.
-    pub fn forget(&self, node: NodeId) {
+    /// Removes a peer until it connects again. Does nothing if it connected recently, because it
+    /// may still be waiting for responses.
+    pub fn remove_peer(&self, node: NodeId) {
         let mut peers = self.shared.peers.lock();
         let Some(peers) = peers.as_mut() else { return };
-        if peers.get(&node).is_some_and(|peer| peer.since.elapsed() > SILENCE)
+        if peers.get(&node).is_some_and(|peer| peer.last_seen.elapsed() > PEER_TIMEOUT)
             && let Some(peer) = peers.remove(&node)
         {
             peer.task.abort();
         }
     }
 
-    /// The peers, where they are, and whether they are reached now.
+    /// Returns each peer's id and address, and whether it is currently connected.
     pub fn peers(&self) -> Vec<(NodeId, String, bool)> {
         let peers = self.shared.peers.lock();
-        let peer = |(node, peer): (&NodeId, &Peer)| {
+        let peer = |(node, peer): (&NodeId, &PeerConnection)| {
             (*node, peer.address.clone(), peer.streams.are_connected.load(Ordering::Relaxed))
         };
         peers.iter().flatten().map(peer).collect()
     }
 
-    /// Completes when a peer has come, or has moved, since the last time.
-    pub async fn met(&self) {
-        self.shared.met.notified().await;
+    /// Completes when a peer has been added or has changed its address since the last call.
+    pub async fn peers_changed(&self) {
+        self.shared.peers_changed.notified().await;
     }
 
-    /// Sends and receives no more.
+    /// Closes all streams and stops the servers.
     pub async fn stop(&self) {
         for (_, peer) in self.shared.peers.lock().take().into_iter().flatten() {
             peer.task.abort();
         }
         self.stopping.send_replace(true);
-        self.shared.incoming.iter().for_each(Incoming::end);
+        self.shared.incoming.iter().for_each(IncomingChannel::close);
         let servers = std::mem::take(&mut *self.servers.lock());
         for mut server in servers {
             if timeout(STOP_TIMEOUT, &mut server).await.is_err() {
@@ -221,56 +228,57 @@ impl TcpTransport {
     }
 }
 
-impl Shared {
-    fn connect(&self, me: Me, node: NodeId, address: &str) {
+impl TransportState {
+    fn connect(&self, identity: NodeIdentity, node: NodeId, address: &str) {
         let mut peers = self.peers.lock();
-        let Some(peers) = peers.as_mut().filter(|_| node != me.node) else { return };
-        let since = Instant::now();
+        let Some(peers) = peers.as_mut().filter(|_| node != identity.node) else { return };
+        let last_seen = Instant::now();
         if let Some(peer) = peers.get_mut(&node).filter(|peer| peer.address == address) {
-            peer.since = since;
+            peer.last_seen = last_seen;
             return;
         }
-        let (address, streams) = (address.to_owned(), Arc::new(Streams::default()));
-        let hello = Hello::new(me, node, &self.address);
+        let (address, streams) = (address.to_owned(), Arc::new(PeerStreams::default()));
+        let hello = Hello::new(identity, node, &self.address);
         let task = self.handle.spawn(keep_connected(
             self.links.clone(),
             hello,
             address.clone(),
             Arc::clone(&streams),
         ));
-        if let Some(before) = peers.insert(node, Peer { address, since, streams, task }) {
-            before.task.abort();
+        if let Some(previous) = peers.insert(node, PeerConnection { address, last_seen, streams, task }) {
+            previous.task.abort();
         }
-        self.met.notify_one();
+        self.peers_changed.notify_one();
     }
 
-    /// Where goes what comes on a stream, if it means this node and a channel that it knows; else why it is not taken.
-    /// None: it is for signs of life.
-    fn takes(&self, hello: &Hello) -> Result<(Me, Option<&Incoming>), String> {
-        let Some(me) = self.me.get() else {
-            return Err("this node does not know yet who it is".into());
+    /// Validates a stream's hello. Returns this node's identity and the receiving channel, which is
+    /// `None` for the probe stream. An error is the reason for the rejection, to be sent to the
+    /// peer.
+    fn validate_hello(&self, hello: &Hello) -> Result<(NodeIdentity, Option<&IncomingChannel>), String> {
+        let Some(identity) = self.identity.get() else {
+            return Err("this node has no identity yet".into());
         };
-        if hello.cluster[..] != me.cluster {
-            let mine = u128::from_be_bytes(me.cluster);
-            return Err(format!("this is a node of cluster {mine:032x}"));
+        if hello.cluster[..] != identity.cluster {
+            let cluster_id = u128::from_be_bytes(identity.cluster);
+            return Err(format!("this is a node of cluster {cluster_id:032x}"));
         }
-        if hello.to != me.node {
-            return Err(format!("this is node {}, not {}", me.node, hello.to));
+        if hello.to != identity.node {
+            return Err(format!("this is node {}, not {}", identity.node, hello.to));
         }
         if hello.is_for_probes() {
-            return Ok((*me, None));
+            return Ok((*identity, None));
         }
         let incoming = self.incoming.get(hello.channel as usize);
-        Ok((*me, Some(incoming.ok_or("this node does not know that channel")?)))
+        Ok((*identity, Some(incoming.ok_or("this node does not know that channel")?)))
     }
 
-    /// Takes a peer's stream, and dials back. One for signs of life is given back.
-    async fn receive(&self, mut socket: Stream) -> io::Result<Option<Stream>> {
+    /// Accepts a peer's stream and dials back. Returns the stream if it is the probe stream.
+    async fn accept_stream(&self, mut socket: Stream) -> io::Result<Option<Stream>> {
         let hello = wire::read_hello(&mut socket).await?;
-        let taken = self.takes(&hello);
-        wire::write_answer(&mut socket, taken.as_ref().err()).await?;
-        let Ok((me, incoming)) = taken else { return Ok(None) };
-        self.connect(me, hello.from, &hello.address);
+        let validated = self.validate_hello(&hello);
+        wire::write_hello_response(&mut socket, validated.as_ref().err()).await?;
+        let Ok((identity, incoming)) = validated else { return Ok(None) };
+        self.connect(identity, hello.from, &hello.address);
         match incoming {
             Some(incoming) => incoming.add(hello.from, socket).map(|()| None),
             None => Ok(Some(socket)),
@@ -293,16 +301,16 @@ impl Transport for TcpTransport {
     }
 }
 
-/// How long the beginning of a connection may take first, and at most: the other side may be busy, or far away. With
-/// certificates it takes more round trips, and both sides compute.
-fn patience(links: &Links) -> (Duration, Duration) {
-    let (first, most) = PATIENCE;
-    if links.0.is_some() { (first * 2, most * 2) } else { (first, most) }
+/// Returns the initial and maximum handshake timeouts; the peer may be busy or distant. TLS doubles
+/// them, because it takes more round trips and CPU time on both sides.
+fn handshake_timeouts(links: &NodeConnector) -> (Duration, Duration) {
+    let (initial, max_timeout) = HANDSHAKE_TIMEOUTS;
+    if links.0.is_some() { (initial * 2, max_timeout * 2) } else { (initial, max_timeout) }
 }
 
-/// Takes what comes to the port, until the transport ends.
+/// Accepts connections until the transport stops.
 async fn listen(
-    shared: Arc<Shared>,
+    shared: Arc<TransportState>,
     listener: TcpListener,
     for_admin: mpsc::Sender<io::Result<Stream>>,
     stop: watch::Receiver<bool>,
@@ -320,32 +328,33 @@ async fn listen(
         match accepted {
             Ok((socket, peer)) => {
                 let slot = pool.admit(peer.ip()).await;
-                streams.spawn(sort(Arc::clone(&shared), socket, slot, for_admin.clone()));
+                streams.spawn(route_connection(Arc::clone(&shared), socket, slot, for_admin.clone()));
             }
             Err(error) => {
-                // Out of files, most likely: it passes.
-                tracing::warn!(%error, "a connection of another node is not accepted");
-                sleep(RETRY.0).await;
+                // Usually out of file descriptors, which is transient.
+                tracing::warn!(%error, "failed to accept an RPC connection");
+                sleep(RECONNECT_BACKOFF.0).await;
             }
         }
     }
 }
 
-/// A peer's stream, or somebody who speaks gRPC?
-async fn sort(
-    shared: Arc<Shared>,
+/// Routes a new connection to the frame transport or to the gRPC server.
+async fn route_connection(
+    shared: Arc<TransportState>,
     socket: TcpStream,
     slot: SocketSlot,
     for_admin: mpsc::Sender<io::Result<Stream>>,
 ) {
-    // Without it answers wait for acknowledgements. Nothing else depends on it.
+    // Disable Nagle's algorithm so that responses do not wait for ACKs. A failure only costs
+    // latency.
     let _ = socket.set_nodelay(true);
-    let (_, patience) = patience(&shared.links);
+    let (_, time_limit) = handshake_timeouts(&shared.links);
     let handshake = async {
-        match timeout(patience, shared.links.accept(socket)).await?? {
-            (socket, Purpose::Frames) => timeout(patience, shared.receive(socket)).await?,
-            (socket, Purpose::Administration) => {
-                // An error: there is no such service, or it has ended.
+        match timeout(time_limit, shared.links.accept(socket)).await?? {
+            (socket, NodeProtocol::Frames) => timeout(time_limit, shared.accept_stream(socket)).await?,
+            (socket, NodeProtocol::Admin) => {
+                // Fails if there is no Admin service or it has stopped.
                 drop(for_admin.send(Ok(socket)).await);
                 io::Result::Ok(None)
             }
@@ -353,100 +362,109 @@ async fn sort(
     };
     match slot.run(handshake).await {
         // The peer reports the end of its probe stream.
-        Some(Ok(Some(socket))) => drop(wire::answer_probes(socket).await),
+        Some(Ok(Some(socket))) => drop(wire::echo_probes(socket).await),
         Some(Ok(None)) | None => {}
         Some(Err(error)) => tracing::debug!(%error, "rejected an RPC connection"),
     }
 }
 
-/// Keeps the streams to a peer.
-async fn keep_connected(links: Links, hello: Hello, address: String, streams: Arc<Streams>) {
+/// Keeps the streams to a peer open, reconnecting with backoff.
+async fn keep_connected(links: NodeConnector, hello: Hello, address: String, streams: Arc<PeerStreams>) {
     let node = hello.to;
-    let (mut patience, most) = patience(&links);
-    let mut pause = RETRY.0;
-    let mut complained = false;
+    let (mut time_limit, max_timeout) = handshake_timeouts(&links);
+    let mut backoff = RECONNECT_BACKOFF.0;
+    let mut has_logged = false;
     loop {
-        let error = match timeout(patience, open(&links, &hello, &address)).await {
+        let error = match timeout(time_limit, open_streams(&links, &hello, &address)).await {
             Ok(Ok(opened)) => {
-                tracing::debug!(node, address, "streams to a node");
-                let began = Instant::now();
-                let error = deliver(opened, &streams).await;
-                if began.elapsed() > RETRY.1 * 2 {
-                    (pause, complained) = (RETRY.0, false);
+                tracing::debug!(node, address, "connected to peer");
+                let connected_at = Instant::now();
+                let error = send_until_broken(opened, &streams).await;
+                if connected_at.elapsed() > RECONNECT_BACKOFF.1 * 2 {
+                    (backoff, has_logged) = (RECONNECT_BACKOFF.0, false);
                 }
                 error
             }
             Ok(Err(error)) => error,
-            // To begin anew with as little patience would only give it more to do.
+            // Retrying with the same timeout would only add load to a slow peer.
             Err(_) => {
-                patience = (patience * 2).min(most);
-                io::Error::new(io::ErrorKind::TimedOut, "no answer")
+                time_limit = (time_limit * 2).min(max_timeout);
+                io::Error::new(io::ErrorKind::TimedOut, "handshake timed out")
             }
         };
-        let error = reason(&error);
+        let error = describe_io_error(&error);
         streams.are_connected.store(false, Ordering::Relaxed);
-        streams.channels.iter().for_each(Outgoing::disconnect);
-        if !complained {
-            tracing::info!(node, address, %error, "no stream to a node");
-            complained = true;
+        streams.channels.iter().for_each(OutgoingChannel::disconnect);
+        if !has_logged {
+            tracing::info!(node, address, %error, "peer connection failed");
+            has_logged = true;
         }
-        sleep(pause).await;
-        pause = (pause * 2).min(RETRY.1);
+        sleep(backoff).await;
+        backoff = (backoff * 2).min(RECONNECT_BACKOFF.1);
     }
 }
 
-/// Opens the stream for signs of life, and that of each channel.
-async fn open(links: &Links, hello: &Hello, address: &str) -> io::Result<(Stream, Vec<Stream>)> {
-    let each = Channel::ALL.map(|channel| wire::connect(links, address, hello.on(channel)));
-    try_join(wire::connect(links, address, hello.for_probes()), try_join_all(each)).await
+/// Opens the probe stream and one stream per channel.
+async fn open_streams(
+    links: &NodeConnector,
+    hello: &Hello,
+    address: &str,
+) -> io::Result<(Stream, Vec<Stream>)> {
+    let connects = Channel::ALL.map(|channel| wire::connect(links, address, hello.for_channel(channel)));
+    try_join(wire::connect(links, address, hello.for_probes()), try_join_all(connects)).await
 }
 
-/// Sends until a stream breaks; why it did.
-async fn deliver((probed, sockets): (Stream, Vec<Stream>), streams: &Streams) -> io::Error {
-    let sockets = sockets.into_iter().map(Outlet::new);
-    let connect = |(stream, outlet): (&'_ Outgoing, Outlet)| {
-        let socket = Arc::clone(outlet.socket());
-        stream.connect(outlet);
+/// Sends frames until a stream breaks, and returns the error.
+async fn send_until_broken(
+    (probe_stream, sockets): (Stream, Vec<Stream>),
+    streams: &PeerStreams,
+) -> io::Error {
+    let sockets = sockets.into_iter().map(FrameWriter::new);
+    let connect = |(stream, writer): (&'_ OutgoingChannel, FrameWriter)| {
+        let socket = Arc::clone(writer.socket());
+        stream.connect(writer);
         socket
     };
     let sockets: Vec<_> = streams.channels.iter().zip(sockets).map(connect).collect();
     streams.are_connected.store(true, Ordering::Relaxed);
     let writing = streams.channels.iter().zip(&sockets);
-    let writing = writing.map(|(stream, socket)| Box::pin(stream.write_what_waits(socket)));
+    let writing = writing.map(|(stream, socket)| Box::pin(stream.run_writer(socket)));
     tokio::select! {
         biased;
-        error = wire::probe(probed) => error,
+        error = wire::probe(probe_stream) => error,
         (error, ..) = select_all(writing) => error,
     }
 }
 
-/// A connection to the service for administration of a node.
-pub(crate) async fn dial(links: &Links, address: &str) -> Result<tonic::transport::Channel, Status> {
+/// Connects to the Admin service of the node at `address`.
+pub(crate) async fn dial(links: &NodeConnector, address: &str) -> Result<tonic::transport::Channel, Status> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
         .map_err(|_| Status::invalid_argument(format!("{address} is not an address: HOST:PORT is expected")))?
-        .connect_timeout(patience(links).1)
-        .http2_keep_alive_interval(PROBE)
-        .keep_alive_timeout(SILENCE)
+        .connect_timeout(handshake_timeouts(links).1)
+        .http2_keep_alive_interval(PROBE_INTERVAL)
+        .keep_alive_timeout(PEER_TIMEOUT)
         .keep_alive_while_idle(true);
     let (links, address) = (links.clone(), address.to_owned());
     let connector = tower::service_fn(move |_: Uri| {
         let (links, address) = (links.clone(), address.clone());
-        async move { links.connect(&address, Purpose::Administration).await.map(TokioIo::new) }
+        async move { links.connect(&address, NodeProtocol::Admin).await.map(TokioIo::new) }
     });
-    endpoint.connect_with_connector(connector).await.map_err(|error| Status::unavailable(innermost(&error)))
+    endpoint.connect_with_connector(connector).await.map_err(|error| Status::unavailable(root_cause(&error)))
 }
 
-/// The innermost cause, which says what the operating system said.
-fn innermost(error: &(dyn std::error::Error + 'static)) -> String {
+/// Returns the message of the root cause, which is usually the operating system's error.
+fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
     let mut error = error;
     while let Some(source) = error.source() {
         error = source;
     }
-    error.downcast_ref::<io::Error>().map_or_else(|| error.to_string(), |error| reason(error).into_owned())
+    error
+        .downcast_ref::<io::Error>()
+        .map_or_else(|| error.to_string(), |error| describe_io_error(error).into_owned())
 }
 
-/// Completes when the transport ends.
+/// Completes when the transport stops.
 async fn stopped(mut stop: watch::Receiver<bool>) {
-    // An error: the transport is gone.
+    // An error means that the transport was dropped.
     let _ = stop.wait_for(|stop| *stop).await;
 }

@@ -1,7 +1,8 @@
-//! What is to be sent to a peer on one channel.
+//! The send side of one channel to one peer.
 //!
-//! Nobody writes under the lock: a write wakes the receiver, which on the same machine often takes the processor, and all
-//! other senders would stand still with this one. They leave their frames to it instead, and it writes them together.
+//! The socket is never written while the lock is held. A write wakes the receiver, which often
+//! preempts the writer if it is on the same machine, and all other senders would then block on the
+//! lock. Instead, they queue their frames, and the current writer sends them as one batch.
 
 use std::collections::VecDeque;
 use std::io;
@@ -12,39 +13,40 @@ use tokio::net::TcpStream;
 use tokio::sync::Notify;
 
 use super::QUEUE_BYTES;
-use super::link::Outlet;
-use super::wire::Sending;
+use super::link::FrameWriter;
+use super::wire::PendingWrite;
 
-/// Small frames that wait are written together, up to so many bytes.
-const JOINED_BYTES: usize = 64 << 10;
+/// Queued small frames are combined into writes of up to this many bytes.
+const MAX_BATCH_BYTES: usize = 64 << 10;
 
-/// Writes that a sender does at most, for itself and for others.
-const WRITES: usize = 3;
+/// Maximum number of writes that one `send` call performs, for itself and for other senders.
+const MAX_INLINE_WRITES: usize = 3;
 
-/// The frames, and the stream that they go to while there is one.
+/// A queue of frames and, while connected, the stream that they are written to.
 #[derive(Default)]
-pub struct Outgoing {
-    state: Mutex<State>,
-    /// Something waits that its sender could not write.
-    waits: Notify,
+pub struct OutgoingChannel {
+    state: Mutex<OutgoingState>,
+    /// Wakes the background writer when a sender leaves frames in the queue.
+    backlog: Notify,
 }
 
 #[derive(Default)]
-struct State {
-    /// Absent also while somebody writes to it, who then sees to what has come meanwhile.
-    outlet: Option<Outlet>,
-    /// Streams that have broken.
-    broken: u64,
-    /// Written in part: nothing may come between.
-    begun: Option<Sending>,
+struct OutgoingState {
+    /// `None` while disconnected, and while a sender is writing. That sender is then responsible
+    /// for the frames queued in the meantime.
+    writer: Option<FrameWriter>,
+    /// Incremented on each disconnect.
+    generation: u64,
+    /// A partially written frame or batch. It must be completed before anything else is written.
+    partial: Option<PendingWrite>,
     frames: VecDeque<Bytes>,
-    /// Of the frames.
+    /// Total size of `frames`.
     bytes: usize,
 }
 
-impl Outgoing {
-    /// Writes a frame if nothing is before it and the stream takes it; else it waits, unless the queue is full. Never
-    /// blocks.
+impl OutgoingChannel {
+    /// Writes a frame immediately if possible, and otherwise queues it. Drops it if the queue is
+    /// full. Never blocks.
     pub fn send(&self, frame: Bytes) {
         let mut state = self.state.lock();
         if state.bytes + frame.len() > QUEUE_BYTES {
@@ -52,40 +54,42 @@ impl Outgoing {
         }
         state.bytes += frame.len();
         state.frames.push_back(frame);
-        if state.begun.is_some() {
+        if state.partial.is_some() {
             return;
         }
-        for _ in 0..WRITES {
+        for _ in 0..MAX_INLINE_WRITES {
             match write_next(&mut state) {
-                Ok(Written::All) => return,
-                Ok(Written::Some) => {}
-                // An error, too, is met by whoever writes what waits: the stream is its to end.
-                Ok(Written::Part) | Err(_) => break,
+                Ok(WriteProgress::Done) => return,
+                Ok(WriteProgress::MoreQueued) => {}
+                // The background writer will hit the same error, and is responsible for closing the
+                // stream.
+                Ok(WriteProgress::WouldBlock) | Err(_) => break,
             }
         }
         drop(state);
-        self.waits.notify_one();
+        self.backlog.notify_one();
     }
 
-    /// There is a stream, which the peer has taken.
-    pub fn connect(&self, outlet: Outlet) {
-        self.state.lock().outlet = Some(outlet);
+    /// Installs a stream that the peer has accepted.
+    pub fn connect(&self, writer: FrameWriter) {
+        self.state.lock().writer = Some(writer);
     }
 
-    /// The stream has broken, and what waited for it is stale.
+    /// Removes the broken stream and discards the queued frames, which are stale.
     pub fn disconnect(&self) {
         let mut state = self.state.lock();
-        *state = State { broken: state.broken + 1, ..State::default() };
+        *state = OutgoingState { generation: state.generation + 1, ..OutgoingState::default() };
     }
 
-    /// Writes what waits, as it comes, until the stream breaks.
-    pub async fn write_what_waits(&self, socket: &TcpStream) -> io::Error {
+    /// The background writer: sends the frames that senders left queued. Returns when the stream
+    /// breaks.
+    pub async fn run_writer(&self, socket: &TcpStream) -> io::Error {
         loop {
             let written = write_next(&mut self.state.lock());
             match written {
-                Ok(Written::Some) => {}
-                Ok(Written::All) => self.waits.notified().await,
-                Ok(Written::Part) => {
+                Ok(WriteProgress::MoreQueued) => {}
+                Ok(WriteProgress::Done) => self.backlog.notified().await,
+                Ok(WriteProgress::WouldBlock) => {
                     if let Err(error) = socket.writable().await {
                         return error;
                     }
@@ -96,50 +100,50 @@ impl Outgoing {
     }
 }
 
-/// One write, during which the lock is free.
-fn write_next(state: &mut MutexGuard<'_, State>) -> io::Result<Written> {
-    let Some(mut outlet) = state.outlet.take() else { return Ok(Written::All) };
-    let Some(mut sending) = state.begun.take().or_else(|| state.next()) else {
-        state.outlet = Some(outlet);
-        return Ok(Written::All);
+/// Performs one write, with the lock released.
+fn write_next(state: &mut MutexGuard<'_, OutgoingState>) -> io::Result<WriteProgress> {
+    let Some(mut writer) = state.writer.take() else { return Ok(WriteProgress::Done) };
+    let Some(mut pending) = state.partial.take().or_else(|| state.next_batch()) else {
+        state.writer = Some(writer);
+        return Ok(WriteProgress::Done);
     };
-    let broken = state.broken;
-    let written = MutexGuard::unlocked(state, || sending.write(&mut outlet));
-    if state.broken != broken {
-        return Ok(Written::All);
+    let generation = state.generation;
+    let written = MutexGuard::unlocked(state, || pending.write(&mut writer));
+    if state.generation != generation {
+        return Ok(WriteProgress::Done);
     }
-    state.outlet = Some(outlet);
+    state.writer = Some(writer);
     if matches!(written, Ok(true)) {
-        return Ok(if state.frames.is_empty() { Written::All } else { Written::Some });
+        return Ok(if state.frames.is_empty() { WriteProgress::Done } else { WriteProgress::MoreQueued });
     }
-    state.begun = Some(sending);
-    written.map(|_| Written::Part)
+    state.partial = Some(pending);
+    written.map(|_| WriteProgress::WouldBlock)
 }
 
-enum Written {
-    /// More waits.
-    Some,
-    /// The stream takes no more now.
-    Part,
-    /// Nothing is left to the caller.
-    All,
+enum WriteProgress {
+    /// More frames are queued.
+    MoreQueued,
+    /// The socket is full.
+    WouldBlock,
+    /// The caller has nothing left to do.
+    Done,
 }
 
-impl State {
-    fn next(&mut self) -> Option<Sending> {
+impl OutgoingState {
+    fn next_batch(&mut self) -> Option<PendingWrite> {
         let mut bytes = 0;
         let fits = |frame: &&Bytes| {
             bytes += frame.len();
-            bytes <= JOINED_BYTES
+            bytes <= MAX_BATCH_BYTES
         };
         let count = self.frames.iter().take_while(fits).count();
         if count > 1 {
             let frames = self.frames.drain(..count).inspect(|frame| self.bytes -= frame.len());
-            return Some(Sending::frames(frames));
+            return Some(PendingWrite::frames(frames));
         }
         let frame = self.frames.pop_front()?;
         self.bytes -= frame.len();
-        Some(Sending::frame(frame))
+        Some(PendingWrite::frame(frame))
     }
 }
 
@@ -152,22 +156,23 @@ mod tests {
 
     use super::*;
     use crate::tls::Stream;
-    use crate::transport::wire::Frames;
+    use crate::transport::wire::FrameReader;
 
-    /// More than the socket takes, and of sizes that are joined and that are not.
+    /// Sends more than the socket buffer holds, in sizes both below and above the batch limit.
     #[tokio::test]
-    async fn frames_of_many_senders_arrive_whole_and_in_the_order_of_each() {
+    async fn concurrent_senders_keep_frames_whole_and_ordered() {
         const FRAMES: usize = 2_000;
         let frame = |sender: u8, number: usize| {
-            let len = if number % 50 == 49 { 3 * JOINED_BYTES } else { 1 + number % 300 };
+            let len = if number % 50 == 49 { 3 * MAX_BATCH_BYTES } else { 1 + number % 300 };
             Bytes::from(vec![sender; len])
         };
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let socket = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        let mut frames = Frames::new(Stream::plain(listener.accept().await.unwrap().0));
-        let (outgoing, outlet) = (Arc::new(Outgoing::default()), Outlet::new(Stream::plain(socket)));
-        let socket = Arc::clone(outlet.socket());
-        outgoing.connect(outlet);
+        let mut frames = FrameReader::new(Stream::plain(listener.accept().await.unwrap().0));
+        let (outgoing, writer) =
+            (Arc::new(OutgoingChannel::default()), FrameWriter::new(Stream::plain(socket)));
+        let socket = Arc::clone(writer.socket());
+        outgoing.connect(writer);
         for sender in 0..4 {
             let outgoing = Arc::clone(&outgoing);
             std::thread::spawn(move || (0..FRAMES).for_each(|number| outgoing.send(frame(sender, number))));
@@ -175,16 +180,16 @@ mod tests {
         let receive = async {
             let mut next = [0; 4];
             while next != [FRAMES; 4] {
-                let found = poll_fn(|context| frames.poll_next(context)).await.unwrap().unwrap();
-                let sender = found[0];
-                assert!(found == frame(sender, next[usize::from(sender)]), "{sender} of {next:?}");
+                let received = poll_fn(|context| frames.poll_next(context)).await.unwrap().unwrap();
+                let sender = received[0];
+                assert!(received == frame(sender, next[usize::from(sender)]), "{sender} of {next:?}");
                 next[usize::from(sender)] += 1;
             }
         };
         tokio::select! {
             biased;
             () = receive => {}
-            error = outgoing.write_what_waits(&socket) => panic!("{error}"),
+            error = outgoing.run_writer(&socket) => panic!("{error}"),
         }
     }
 }

@@ -1,127 +1,125 @@
-//! What goes over a stream.
+//! The wire format of a stream between nodes.
 //!
-//! Whoever dials begins: [`MAGIC`], the version, and a [`Hello`]. The other side answers with why it does not take
-//! the stream, or an empty text. After that there are frames: a length (four bytes, little-endian), and as many
-//! bytes. Nothing comes back. On the stream for [`PROBES`] there are no frames: each byte is to be sent back.
+//! The dialer sends [`MAGIC`], the version and a [`Hello`]. The receiver responds with a reason for
+//! rejecting the stream, or an empty string to accept it. The dialer then sends frames, each a
+//! 4-byte little-endian length followed by that many bytes; nothing is sent back. The
+//! [`PROBE_CHANNEL`] stream carries no frames: the receiver echoes every byte.
 
 use std::io;
 use std::pin::pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes, BytesMut};
-use cairn_kv::seam::{Channel, NodeId};
+use cairn_kv::env::{Channel, NodeId};
 use prost::Message as _;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::link::{Links, Outlet};
-use super::{MAX_FRAME_BYTES, Me};
-use crate::tls::{Purpose, Stream};
+use super::link::{FrameWriter, NodeConnector};
+use super::{MAX_FRAME_BYTES, NodeIdentity};
+use crate::tls::{NodeProtocol, Stream};
 
-/// How a stream begins. HTTP begins with a letter.
+/// First bytes of a stream. They cannot be confused with HTTP, which starts with a letter.
 const MAGIC: [u8; 4] = [0xCA, b'i', b'r', b'n'];
 
-/// Version of what follows.
+/// Version of the wire format.
 const VERSION: u8 = 1;
 
-/// In a channel's place: the stream is for signs of life.
-const PROBES: u32 = u32::MAX;
+/// Channel number of the keepalive probe stream.
+const PROBE_CHANNEL: u32 = u32::MAX;
 
-/// Bytes of a frame in front of its body.
+/// Size of a frame's length prefix.
 const HEADER_BYTES: usize = 4;
 
-/// What is read at a time, at least.
+/// Buffer space reserved when the read buffer is nearly full.
 const READ_BYTES: usize = 16 << 10;
 
-/// Bodies from this size on share the memory that they were read into; it would be kept whole for small ones.
-const SHARED_BYTES: usize = 16 << 10;
+/// Frames of at least this size share the read buffer's memory. Smaller ones are copied, so that
+/// they do not keep the whole buffer alive.
+const MIN_ZERO_COPY_BYTES: usize = 16 << 10;
 
-/// Who sends, to whom.
+/// The first message on a stream, which identifies the sender and the intended receiver.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Hello {
-    /// The sender's cluster.
+    /// The sender's cluster id.
     #[prost(bytes = "bytes", tag = "1")]
     pub cluster: Bytes,
-    /// The sender.
     #[prost(uint64, tag = "2")]
     pub from: NodeId,
-    /// Whom it means.
     #[prost(uint64, tag = "3")]
     pub to: NodeId,
-    /// Where the sender is reached.
+    /// The sender's advertised address.
     #[prost(string, tag = "4")]
     pub address: String,
-    /// Whose frames come on this stream: the number of a [`Channel`]. Or [`PROBES`].
+    /// The number of the stream's [`Channel`], or [`PROBE_CHANNEL`].
     #[prost(uint32, tag = "5")]
     pub channel: u32,
 }
 
 impl Hello {
-    /// Of `me`, reached at `address`, to another node.
-    pub fn new(me: Me, to: NodeId, address: &str) -> Hello {
-        let cluster = Bytes::copy_from_slice(&me.cluster);
-        Hello { cluster, from: me.node, to, address: address.into(), channel: 0 }
+    /// Creates a hello from this node, advertised at `address`, to the node `to`.
+    pub fn new(identity: NodeIdentity, to: NodeId, address: &str) -> Hello {
+        let cluster = Bytes::copy_from_slice(&identity.cluster);
+        Hello { cluster, from: identity.node, to, address: address.into(), channel: 0 }
     }
 
-    /// For frames of that channel.
-    pub fn on(&self, channel: Channel) -> Hello {
+    pub fn for_channel(&self, channel: Channel) -> Hello {
         Hello { channel: channel as u32, ..self.clone() }
     }
 
-    /// For signs of life.
+    /// Returns a copy for the probe stream.
     pub fn for_probes(&self) -> Hello {
-        Hello { channel: PROBES, ..self.clone() }
+        Hello { channel: PROBE_CHANNEL, ..self.clone() }
     }
 
-    /// Whether it is for signs of life.
     pub fn is_for_probes(&self) -> bool {
-        self.channel == PROBES
+        self.channel == PROBE_CHANNEL
     }
 }
 
-/// Opens a stream to `address`.
-pub async fn connect(links: &Links, address: &str, hello: Hello) -> io::Result<Stream> {
-    let mut socket = links.connect(address, Purpose::Frames).await?;
+/// Opens a stream to `address`. Fails with the peer's reason if it rejects the stream.
+pub async fn connect(links: &NodeConnector, address: &str, hello: Hello) -> io::Result<Stream> {
+    let mut socket = links.connect(address, NodeProtocol::Frames).await?;
     let mut greeting = MAGIC.to_vec();
     greeting.push(VERSION);
     push_text(&mut greeting, &hello.encode_to_vec())?;
     socket.write_all(&greeting).await?;
     socket.flush().await?;
-    let refusal = read_text(&mut socket).await?;
-    if refusal.is_empty() {
+    let rejection = read_text(&mut socket).await?;
+    if rejection.is_empty() {
         return Ok(socket);
     }
-    Err(io::Error::other(String::from_utf8_lossy(&refusal).into_owned()))
+    Err(io::Error::other(String::from_utf8_lossy(&rejection).into_owned()))
 }
 
-/// Whether what has been accepted begins as a stream does. Takes nothing from it.
-pub async fn begins_stream(socket: &TcpStream) -> io::Result<bool> {
+/// Returns true if an accepted connection starts like a frame stream. Consumes no input.
+pub async fn is_frame_stream(socket: &TcpStream) -> io::Result<bool> {
     let mut first = [0];
     socket.peek(&mut first).await?;
     Ok(first[0] == MAGIC[0])
 }
 
-/// Who has opened a stream.
+/// Reads the magic, the version and the hello of an accepted stream.
 pub async fn read_hello(socket: &mut Stream) -> io::Result<Hello> {
     let mut greeting = [0; MAGIC.len() + 1];
     socket.read_exact(&mut greeting).await?;
     if greeting[..MAGIC.len()] != MAGIC {
-        return Err(invalid("it is no stream of another node"));
+        return Err(invalid("not a Cairn node stream"));
     }
     if greeting[MAGIC.len()] != VERSION {
-        write_answer(socket, Some(&"this node speaks another version".into())).await?;
-        return Err(invalid("it is of another version"));
+        write_hello_response(socket, Some(&"unsupported transport version".into())).await?;
+        return Err(invalid("unsupported transport version"));
     }
     let hello = read_text(socket).await?;
-    Hello::decode(&hello[..]).map_err(|_| invalid("it does not say who sends"))
+    Hello::decode(&hello[..]).map_err(|_| invalid("malformed hello"))
 }
 
-/// Answers whoever has opened a stream.
-pub async fn write_answer(socket: &mut Stream, refusal: Option<&String>) -> io::Result<()> {
-    let mut answer = Vec::new();
-    push_text(&mut answer, refusal.map_or(&[], |refusal| refusal.as_bytes()))?;
-    socket.write_all(&answer).await?;
+/// Responds to a hello. `None` accepts the stream.
+pub async fn write_hello_response(socket: &mut Stream, rejection: Option<&String>) -> io::Result<()> {
+    let mut response = Vec::new();
+    push_text(&mut response, rejection.map_or(&[], |rejection| rejection.as_bytes()))?;
+    socket.write_all(&response).await?;
     socket.flush().await
 }
 
@@ -139,25 +137,25 @@ async fn read_text(socket: &mut Stream) -> io::Result<Vec<u8>> {
     Ok(text)
 }
 
-fn invalid(what: &'static str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, what)
+fn invalid(message: &'static str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, message)
 }
 
-/// Asks for signs of life, until one does not come, or the stream breaks.
+/// Sends keepalive probes until one times out or the stream breaks.
 pub async fn probe(mut socket: Stream) -> io::Error {
     loop {
-        let asked = async {
+        let probe_data = async {
             socket.write_all(&[1]).await?;
             socket.flush().await?;
             read_some(&mut socket).await
         };
-        match timeout(super::PROBE, asked).await {
+        match timeout(super::PROBE_INTERVAL, probe_data).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => return error,
-            Err(_) => return io::Error::new(io::ErrorKind::TimedOut, "the node does not answer"),
+            Err(_) => return io::Error::new(io::ErrorKind::TimedOut, "keepalive probe timed out"),
         }
-        // What is to be read now is the stream's end.
-        if let Ok(Err(error)) = timeout(super::PROBE, read_some(&mut socket)).await {
+        // Wait for the next probe by reading, so that a closed stream is detected immediately.
+        if let Ok(Err(error)) = timeout(super::PROBE_INTERVAL, read_some(&mut socket)).await {
             return error;
         }
     }
@@ -165,58 +163,58 @@ pub async fn probe(mut socket: Stream) -> io::Error {
 
 async fn read_some(socket: &mut Stream) -> io::Result<()> {
     match socket.read(&mut [0; 16]).await? {
-        0 => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the node has ended the stream")),
+        0 => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the peer closed the stream")),
         _ => Ok(()),
     }
 }
 
-/// Gives signs of life, until the stream ends, or nobody asks for them any more.
-pub async fn answer_probes(mut socket: Stream) -> io::Result<()> {
-    let mut asked = [0; 16];
+/// Echoes probes until the stream ends or the peer stops sending them.
+pub async fn echo_probes(mut socket: Stream) -> io::Result<()> {
+    let mut probe_data = [0; 16];
     loop {
-        let count = timeout(super::SILENCE, socket.read(&mut asked)).await??;
+        let count = timeout(super::PEER_TIMEOUT, socket.read(&mut probe_data)).await??;
         if count == 0 {
             return Ok(());
         }
-        socket.write_all(&asked[..count]).await?;
+        socket.write_all(&probe_data[..count]).await?;
         socket.flush().await?;
     }
 }
 
-/// Frames on their way out.
-pub struct Sending {
+/// One frame, or a batch of frames, that is being written.
+pub struct PendingWrite {
     header: [u8; HEADER_BYTES],
     body: Bytes,
-    /// Bytes of both that are written.
+    /// Bytes of `header` and `body` already written.
     written: usize,
 }
 
-impl Sending {
-    /// A frame.
-    pub fn frame(body: Bytes) -> Sending {
-        assert!(body.len() <= MAX_FRAME_BYTES, "frames are bounded far below (R8)");
-        Sending { header: (body.len() as u32).to_le_bytes(), body, written: 0 }
+impl PendingWrite {
+    pub fn frame(body: Bytes) -> PendingWrite {
+        assert!(body.len() <= MAX_FRAME_BYTES, "the command size limit keeps frames far smaller");
+        PendingWrite { header: (body.len() as u32).to_le_bytes(), body, written: 0 }
     }
 
-    /// Several, which are copied to be written at once.
-    pub fn frames(bodies: impl Iterator<Item = Bytes>) -> Sending {
+    /// Copies several frames into one buffer, for a single write.
+    pub fn frames(bodies: impl Iterator<Item = Bytes>) -> PendingWrite {
         let mut joined = Vec::new();
-        for Sending { header, body, .. } in bodies.map(Sending::frame) {
+        for PendingWrite { header, body, .. } in bodies.map(PendingWrite::frame) {
             joined.extend_from_slice(&header);
             joined.extend_from_slice(&body);
         }
-        Sending { header: [0; HEADER_BYTES], body: joined.into(), written: HEADER_BYTES }
+        PendingWrite { header: [0; HEADER_BYTES], body: joined.into(), written: HEADER_BYTES }
     }
 
-    /// Writes what `outlet` takes; whether that was the rest.
-    pub fn write(&mut self, outlet: &mut Outlet) -> io::Result<bool> {
+    /// Writes as much as possible without blocking. Returns true once everything is written and
+    /// flushed.
+    pub fn write(&mut self, writer: &mut FrameWriter) -> io::Result<bool> {
         loop {
             let header = &self.header[self.written.min(HEADER_BYTES)..];
             let body = &self.body[self.written.saturating_sub(HEADER_BYTES)..];
             let is_whole = header.is_empty() && body.is_empty();
             let written = match is_whole {
-                true => outlet.try_flush().map(|()| 0),
-                false => outlet.try_write([header, body]),
+                true => writer.try_flush().map(|()| 0),
+                false => writer.try_write([header, body]),
             };
             match written {
                 Ok(_) if is_whole => return Ok(true),
@@ -228,19 +226,19 @@ impl Sending {
     }
 }
 
-/// Reads a stream.
-pub struct Frames {
+/// Splits an incoming stream into frames.
+pub struct FrameReader {
     stream: Stream,
     buffer: BytesMut,
 }
 
-impl Frames {
-    /// What follows the greeting.
-    pub fn new(stream: Stream) -> Frames {
-        Frames { stream, buffer: BytesMut::new() }
+impl FrameReader {
+    /// Takes over a stream whose hello has been accepted.
+    pub fn new(stream: Stream) -> FrameReader {
+        FrameReader { stream, buffer: BytesMut::new() }
     }
 
-    /// The next frame; none: the stream has ended.
+    /// Polls for the next frame. `None` means that the stream has ended.
     pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Option<Bytes>>> {
         loop {
             if let Some(frame) = take_frame(&mut self.buffer)? {
@@ -258,12 +256,12 @@ impl Frames {
     }
 }
 
-/// Takes a frame from what was read, if it is there whole.
+/// Removes the first frame from `buffer`, if it is complete.
 pub fn take_frame(buffer: &mut BytesMut) -> io::Result<Option<Bytes>> {
     let Some((&header, rest)) = buffer.split_first_chunk::<HEADER_BYTES>() else { return Ok(None) };
     let len = u32::from_le_bytes(header) as usize;
     if len > MAX_FRAME_BYTES {
-        return Err(invalid("a frame is larger than frames may be"));
+        return Err(invalid("frame exceeds the maximum frame size"));
     }
     let missing = len.saturating_sub(rest.len());
     if missing > 0 {
@@ -271,7 +269,7 @@ pub fn take_frame(buffer: &mut BytesMut) -> io::Result<Option<Bytes>> {
         return Ok(None);
     }
     buffer.advance(HEADER_BYTES);
-    let body = if len < SHARED_BYTES {
+    let body = if len < MIN_ZERO_COPY_BYTES {
         let body = Bytes::copy_from_slice(&buffer[..len]);
         buffer.advance(len);
         body
@@ -288,13 +286,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn frames_come_out_whole_however_they_come_in() {
-        let large = Bytes::from(vec![7; SHARED_BYTES + 1]);
+    fn frames_are_reassembled_from_any_chunk_size() {
+        let large = Bytes::from(vec![7; MIN_ZERO_COPY_BYTES + 1]);
         let (one, two) = (Bytes::from_static(b"one"), Bytes::from_static(b"two"));
         let sent = [one, Bytes::new(), large, two];
         let mut stream = Vec::new();
         for body in &sent {
-            let sending = Sending::frame(body.clone());
+            let sending = PendingWrite::frame(body.clone());
             stream.put_slice(&sending.header);
             stream.put_slice(&sending.body);
         }
@@ -312,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_beyond_the_limit_is_an_error_before_it_is_there() {
+    fn oversized_frame_is_rejected_from_its_header() {
         let header = (MAX_FRAME_BYTES as u32 + 1).to_le_bytes();
         assert!(take_frame(&mut BytesMut::from(&header[..])).is_err());
     }

@@ -1,10 +1,11 @@
-//! The command line: what a person sees when something is wrong, and `cairn debug`.
+//! Tests of the command line: the error messages that a user sees, certificate management, and
+//! `cairn debug`.
 
 mod cairn;
+mod debug_open;
 #[path = "../node/process.rs"]
 #[allow(dead_code, reason = "shared with tests that need more of it")]
 mod process;
-mod stopped;
 mod store;
 
 use std::collections::BTreeMap;
@@ -22,13 +23,13 @@ use cairn_kv::version::HEADER_LEN;
 use cairn_server::store_directory::StoreDirectory;
 use process::free_port;
 
-/// The binary.
+/// Returns the path of the `cairn` binary.
 fn cairn() -> &'static str {
     env!("CARGO_BIN_EXE_cairn")
 }
 
-/// Starts a node that must refuse; returns its only line.
-fn refused(args: &[&str]) -> String {
+/// Runs `cairn start`, which must fail, and returns its one-line error message.
+fn start_error(args: &[&str]) -> String {
     let (success, stdout, stderr) = run(&[&["start"], args].concat());
     assert!(!success && stdout.is_empty(), "{stdout}{stderr}");
     assert_eq!(stderr.lines().count(), 1, "one sentence, no backtrace: {stderr}");
@@ -36,59 +37,65 @@ fn refused(args: &[&str]) -> String {
 }
 
 #[test]
-fn a_port_in_use_is_named() {
+fn port_in_use_is_reported() {
     let root = tempfile::tempdir().unwrap();
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap().to_string();
     let store = root.path().join("s");
-    let line = refused(&["--store", store.to_str().unwrap(), "--sql-addr", &address]);
+    let line = start_error(&["--store", store.to_str().unwrap(), "--sql-addr", &address]);
     assert_eq!(line, format!("cairn: cannot listen for SQL on {address}: address already in use"));
     assert!(!store.exists(), "nothing was created");
 }
 
 #[test]
-fn a_locked_a_strange_and_a_newer_directory_are_named() {
+fn locked_foreign_and_newer_directories_are_reported() {
     let root = tempfile::tempdir().unwrap();
     let path = root.path().join("s");
     let store = path.to_str().unwrap();
     let address = format!("127.0.0.1:{}", free_port());
     let args = ["--store", store, "--sql-addr", &address, "--http-addr", "none"];
     let locked = StoreDirectory::open_or_create(&path).unwrap();
-    let me = std::process::id();
-    assert_eq!(refused(&args), format!("cairn: the store in {store} is in use by process {me}"));
+    let pid = std::process::id();
+    assert_eq!(start_error(&args), format!("cairn: the store in {store} is in use by process {pid}"));
     drop(locked);
 
     fs::write(path.join("FORMAT"), "format = 7\ncreated_by = \"9.0\"\n").unwrap();
-    let line = refused(&args);
+    let line = start_error(&args);
     assert!(line.contains("has format 7") && line.ends_with("use a newer cairn"), "{line}");
     fs::remove_dir_all(&path).unwrap();
     fs::create_dir(&path).unwrap();
     fs::write(path.join("letter.txt"), "dear").unwrap();
-    assert!(refused(&args).contains("is not empty and not a Cairn store"));
+    assert!(start_error(&args).contains("is not empty and not a Cairn store"));
     fs::remove_file(path.join("letter.txt")).unwrap();
     fs::write(root.path().join("file"), "").unwrap();
     let below_a_file = root.path().join("file/s");
-    let line =
-        refused(&["--store", below_a_file.to_str().unwrap(), "--sql-addr", &address, "--http-addr", "none"]);
+    let line = start_error(&[
+        "--store",
+        below_a_file.to_str().unwrap(),
+        "--sql-addr",
+        &address,
+        "--http-addr",
+        "none",
+    ]);
     assert!(line.contains("cannot create the store directory"), "{line}");
 }
 
 #[test]
-fn a_node_serves_and_ends_though_its_log_cannot_be_written() {
+fn node_serves_and_exits_when_stderr_is_unwritable() {
     let root = tempfile::tempdir().unwrap();
     let store = root.path().join("s");
     let port = free_port().to_string();
     let address = format!("127.0.0.1:{port}");
     let args = ["start", "--store", store.to_str().unwrap(), "--sql-addr", &address, "--http-addr", "none"];
     let mut command = cairn::cairn(&[&args[..], &["--log-level", "debug"]].concat());
-    // Where every write fails as on a full disk.
+    // Every write to `/dev/full` fails as on a full disk.
     let full = || fs::OpenOptions::new().write(true).open("/dev/full").unwrap();
     let mut child = command.stdout(Stdio::piped()).stderr(full()).spawn().unwrap();
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
     assert!(lines.any(|line| line.unwrap().contains("connect ")), "the node starts");
     let psql = ["-X", "-h", "127.0.0.1", "-U", "postgres", "-p", &port, "-c", "SELECT 1"];
     assert!(Command::new("psql").args(psql).output().unwrap().status.success());
-    // A second one has something to say.
+    // A second node cannot start, and tries to write its error to stderr.
     let status = cairn::cairn(&args).stderr(full()).status().unwrap();
     assert_eq!(status.code(), Some(1), "{status}");
     assert!(Command::new("kill").args(["-TERM", &child.id().to_string()]).status().unwrap().success());
@@ -97,12 +104,12 @@ fn a_node_serves_and_ends_though_its_log_cannot_be_written() {
 }
 
 #[test]
-fn strangers_are_not_let_in_by_accident() {
+fn unsafe_or_invalid_addresses_are_rejected() {
     let root = tempfile::tempdir().unwrap();
     let store = root.path().join("s");
-    let line = refused(&["--store", store.to_str().unwrap(), "--sql-addr", "0.0.0.0:0"]);
+    let line = start_error(&["--store", store.to_str().unwrap(), "--sql-addr", "0.0.0.0:0"]);
     assert!(line.contains("--sql-addr 0.0.0.0:0 would let anyone") && line.contains("cairn cert"), "{line}");
-    let line = refused(&[
+    let line = start_error(&[
         "--store",
         store.to_str().unwrap(),
         "--sql-addr",
@@ -111,23 +118,24 @@ fn strangers_are_not_let_in_by_accident() {
         "0.0.0.0:0",
     ]);
     assert!(line.contains("--http-addr 0.0.0.0:0 would show") && line.contains("--insecure"), "{line}");
-    let line = refused(&["--store", store.to_str().unwrap(), "--sql-addr", "nonsense"]);
+    let line = start_error(&["--store", store.to_str().unwrap(), "--sql-addr", "nonsense"]);
     assert_eq!(line, "cairn: --sql-addr nonsense is not an address: HOST:PORT is expected");
     let address = format!("127.0.0.1:{}", free_port());
     let common =
         ["--store", store.to_str().unwrap(), "--sql-addr", &address, "--http-addr", "none", "--insecure"];
-    let line = refused(&[&common[..], &["--rpc-addr", "0.0.0.0:0"]].concat());
-    assert!(line.contains("say --advertise-addr too"), "{line}");
+    let line = start_error(&[&common[..], &["--rpc-addr", "0.0.0.0:0"]].concat());
+    assert!(line.contains("also specify --advertise-addr"), "{line}");
 }
 
 #[test]
-fn certificates_are_made_once_and_kept_from_others() {
+fn certificates_are_created_once_with_private_permissions() {
     let root = tempfile::tempdir().unwrap();
-    let folder = root.path().join("certs");
-    let cert = |args: &[&str]| run(&[&["cert"], args, &["--certs-dir", folder.to_str().unwrap()]].concat());
-    let fails = |args: &[&str], why: &str| {
+    let certs_dir = root.path().join("certs");
+    let cert =
+        |args: &[&str]| run(&[&["cert"], args, &["--certs-dir", certs_dir.to_str().unwrap()]].concat());
+    let fails = |args: &[&str], message: &str| {
         let (success, _, stderr) = cert(args);
-        assert!(!success && stderr.contains(why), "{args:?}: {stderr}");
+        assert!(!success && stderr.contains(message), "{args:?}: {stderr}");
     };
     fails(&["create-node", "db.example"], "cairn cert create-ca makes it");
     for args in [&["create-ca"][..], &["create-node", "db.example", "192.0.2.1"], &["create-client", "ann"]] {
@@ -135,31 +143,31 @@ fn certificates_are_made_once_and_kept_from_others() {
         assert!(success && stdout.lines().count() == 2, "{stderr}");
         fails(args, "is there already");
     }
-    fails(&["create-client", "node"], "is one of a node");
-    fails(&["create-client", "../ann"], "cannot be part of a file's name");
-    for entry in fs::read_dir(&folder).unwrap() {
+    fails(&["create-client", "node"], "identifies a node");
+    fails(&["create-client", "../ann"], "cannot be used in a file name");
+    for entry in fs::read_dir(&certs_dir).unwrap() {
         let (path, mode) =
             (entry.as_ref().unwrap().path(), entry.unwrap().metadata().unwrap().permissions().mode());
         let expected = if path.extension().unwrap() == "key" { 0o600 } else { 0o644 };
         assert_eq!(mode & 0o777, expected, "{}", path.display());
     }
     let store = root.path().join("s");
-    let start = ["--store", store.to_str().unwrap(), "--certs-dir", folder.to_str().unwrap()];
-    let key = folder.join("node.key");
+    let start = ["--store", store.to_str().unwrap(), "--certs-dir", certs_dir.to_str().unwrap()];
+    let key = certs_dir.join("node.key");
     fs::set_permissions(&key, fs::Permissions::from_mode(0o640)).unwrap();
-    let line = refused(&start);
+    let line = start_error(&start);
     assert!(line.contains("others than its owner can read") && line.contains("node.key"), "{line}");
-    fs::copy(folder.join("client.ann.key"), &key).unwrap();
+    fs::copy(certs_dir.join("client.ann.key"), &key).unwrap();
     fs::set_permissions(&key, fs::Permissions::from_mode(0o600)).unwrap();
-    assert!(refused(&start).contains("cannot use"), "a key of another certificate");
-    fs::copy(folder.join("client.ann.crt"), folder.join("node.crt")).unwrap();
-    assert!(refused(&start).contains("its common name is not \"node\""));
-    fs::remove_file(folder.join("ca.crt")).unwrap();
-    assert!(refused(&start).contains("ca.crt: no such file or directory (cairn cert --help)"));
+    assert!(start_error(&start).contains("cannot use"), "a key of another certificate");
+    fs::copy(certs_dir.join("client.ann.crt"), certs_dir.join("node.crt")).unwrap();
+    assert!(start_error(&start).contains("its common name is not \"node\""));
+    fs::remove_file(certs_dir.join("ca.crt")).unwrap();
+    assert!(start_error(&start).contains("ca.crt: no such file or directory (cairn cert --help)"));
 }
 
 #[test]
-fn a_command_for_a_node_says_when_there_is_none() {
+fn node_command_reports_unreachable_host() {
     let host = format!("127.0.0.1:{}", free_port());
     let (success, stdout, stderr) = run(&["node", "status", "--host", &host]);
     assert!(!success && stdout.is_empty());
@@ -168,7 +176,7 @@ fn a_command_for_a_node_says_when_there_is_none() {
 }
 
 #[test]
-fn a_configuration_file_comes_after_environment_and_flags() {
+fn flags_override_environment_which_overrides_config_file() {
     let root = tempfile::tempdir().unwrap();
     let file = root.path().join("cairn.toml");
     fs::write(&file, "sql-addr = \"from-file\"\n").unwrap();
@@ -209,7 +217,7 @@ fn help_and_version_are_readable() {
 }
 
 #[test]
-fn debug_refuses_what_is_no_store() {
+fn debug_rejects_directory_that_is_not_a_store() {
     let root = tempfile::tempdir().unwrap();
     for command in ["log", "keys", "check", "open"] {
         let (success, stdout, stderr) = run_debug(&[command], root.path());
@@ -219,19 +227,20 @@ fn debug_refuses_what_is_no_store() {
     assert_eq!(fs::read_dir(root.path()).unwrap().count(), 0, "nothing was created");
 }
 
-/// `cairn debug` with a store. `open` listens before it looks at that, and tests run side by side.
+/// Runs `cairn debug` on `store`. `debug open` binds its port before it opens the store, so it gets
+/// an ephemeral port to allow tests to run in parallel.
 fn run_debug(args: &[&str], store: &Path) -> (bool, String, String) {
     let address: &[&str] = if args == ["open"] { &["--sql-addr", "127.0.0.1:0"] } else { &[] };
     run(&[&["debug"], args, address, &[store.to_str().unwrap()]].concat())
 }
 
-/// The same: whether all is well, and what it printed.
+/// Like [`run_debug`], but returns the success flag and the combined output.
 fn debug(args: &[&str], store: &Path) -> (bool, String) {
     let (success, stdout, stderr) = run_debug(args, store);
     (success, stdout + &stderr)
 }
 
-/// Every file below a directory, with its contents.
+/// Reads every file under `path`, recursively.
 fn snapshot(path: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut files = BTreeMap::new();
     for entry in fs::read_dir(path).unwrap() {
@@ -245,19 +254,19 @@ fn snapshot(path: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     files
 }
 
-/// Flips a bit; doing it again undoes it.
-fn flip(path: &Path, at: usize) {
+/// Flips one bit of the byte at offset `at`. A second call restores it.
+fn flip_bit(path: &Path, at: usize) {
     let mut bytes = fs::read(path).unwrap();
     bytes[at] ^= 0x10;
     fs::write(path, bytes).unwrap();
 }
 
-/// As behind `| head`.
+/// This happens when the output is piped into `head`.
 #[test]
-fn a_dump_that_nobody_reads_ends_without_a_word() {
+fn dump_into_closed_pipe_exits_silently() {
     let root = tempfile::tempdir().unwrap();
     let path = root.path().join("s");
-    // More than is buffered.
+    // Write enough keys to overflow the output buffer.
     let keys: Vec<String> = (0..100).map(|number| format!("apple {number}")).collect();
     store::write(&path, &keys.iter().map(String::as_str).collect::<Vec<_>>(), false);
     for command in ["log", "keys"] {
@@ -284,7 +293,7 @@ fn debug_shows_a_store_and_changes_nothing() {
         assert!(success, "{text}");
         assert!(text.contains("data     \"apple\"") && text.contains("history  \"pear\""), "{text}");
         let (success, text) = debug(&["keys", "--raw"], &path);
-        // What a killed node had not flushed is in its log only.
+        // A killed node's unflushed writes exist only in its log.
         let flushed = text.contains("data  \"apple\"") && text.contains("history  \"pear\"");
         assert!(success && (flushed || !clean), "{text}");
         let (success, text) = debug(&["keys", "--family", "data", "--limit", "1"], &path);
@@ -307,13 +316,13 @@ fn check_names_the_table_file_and_family_of_a_flipped_bit() {
     let named = tables.iter().find(|(_, bytes)| bytes.windows(5).any(|window| window == b"apple"));
     let (file, bytes) = named.expect("the value is in a table file");
     let at = bytes.windows(5).position(|window| window == b"apple").unwrap();
-    flip(file, at);
+    flip_bit(file, at);
     let (success, text) = debug(&["check"], &path);
     let name = file.file_name().unwrap().to_str().unwrap();
     assert!(!success && text.contains("PROBLEM") && text.contains(name), "{text}");
     assert!(text.contains("data") || text.contains("history"), "the family is named: {text}");
     assert!(text.contains("has a problem"), "{text}");
-    flip(file, at);
+    flip_bit(file, at);
     assert!(debug(&["check"], &path).0);
 }
 
@@ -327,30 +336,31 @@ fn check_names_the_log_file_of_a_flipped_bit_and_the_node_refuses_it() {
         .iter()
         .find_map(|(file, bytes)| Some((file, bytes.windows(5).position(|window| window == b"apple")?)))
         .expect("the value is in the log");
-    flip(file, at);
+    flip_bit(file, at);
     let (success, text) = debug(&["check"], &path);
     let name = file.file_name().unwrap().to_str().unwrap();
     assert!(!success && text.contains("PROBLEM") && text.contains(name), "{text}");
     let address = format!("127.0.0.1:{}", free_port());
-    let line = refused(&["--store", path.to_str().unwrap(), "--sql-addr", &address, "--http-addr", "none"]);
+    let line =
+        start_error(&["--store", path.to_str().unwrap(), "--sql-addr", &address, "--http-addr", "none"]);
     assert!(line.contains("is damaged") && line.contains(name) && line.contains("offset"), "{line}");
     let (success, line) = debug(&["open"], &path);
     assert!(
         !success && line.contains("is damaged") && line.contains(name) && line.lines().count() == 1,
         "{line}"
     );
-    flip(file, at);
+    flip_bit(file, at);
     assert!(debug(&["check"], &path).0);
 }
 
-/// Copies a directory.
-fn copy(from: &Path, to: &Path) {
+/// Copies a directory recursively.
+fn copy_dir(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap() {
         let entry = entry.unwrap();
         let to = to.join(entry.file_name());
         if entry.path().is_dir() {
-            copy(&entry.path(), &to);
+            copy_dir(&entry.path(), &to);
         } else {
             fs::copy(entry.path(), to).unwrap();
         }
@@ -358,7 +368,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 #[test]
-fn halves_of_different_stores_are_named() {
+fn log_and_data_of_different_stores_are_reported() {
     let root = tempfile::tempdir().unwrap();
     let [one, other] = ["one", "other"].map(|name| root.path().join(name));
     store::write(&one, &["apple"], true);
@@ -366,13 +376,13 @@ fn halves_of_different_stores_are_named() {
     let address = format!("127.0.0.1:{}", free_port());
     for (log, data) in [(&one, &other), (&other, &one)] {
         let mixed = root.path().join("mixed");
-        copy(log, &mixed);
+        copy_dir(log, &mixed);
         fs::remove_dir_all(mixed.join("data")).unwrap();
-        copy(&data.join("data"), &mixed.join("data"));
+        copy_dir(&data.join("data"), &mixed.join("data"));
         let before = snapshot(&mixed.join("log"));
         let line =
-            refused(&["--store", mixed.to_str().unwrap(), "--sql-addr", &address, "--http-addr", "none"]);
-        assert!(line.contains("does not belong together: the log is that of store 1 of cluster "), "{line}");
+            start_error(&["--store", mixed.to_str().unwrap(), "--sql-addr", &address, "--http-addr", "none"]);
+        assert!(line.contains("is inconsistent: the log is that of store 1 of cluster "), "{line}");
         assert!(line.contains(", the engine that of store 1 of cluster "), "{line}");
         assert!(snapshot(&mixed.join("log")) == before, "the log has changed");
         for command in ["check", "open"] {
@@ -384,30 +394,31 @@ fn halves_of_different_stores_are_named() {
 }
 
 #[test]
-fn a_store_with_a_newer_format_inside_is_named() {
+fn newer_internal_formats_are_reported() {
     let root = tempfile::tempdir().unwrap();
     let path = root.path().join("s");
     store::write(&path, &["apple"], true);
     let address = format!("127.0.0.1:{}", free_port());
     let refused = |known: u8| {
         let line =
-            refused(&["--store", path.to_str().unwrap(), "--sql-addr", &address, "--http-addr", "none"]);
-        let told = format!("and this cairn knows formats up to {known}: use a newer cairn");
-        assert!(line.contains("has format ") && line.ends_with(&told), "{line}");
+            start_error(&["--store", path.to_str().unwrap(), "--sql-addr", &address, "--http-addr", "none"]);
+        let expected = format!("and this cairn knows formats up to {known}: use a newer cairn");
+        assert!(line.contains("has format ") && line.ends_with(&expected), "{line}");
         for command in ["check", "open", "keys"] {
             let (success, text) = debug(&[command], &path);
             assert!(!success && text.contains("use a newer cairn"), "{text}");
         }
     };
 
-    // In the engine: its format, whose it is, what it has applied; by the place of the version.
+    // Versioned values in the engine: the store format, the store identity and the applied range
+    // state. Each key is paired with the offset of its version byte.
     let values = [
         (Bytes::from_static(local_keys::STORE_FORMAT_KEY), 3),
         (local_keys::ident(), 1),
         (local_keys::range_state(1), 1),
     ];
     let before = root.path().join("before");
-    copy(&path, &before);
+    copy_dir(&path, &before);
     for (key, version_at) in values {
         let engine = RocksEngine::open(&path.join("data"), &RocksOptions::default()).unwrap();
         let mut value = Vec::new();
@@ -420,10 +431,10 @@ fn a_store_with_a_newer_format_inside_is_named() {
         drop(engine);
         refused(known);
         fs::remove_dir_all(&path).unwrap();
-        copy(&before, &path);
+        copy_dir(&before, &path);
     }
 
-    // The log: the first block of a segment.
+    // The log's format version is in the first block of a segment.
     let (file, mut bytes) = snapshot(&path.join("log"))
         .into_iter()
         .find(|(file, _)| !file.to_str().unwrap().contains("spare"))
@@ -435,10 +446,10 @@ fn a_store_with_a_newer_format_inside_is_named() {
     refused(1);
 }
 
-/// A key of `data` with its stored value.
+/// A key and its stored value in the `data` column family.
 type Entry = (Vec<u8>, Vec<u8>);
 
-/// The entries of `data` whose keys have a text in them.
+/// Returns the entries of the `data` column family whose keys contain `text`.
 fn entries(engine: &RocksEngine, text: &str) -> Vec<Entry> {
     let mut found = Vec::new();
     let mut iter = engine.iter(Cf::Data, &[0x10], &[0x11]).unwrap();
@@ -453,13 +464,13 @@ fn entries(engine: &RocksEngine, text: &str) -> Vec<Entry> {
 }
 
 #[test]
-fn check_takes_nothing_for_missing_that_a_commit_over_ranges_owes() {
+fn check_accepts_pending_secondary_writes() {
     let root = tempfile::tempdir().unwrap();
     let path = root.path().join("s");
     let node = process::Node::start(&path, &[]);
     let table = "CREATE TABLE t (id int PRIMARY KEY, n int UNIQUE)";
     process::psql(&node, &[table, "ALTER TABLE t SPLIT AT VALUES (5)", "INSERT INTO t VALUES (1, 1)"]);
-    // As a rule before the index has its entry.
+    // This usually kills the node before the index entry has been rolled forward.
     node.kill();
     let (success, text) = debug(&["check"], &path);
     assert!(success && text.contains("table    t: 1 rows"), "{text}");
@@ -485,7 +496,8 @@ fn check_names_orphaned_index_entries() {
     assert!(success && text.contains("table    fruit: 3 rows, 6 index entries"), "{text}");
     assert!(text.contains("table    heap: 2 rows, 2 index entries"), "{text}");
 
-    // Keys with these words: in fruit a row, a unique entry and two plain ones; in heap two entries.
+    // Find entries by the words in their keys: a row, a unique index entry and a non-unique one of
+    // `fruit`, and an index entry of `heap`.
     let engine = RocksEngine::open(&path.join("data"), &RocksOptions::default()).unwrap();
     let [row] = &entries(&engine, "apple")
         .into_iter()
@@ -534,7 +546,7 @@ fn check_names_orphaned_index_entries() {
         change(Some(value));
         assert!(debug(&["check"], &path).0);
     }
-    // A row whose column is not what its entries say.
+    // Change a column of a row, so that it no longer matches its index entries.
     let engine = RocksEngine::open(&path.join("data"), &RocksOptions::default()).unwrap();
     let mut changed = row.1.clone();
     let at = changed.windows(3).position(|window| window == b"red").unwrap();

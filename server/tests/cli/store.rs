@@ -1,4 +1,4 @@
-//! A stopped store, written through the layers below SQL.
+//! Creates a stopped store for tests by writing directly to the layers below SQL.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -6,26 +6,27 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_kv::effects::{EFFECTS_FORMAT, Effects, VersionWrite};
 use cairn_kv::engine::{RocksEngine, RocksOptions};
-use cairn_kv::seam::{Env, NoPeers};
+use cairn_kv::env::{Env, NoPeers};
 use cairn_raft::store::FIRST_RANGE;
 use cairn_raft::{Store, StoreConfig};
 use cairn_server::disk::DirectoryDisk;
-use cairn_server::seams::{SystemClock, SystemRng, TokioRuntime};
+use cairn_server::env::{SystemClock, SystemRng, TokioRuntime};
 use cairn_server::store_directory::StoreDirectory;
 
-/// Opens (or creates) a store, writes `keys` twice and stops: cleanly, or as if killed.
+/// Opens or creates a store and writes two versions of each key. Closes the store if `clean` is
+/// true, and otherwise leaves it as after a crash.
 pub fn write(path: &Path, keys: &[&str], clean: bool) {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     runtime.block_on(async {
         let directory = StoreDirectory::open_or_create(path).unwrap();
-        let engine = RocksEngine::open(&directory.data(), &RocksOptions::default()).unwrap();
+        let engine = RocksEngine::open(&directory.data_dir(), &RocksOptions::default()).unwrap();
         let tasks = TokioRuntime::current();
         let env = Env {
             clock: Arc::new(SystemClock::default()),
             rng: Arc::new(SystemRng),
             runtime: Arc::clone(&tasks) as _,
-            disk: Arc::new(DirectoryDisk::open(&directory.log()).unwrap()),
-            temporary: Arc::new(DirectoryDisk::open(&directory.temporary()).unwrap()),
+            disk: Arc::new(DirectoryDisk::open(&directory.log_dir()).unwrap()),
+            temporary: Arc::new(DirectoryDisk::open(&directory.temp_dir()).unwrap()),
             transport: Arc::new(NoPeers),
         };
         let store = Store::open(env, Arc::new(engine), StoreConfig::default()).await.unwrap();

@@ -1,11 +1,13 @@
-//! A database that `pg_dump` takes out and `pg_restore` or `psql` bring back is the same: a second dump says so.
+//! Tests that a database survives `pg_dump` followed by `pg_restore` or `psql`. A dump of the
+//! restored database must equal the original dump.
 
 use std::path::Path;
 use std::process::Command;
 
 use crate::process::Node;
 
-/// Runs a program of PostgreSQL's client against a node; it must have nothing to complain of. Returns its output.
+/// Runs a PostgreSQL client program against `node` and returns its stdout. Panics if it fails or
+/// writes to stderr.
 fn run(node: &Node, program: &str, args: &[&str]) -> String {
     let port = node.port.to_string();
     let server = [("PGHOST", "127.0.0.1"), ("PGPORT", &port), ("PGUSER", "postgres")];
@@ -16,15 +18,15 @@ fn run(node: &Node, program: &str, args: &[&str]) -> String {
     stdout
 }
 
-/// A dump as text, without what each has of its own.
+/// Returns a plain-text dump without the `\restrict` lines, which differ in every dump.
 fn dump(node: &Node, database: &str) -> String {
     let text = run(node, "pg_dump", &[database]);
-    let is_own = |line: &&str| line.starts_with("\\restrict") || line.starts_with("\\unrestrict");
-    text.lines().filter(|line| !is_own(line)).collect::<Vec<_>>().join("\n")
+    let is_restrict_line = |line: &&str| line.starts_with("\\restrict") || line.starts_with("\\unrestrict");
+    text.lines().filter(|line| !is_restrict_line(line)).collect::<Vec<_>>().join("\n")
 }
 
 #[test]
-fn a_database_that_is_dumped_and_restored_is_the_same() {
+fn dump_and_restore_preserves_the_database() {
     let root = tempfile::tempdir().unwrap();
     let node = Node::start(&root.path().join("store"), &[]);
     let file = |name: &str| root.path().join(name).to_str().unwrap().to_owned();
@@ -43,7 +45,8 @@ fn a_database_that_is_dumped_and_restored_is_the_same() {
     run(&node, "psql", &["-Xqc", "CREATE DATABASE read", "postgres"]);
     run(&node, "psql", &["-Xq", "-v", "ON_ERROR_STOP=1", "-f", &file("plain"), "read"]);
     assert_same(&first, &dump(&node, "read"));
-    // What no dump has is alike in all of them.
+    // Call the restored functions, because comparing dumps cannot reveal something that every dump
+    // omits.
     assert_eq!(run(&node, "psql", &["-XAtc", "SELECT doubled(2), tallied()", "read"]), "4|1\n");
     node.stop();
 }

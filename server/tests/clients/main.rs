@@ -1,5 +1,5 @@
-//! Clients of other languages, as their users have them, do a day's work with the real binary: psycopg, asyncpg,
-//! node-postgres and tokio-postgres. `make clients` has many more.
+//! Runs a typical application workload against the real binary with unmodified drivers: psycopg,
+//! asyncpg, node-postgres and tokio-postgres. `make clients_dir` tests many more.
 
 mod dump;
 #[path = "../node/process.rs"]
@@ -16,21 +16,21 @@ use tokio_postgres::error::SqlState;
 use tokio_postgres::types::Type;
 use tokio_postgres::{Config, NoTls};
 
-/// The binary.
+/// Returns the path of the `cairn` binary.
 fn cairn() -> &'static str {
     env!("CARGO_BIN_EXE_cairn")
 }
 
-/// The folder of the installed clients.
-fn clients() -> String {
+/// Returns the directory in which the drivers are installed.
+fn clients_dir() -> String {
     let output = Command::new("../.ci/clients").arg("suite").output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap().trim().to_owned()
 }
 
-/// Has a script do its work against a node of its own.
-fn works(program: &str, script: &str) {
-    let clients = clients();
+/// Runs a driver's test script against a new node.
+fn run_script(program: &str, script: &str) {
+    let clients = clients_dir();
     let root = tempfile::tempdir().unwrap();
     let node = Node::start(root.path(), &[]);
     let mut command = Command::new(program.replace("CLIENTS", &clients));
@@ -43,22 +43,22 @@ fn works(program: &str, script: &str) {
 }
 
 #[test]
-fn psycopg_does_a_days_work() {
-    works("CLIENTS/py/bin/python", "day_psycopg.py");
+fn psycopg_workload() {
+    run_script("CLIENTS/py/bin/python", "day_psycopg.py");
 }
 
 #[test]
-fn asyncpg_does_a_days_work() {
-    works("CLIENTS/py/bin/python", "day_asyncpg.py");
+fn asyncpg_workload() {
+    run_script("CLIENTS/py/bin/python", "day_asyncpg.py");
 }
 
 #[test]
-fn node_postgres_does_a_days_work() {
-    works("node", "day_node_postgres.mjs");
+fn node_postgres_workload() {
+    run_script("node", "day_node_postgres.mjs");
 }
 
 #[tokio::test]
-async fn tokio_postgres_does_a_days_work() {
+async fn tokio_postgres_workload() {
     let root = tempfile::tempdir().unwrap();
     let node = Node::start(root.path(), &[]);
     let mut config = Config::new();
@@ -88,7 +88,7 @@ async fn tokio_postgres_does_a_days_work() {
     }
     assert_eq!(item, 3000);
 
-    // A portal that is fetched in pieces, among other statements.
+    // Fetch from a portal in batches, interleaved with other statements.
     let transaction = client.transaction().await.unwrap();
     let portal =
         transaction.bind("SELECT item FROM stock WHERE count < $1 ORDER BY 1", &[&100i64]).await.unwrap();
@@ -104,8 +104,8 @@ async fn tokio_postgres_does_a_days_work() {
     assert_eq!(seen, (0..50).collect::<Vec<_>>());
     transaction.rollback().await.unwrap();
 
-    let doubled = client.execute("INSERT INTO stock VALUES (1, 'again', 1)", &[]).await.unwrap_err();
-    assert_eq!(doubled.code(), Some(&SqlState::UNIQUE_VIOLATION));
+    let duplicate = client.execute("INSERT INTO stock VALUES (1, 'again', 1)", &[]).await.unwrap_err();
+    assert_eq!(duplicate.code(), Some(&SqlState::UNIQUE_VIOLATION));
     let both = futures_util::future::join(
         client.query_one("SELECT sum(count)::int8 FROM stock", &[]),
         client.query_one("SELECT array_agg(item ORDER BY item DESC) FROM stock WHERE item < 3", &[]),

@@ -1,4 +1,4 @@
-//! A cluster of nodes in child processes.
+//! Test harness for a cluster of `cairn` child processes.
 
 #[path = "../node/port.rs"]
 mod port;
@@ -16,26 +16,26 @@ use tokio_postgres::{Client, NoTls};
 
 pub use self::port::free_port;
 
-/// A node in a child process; killed when dropped.
+/// A node in a child process, which is killed on drop.
 pub struct Node {
     child: Option<Child>,
     pub store: PathBuf,
-    pub sql: u16,
-    pub rpc: u16,
-    /// Its certificates, if it has any.
+    pub sql_port: u16,
+    pub rpc_port: u16,
+    /// The certificate directory, if the node uses TLS.
     pub certs: Option<PathBuf>,
-    /// More of its command line.
+    /// Additional command-line arguments.
     options: Vec<&'static str>,
-    /// What it prints.
+    /// Lines of the node's stdout.
     lines: mpsc::Receiver<String>,
 }
 
-/// Nodes that are started with the same `--join`.
+/// The nodes of one test cluster.
 pub struct Cluster {
     pub nodes: Vec<Node>,
 }
 
-/// A command line of the binary, with an environment of its own.
+/// Builds a command for the binary that inherits no `CAIRN_` environment variables.
 pub fn cairn(args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_cairn"));
     for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("CAIRN_")) {
@@ -45,41 +45,56 @@ pub fn cairn(args: &[&str]) -> Command {
     command
 }
 
-/// What a command that ends prints, and whether it is content.
+/// Runs the binary to completion. Returns whether it succeeded, its stdout and its stderr.
 pub fn run(args: &[&str]) -> (bool, String, String) {
     let output = cairn(args).output().unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
     (output.status.success(), text(output.stdout), text(output.stderr))
 }
 
-/// What a command prints that asks the node at that port, or how it fails.
-pub fn ask(rpc: u16, certs: Option<&Path>, command: &[&str]) -> Result<String, String> {
+/// Runs a CLI command against the node whose RPC port is `rpc`. Returns stdout on success and
+/// stderr on failure.
+pub fn run_command(rpc: u16, certs: Option<&Path>, command: &[&str]) -> Result<String, String> {
     let address = format!("127.0.0.1:{rpc}");
     let mut args = [command, &["--host", &address]].concat();
     if let Some(certs) = certs {
         args.extend(["--certs-dir", certs.to_str().unwrap()]);
     }
-    let (success, said, error) = run(&args);
-    if success { Ok(said) } else { Err(error) }
+    let (success, output, error) = run(&args);
+    if success { Ok(output) } else { Err(error) }
 }
 
 impl Node {
-    /// Starts a node; it may not serve yet.
+    /// Starts a node without waiting for it to serve.
     pub fn launch(store: &Path, sql: u16, rpc: u16, join: &[u16]) -> Node {
-        Node::launch_with(store, sql, rpc, join, None)
+        Node::launch_with_certs(store, sql, rpc, join, None)
     }
 
-    /// The same with certificates.
-    pub fn launch_with(store: &Path, sql: u16, rpc: u16, join: &[u16], certs: Option<PathBuf>) -> Node {
+    /// Like [`Self::launch`], with certificates.
+    pub fn launch_with_certs(
+        store: &Path,
+        sql_port: u16,
+        rpc_port: u16,
+        join: &[u16],
+        certs: Option<PathBuf>,
+    ) -> Node {
         let lines = mpsc::channel().1;
-        let mut node =
-            Node { child: None, store: store.to_owned(), sql, rpc, certs, options: Vec::new(), lines };
+        let mut node = Node {
+            child: None,
+            store: store.to_owned(),
+            sql_port,
+            rpc_port,
+            certs,
+            options: Vec::new(),
+            lines,
+        };
         node.relaunch(join);
         node
     }
 
-    /// Starts a node that is told where it is, on ports that are free. Its leases stay where a test puts them, however long that takes.
-    pub fn launch_in(store: &Path, locality: &'static str, join: &[u16]) -> Node {
+    /// Starts a node with a locality on free ports. Lease rebalancing is off, so leases stay where
+    /// the test puts them.
+    pub fn launch_in_locality(store: &Path, locality: &'static str, join: &[u16]) -> Node {
         Node::launch_with_options(
             store,
             free_port(),
@@ -89,25 +104,26 @@ impl Node {
         )
     }
 
-    /// Starts a node with more on its command line.
+    /// Starts a node with additional command-line arguments.
     pub fn launch_with_options(
         store: &Path,
-        sql: u16,
-        rpc: u16,
+        sql_port: u16,
+        rpc_port: u16,
         join: &[u16],
         options: &[&'static str],
     ) -> Node {
         let (options, lines) = (options.to_vec(), mpsc::channel().1);
-        let mut node = Node { child: None, store: store.to_owned(), sql, rpc, certs: None, options, lines };
+        let mut node =
+            Node { child: None, store: store.to_owned(), sql_port, rpc_port, certs: None, options, lines };
         node.relaunch(join);
         node
     }
 
-    /// Starts it again, on the same addresses.
+    /// Starts the node's process, on the same addresses as before.
     pub fn relaunch(&mut self, join: &[u16]) {
         let mut command = cairn(&["start", "--http-addr", "none", "--store"]);
         command.arg(&self.store);
-        command.args(["--sql-addr", &format!("127.0.0.1:{}", self.sql)]);
+        command.args(["--sql-addr", &format!("127.0.0.1:{}", self.sql_port)]);
         command.args(["--rpc-addr", &self.rpc_address()]);
         command.args(["--replace-after", "2s"]);
         if let Some(certs) = &self.certs {
@@ -120,14 +136,14 @@ impl Node {
             let addresses: Vec<String> = join.iter().map(|port| format!("127.0.0.1:{port}")).collect();
             command.args(["--join", &addresses.join(",")]);
         }
-        // Where a test that fails can be looked into.
+        // Keep the log in a file, so that a failed test can be investigated.
         let log = std::fs::File::options().create(true).append(true).open(self.log_file()).unwrap();
         let mut child = command.stdout(Stdio::piped()).stderr(log).spawn().unwrap();
         let stdout = BufReader::new(child.stdout.take().unwrap());
-        let (said, lines) = mpsc::channel();
+        let (output, lines) = mpsc::channel();
         std::thread::spawn(move || {
             for line in stdout.lines().map_while(Result::ok) {
-                let _ = said.send(line);
+                let _ = output.send(line);
             }
         });
         (self.child, self.lines) = (Some(child), lines);
@@ -137,7 +153,7 @@ impl Node {
         self.store.with_extension("log")
     }
 
-    /// What it has logged.
+    /// Returns the contents of the node's log.
     pub fn log(&self) -> String {
         let mut text = String::new();
         std::fs::File::open(self.log_file()).unwrap().read_to_string(&mut text).unwrap();
@@ -145,61 +161,61 @@ impl Node {
     }
 
     pub fn rpc_address(&self) -> String {
-        format!("127.0.0.1:{}", self.rpc)
+        format!("127.0.0.1:{}", self.rpc_port)
     }
 
-    /// Waits until it says something.
-    pub fn says(&self, what: &str) -> String {
+    /// Waits up to 20 s for a line of stdout that contains `text`, and returns it.
+    pub fn wait_for_output(&self, text: &str) -> String {
         let start = Instant::now();
-        let mut said = String::new();
+        let mut output = String::new();
         loop {
-            let patience = Duration::from_secs(20).saturating_sub(start.elapsed());
-            match self.lines.recv_timeout(patience) {
-                Ok(line) if line.contains(what) => return line,
-                Ok(line) => said += &format!("{line}\n"),
-                Err(_) => panic!("a node does not say \"{what}\" but:\n{said}\n{}", self.log()),
+            let timeout = Duration::from_secs(20).saturating_sub(start.elapsed());
+            match self.lines.recv_timeout(timeout) {
+                Ok(line) if line.contains(text) => return line,
+                Ok(line) => output += &format!("{line}\n"),
+                Err(_) => panic!("node did not print \"{text}\"; its output was:\n{output}\n{}", self.log()),
             }
         }
     }
 
-    /// Waits until it serves.
-    pub fn serves(&self) {
-        self.says("connect ");
+    /// Waits until the node accepts SQL connections.
+    pub fn wait_until_serving(&self) {
+        self.wait_for_output("connect ");
     }
 
     pub fn signal(&self, name: &str) {
-        let id = self.child.as_ref().expect("it runs").id().to_string();
+        let id = self.child.as_ref().expect("node is running").id().to_string();
         assert!(Command::new("kill").args([name, &id]).status().unwrap().success());
     }
 
-    /// kill -9.
+    /// Kills the node with SIGKILL.
     pub fn kill(&mut self) {
-        let mut child = self.child.take().expect("it runs");
+        let mut child = self.child.take().expect("node is running");
         child.kill().unwrap();
         child.wait().unwrap();
     }
 
-    /// What a command prints that asks this node, or how it fails.
-    pub fn ask(&self, command: &[&str]) -> Result<String, String> {
-        ask(self.rpc, self.certs.as_deref(), command)
+    /// Runs a CLI command against this node. Returns stdout on success and stderr on failure.
+    pub fn run_command(&self, command: &[&str]) -> Result<String, String> {
+        run_command(self.rpc_port, self.certs.as_deref(), command)
     }
 
-    /// SIGTERM; the exit must be a clean one.
+    /// Sends SIGTERM and checks that the node exits cleanly.
     pub fn stop(&mut self) {
         self.signal("-TERM");
-        assert!(self.ends(), "{}", self.log());
+        assert!(self.wait_for_exit(), "{}", self.log());
     }
 
-    /// Waits for its end; whether that is a clean one.
-    pub fn ends(&mut self) -> bool {
-        let mut child = self.child.take().expect("it runs");
+    /// Waits for the process to exit, and returns whether it exited successfully.
+    pub fn wait_for_exit(&mut self) -> bool {
+        let mut child = self.child.take().expect("node is running");
         let start = Instant::now();
         loop {
             match child.try_wait().unwrap() {
                 Some(status) => return status.success(),
                 None if start.elapsed() > Duration::from_secs(20) => {
                     let _ = child.kill();
-                    panic!("a node does not end:\n{}", self.log());
+                    panic!("node did not exit:\n{}", self.log());
                 }
                 None => std::thread::sleep(Duration::from_millis(5)),
             }
@@ -207,7 +223,7 @@ impl Node {
     }
 
     pub async fn connect(&self) -> Client {
-        connect(self.sql).await.unwrap_or_else(|error| panic!("{error}\n{}", self.log()))
+        connect(self.sql_port).await.unwrap_or_else(|error| panic!("{error}\n{}", self.log()))
     }
 }
 
@@ -231,50 +247,52 @@ pub async fn connect(port: u16) -> Result<Client, tokio_postgres::Error> {
 }
 
 impl Cluster {
-    /// Starts `count` nodes that wait for their cluster.
+    /// Starts `count` nodes, which wait for `cairn init`.
     pub fn launch(root: &Path, count: usize) -> Cluster {
-        Cluster::launch_with(root, count, None)
+        Cluster::launch_with_certs(root, count, None)
     }
 
-    /// The same with certificates.
-    pub fn launch_with(root: &Path, count: usize, certs: Option<&Path>) -> Cluster {
+    /// Like [`Self::launch`], with certificates.
+    pub fn launch_with_certs(root: &Path, count: usize, certs: Option<&Path>) -> Cluster {
         let ports: Vec<(u16, u16)> = (0..count).map(|_| (free_port(), free_port())).collect();
         let rpc: Vec<u16> = ports.iter().map(|(_, rpc)| *rpc).collect();
-        let launch = |(at, (sql, port)): (usize, &(u16, u16))| {
+        let launch = |(index, (sql, port)): (usize, &(u16, u16))| {
             let certs = certs.map(Path::to_owned);
-            Node::launch_with(&root.join(format!("n{at}")), *sql, *port, &rpc, certs)
+            Node::launch_with_certs(&root.join(format!("n{index}")), *sql, *port, &rpc, certs)
         };
         Cluster { nodes: ports.iter().enumerate().map(launch).collect() }
     }
 
-    /// Starts `count` nodes, initializes their cluster on the first, and waits until all have votes.
+    /// Starts `count` nodes, initializes the cluster on the first, and waits until up to three are
+    /// voters.
     pub fn start(root: &Path, count: usize) -> Cluster {
-        Cluster::start_with(root, count, None)
+        Cluster::start_with_certs(root, count, None)
     }
 
-    /// The same with certificates.
-    pub fn start_with(root: &Path, count: usize, certs: Option<&Path>) -> Cluster {
-        let cluster = Cluster::launch_with(root, count, certs);
-        let said = cluster.nodes[0].ask(&["init"]);
-        assert!(said.as_ref().is_ok_and(|said| said.contains("is initialized")), "{said:?}");
-        cluster.nodes.iter().for_each(Node::serves);
-        cluster.until(|rows| rows.iter().filter(|row| row.replica == "voter").count() == count.min(3));
+    /// Like [`Self::start`], with certificates.
+    pub fn start_with_certs(root: &Path, count: usize, certs: Option<&Path>) -> Cluster {
+        let cluster = Cluster::launch_with_certs(root, count, certs);
+        let output = cluster.nodes[0].run_command(&["init"]);
+        assert!(output.as_ref().is_ok_and(|output| output.contains("is initialized")), "{output:?}");
+        cluster.nodes.iter().for_each(Node::wait_until_serving);
+        cluster
+            .wait_for_status(|rows| rows.iter().filter(|row| row.replica == "voter").count() == count.min(3));
         cluster
     }
 
-    /// `cairn node status`, of the first node that runs.
-    pub fn status(&self) -> Vec<Row> {
-        let node = self.nodes.iter().find(|node| node.child.is_some()).expect("one runs");
-        let table = node.ask(&["node", "status"]).unwrap();
-        table.lines().skip(1).map(Row::parse).collect()
+    /// Runs `cairn node status` against the first running node.
+    pub fn status(&self) -> Vec<NodeStatus> {
+        let node = self.nodes.iter().find(|node| node.child.is_some()).expect("at least one node is running");
+        let table = node.run_command(&["node", "status"]).unwrap();
+        table.lines().skip(1).map(NodeStatus::parse).collect()
     }
 
-    /// Waits until the status is as wanted, and returns that one.
-    pub fn until(&self, wanted: impl Fn(&[Row]) -> bool) -> Vec<Row> {
+    /// Waits up to 20 s for the status to satisfy `condition`, and returns that status.
+    pub fn wait_for_status(&self, condition: impl Fn(&[NodeStatus]) -> bool) -> Vec<NodeStatus> {
         let start = Instant::now();
         loop {
             let rows = self.status();
-            if wanted(&rows) {
+            if condition(&rows) {
                 return rows;
             }
             assert!(start.elapsed() < Duration::from_secs(20), "{rows:#?}");
@@ -282,32 +300,35 @@ impl Cluster {
         }
     }
 
-    /// Which of `nodes` has the lease.
+    /// Returns the index in `nodes` of the leaseholder.
     pub fn leader(&self) -> usize {
-        let rows = self.until(|rows| rows.iter().filter(|row| row.lease == "yes").count() == 1);
-        let row = rows.iter().find(|row| row.lease == "yes").expect("waited for");
-        self.nodes.iter().position(|node| node.rpc_address() == row.address).expect("one of them")
+        let rows = self.wait_for_status(|rows| rows.iter().filter(|row| row.lease == "yes").count() == 1);
+        let row = rows.iter().find(|row| row.lease == "yes").expect("there is a leaseholder");
+        self.nodes
+            .iter()
+            .position(|node| node.rpc_address() == row.address)
+            .expect("address belongs to a test node")
     }
 }
 
 /// A line of `cairn node status`.
 #[derive(Debug)]
-pub struct Row {
+pub struct NodeStatus {
     pub node: String,
     pub address: String,
     pub live: String,
     pub membership: String,
     pub lease: String,
     pub replica: String,
-    pub behind: String,
+    pub lag: String,
 }
 
-impl Row {
-    fn parse(line: &str) -> Row {
+impl NodeStatus {
+    fn parse(line: &str) -> NodeStatus {
         let mut words = line.split("  ").map(str::trim).filter(|word| !word.is_empty()).map(str::to_owned);
         let mut next = || words.next().unwrap_or_default();
-        let (node, address, _, live, membership, lease, replica, behind) =
+        let (node, address, _, live, membership, lease, replica, lag) =
             (next(), next(), next(), next(), next(), next(), next(), next());
-        Row { node, address, live, membership, lease, replica, behind }
+        NodeStatus { node, address, live, membership, lease, replica, lag }
     }
 }

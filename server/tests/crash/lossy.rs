@@ -1,5 +1,5 @@
-//! A disk and an engine that remember, in files of their own, what was synced; and the crash that
-//! leaves only that.
+//! Simulates a power failure. Wrappers around the disk and the engine keep separate copies of
+//! everything synced, and [`lose_unsynced`] resets a killed node's store to those copies.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -9,28 +9,30 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use cairn_kv::Result;
-use cairn_kv::engine::{Cf, Engine, EngineIter, EngineSnapshot, EngineStats, Entries, Stage, WriteBatch};
-use cairn_kv::seam::{BoxFuture, Disk, DiskFile};
+use cairn_kv::engine::{
+    Cf, Engine, EngineIter, EngineSnapshot, EngineStats, EntrySource, SstWriter, WriteBatch,
+};
+use cairn_kv::env::{BoxFuture, Disk, DiskFile};
 use cairn_kv::thresholds::{FilterThresholds, Thresholds};
 use parking_lot::Mutex;
 
-/// The node's store, below a test's folder.
+/// Subdirectory of the test directory that holds the node's store.
 pub const STORE: &str = "store";
-/// What the log's disk has synced.
+/// Subdirectory that holds the synced contents of the log.
 pub const SYNCED_LOG: &str = "synced-log";
-/// RocksDB's files as of its last flush.
+/// Subdirectory that holds RocksDB's files as of its last flush.
 pub const FLUSHED_DATA: &str = "flushed-data";
 
-/// Whether a piece of what was written, but not synced, stays.
+/// Whether part of the unsynced data survives the crash, as a torn write.
 #[derive(Clone, Copy)]
-pub enum Torn {
+pub enum TornWrite {
     No,
-    /// Some of it, by this random number.
-    After(u64),
+    /// A prefix survives, whose length is derived from this random number.
+    Partial(u64),
 }
 
-/// Puts a killed node's store back to what was synced.
-pub fn lose_unsynced(root: &Path, torn: Torn) {
+/// Resets a killed node's store to its synced state.
+pub fn lose_unsynced(root: &Path, torn: TornWrite) {
     let (mirror, log) = (root.join(SYNCED_LOG), root.join(STORE).join("log"));
     let names = read_names(&mirror);
     for entry in fs::read_dir(&log).unwrap() {
@@ -40,7 +42,7 @@ pub fn lose_unsynced(root: &Path, torn: Torn) {
         }
     }
     for (name, inode) in &names {
-        put_back(&inode_path(&mirror, *inode), &log.join(name), torn);
+        restore_synced(&inode_path(&mirror, *inode), &log.join(name), torn);
     }
     let snapshot = newest_snapshot(&root.join(FLUSHED_DATA)).1;
     let data = root.join(STORE).join("data");
@@ -49,21 +51,22 @@ pub fn lose_unsynced(root: &Path, torn: Torn) {
     copy_database(&snapshot, &data).unwrap();
 }
 
-/// Writes the synced contents over a file, all but the first few bytes that differ.
-fn put_back(synced: &Path, path: &Path, torn: Torn) {
-    const PIECE: usize = 64 << 10;
+/// Overwrites a file with its synced contents. For a torn write, the first few differing bytes are
+/// kept.
+fn restore_synced(synced: &Path, path: &Path, torn: TornWrite) {
+    const CHUNK_BYTES: usize = 64 << 10;
     let synced = File::open(synced).unwrap();
     let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path).unwrap();
     let length = synced.metadata().unwrap().len();
     file.set_len(length).unwrap();
-    let (mut old, mut new) = (vec![0; PIECE], vec![0; PIECE]);
+    let (mut old, mut new) = (vec![0; CHUNK_BYTES], vec![0; CHUNK_BYTES]);
     let mut to_keep = match torn {
-        Torn::No => 0,
-        Torn::After(random) => random % 6000,
+        TornWrite::No => 0,
+        TornWrite::Partial(random) => random % 6000,
     };
     let mut offset = 0;
     while offset < length {
-        let count = PIECE.min((length - offset) as usize);
+        let count = CHUNK_BYTES.min((length - offset) as usize);
         synced.read_exact_at(&mut old[..count], offset).unwrap();
         file.read_exact_at(&mut new[..count], offset).unwrap();
         if old[..count] != new[..count] {
@@ -84,7 +87,7 @@ fn inode_path(mirror: &Path, inode: u64) -> PathBuf {
     mirror.join(format!("inode-{inode}"))
 }
 
-/// The directory as synced: names and the files they stand for.
+/// Reads the synced directory listing, which maps file names to inode numbers.
 fn read_names(mirror: &Path) -> BTreeMap<String, u64> {
     let text = fs::read_to_string(mirror.join("names")).unwrap_or_default();
     text.lines()
@@ -95,29 +98,29 @@ fn read_names(mirror: &Path) -> BTreeMap<String, u64> {
         .collect()
 }
 
-enum Change {
+enum FileChange {
     Write(u64, Vec<u8>),
-    Length(u64),
+    SetLength(u64),
 }
 
 struct Mirror {
     path: PathBuf,
-    /// The directory as it is, synced or not.
+    /// The current directory listing, including unsynced changes.
     names: BTreeMap<String, u64>,
     next_inode: u64,
-    /// Changes of files since their last sync.
-    pending: BTreeMap<u64, Vec<Change>>,
+    /// The changes to each file since its last sync.
+    pending: BTreeMap<u64, Vec<FileChange>>,
 }
 
-/// A disk that repeats each file in another directory as it is synced. That is done before the sync
-/// is answered: what the node takes for durable is there.
+/// A disk that mirrors each file into another directory when it is synced. The mirror is updated
+/// before the sync returns, so it has everything that the node considers durable.
 pub struct MirrorDisk {
     inner: Arc<dyn Disk>,
     mirror: Arc<Mutex<Mirror>>,
 }
 
 impl MirrorDisk {
-    /// Around a disk that is empty or was put back to what `path` holds.
+    /// Wraps a disk that is either empty or was reset to the mirror at `path`.
     pub fn wrap(inner: Arc<dyn Disk>, path: PathBuf) -> Arc<dyn Disk> {
         let names = read_names(&path);
         let next_inode = names.values().max().map_or(1, |last| last + 1);
@@ -175,7 +178,7 @@ struct MirrorFile {
 }
 
 impl MirrorFile {
-    fn remember(&self, change: Change) {
+    fn record(&self, change: FileChange) {
         self.mirror.lock().pending.entry(self.inode).or_default().push(change);
     }
 }
@@ -191,7 +194,7 @@ impl DiskFile for MirrorFile {
 
     fn write_at(&self, offset: u64, data: &[u8]) -> Result<()> {
         self.inner.write_at(offset, data)?;
-        self.remember(Change::Write(offset, data.to_vec()));
+        self.record(FileChange::Write(offset, data.to_vec()));
         Ok(())
     }
 
@@ -201,8 +204,8 @@ impl DiskFile for MirrorFile {
         let file = OpenOptions::new().write(true).open(inode_path(&mirror.path, self.inode)).unwrap();
         for change in changes {
             match change {
-                Change::Write(offset, data) => file.write_all_at(&data, offset).unwrap(),
-                Change::Length(length) => file.set_len(length).unwrap(),
+                FileChange::Write(offset, data) => file.write_all_at(&data, offset).unwrap(),
+                FileChange::SetLength(length) => file.set_len(length).unwrap(),
             }
         }
         drop(mirror);
@@ -211,30 +214,30 @@ impl DiskFile for MirrorFile {
 
     fn set_len(&self, len: u64) -> Result<()> {
         self.inner.set_len(len)?;
-        self.remember(Change::Length(len));
+        self.record(FileChange::SetLength(len));
         Ok(())
     }
 }
 
-/// RocksDB with a copy of its files as of its last flush. No log of its own, so that this is all a
-/// crash need leave.
+/// A RocksDB engine that keeps a copy of its files as of its last flush. RocksDB's own write-ahead
+/// log is disabled, so nothing else is guaranteed to survive a crash.
 pub struct SnapshotEngine {
     inner: Arc<dyn Engine>,
     data: PathBuf,
     snapshots: PathBuf,
-    /// Held while a copy is made.
-    turn: Mutex<()>,
+    /// Held while a copy is being made.
+    copy_lock: Mutex<()>,
 }
 
 impl SnapshotEngine {
     pub fn wrap(inner: Arc<dyn Engine>, data: PathBuf, snapshots: PathBuf) -> Arc<dyn Engine> {
-        let engine = SnapshotEngine { inner, data, snapshots, turn: Mutex::new(()) };
+        let engine = SnapshotEngine { inner, data, snapshots, copy_lock: Mutex::new(()) };
         engine.snapshot();
         Arc::new(engine)
     }
 
     fn snapshot(&self) {
-        let _turn = self.turn.lock();
+        let _guard = self.copy_lock.lock();
         let new = self.snapshots.join("new");
         let _ = fs::remove_dir_all(&new);
         fs::create_dir(&new).unwrap();
@@ -247,7 +250,7 @@ impl SnapshotEngine {
     }
 }
 
-/// The newest complete copy and its number; 0 where there is none.
+/// Returns the number and path of the newest complete copy. The number is 0 if there is none.
 fn newest_snapshot(snapshots: &Path) -> (u64, PathBuf) {
     let names =
         fs::read_dir(snapshots).unwrap().filter_map(|entry| entry.unwrap().file_name().into_string().ok());
@@ -255,9 +258,9 @@ fn newest_snapshot(snapshots: &Path) -> (u64, PathBuf) {
     (last, snapshots.join(format!("{last:06}")))
 }
 
-/// Copies a database that may be compacting. Tables never change, so they are linked: those that
-/// the manifest may name are linked before it is copied, and those that it has come to name by
-/// then, after.
+/// Copies a database that may be compacting. Table files are immutable, so they are hard-linked.
+/// They are linked both before and after the manifest is copied, which covers the files that a
+/// compaction removes or adds in between.
 fn copy_database(from: &Path, to: &Path) -> io::Result<()> {
     let link_tables = || -> io::Result<()> {
         for entry in fs::read_dir(from)? {
@@ -280,7 +283,7 @@ fn copy_database(from: &Path, to: &Path) -> io::Result<()> {
         let text = name.to_string_lossy();
         if ["CURRENT", "IDENTITY", "MANIFEST-", "OPTIONS-"].iter().any(|kind| text.starts_with(kind)) {
             match fs::copy(from.join(&name), to.join(&name)) {
-                // Those of the last life are removed in the background, once the database is open.
+                // RocksDB removes the files of its previous run in the background after opening.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 other => other.map(drop)?,
             }
@@ -296,7 +299,8 @@ impl Engine for SnapshotEngine {
 
     fn get_flushed(&self, cf: Cf, key: &[u8], out: &mut Vec<u8>) -> Result<bool> {
         let found = self.inner.get_flushed(cf, key, out)?;
-        // A compaction flushes too: the log is truncated behind what is said to be flushed here.
+        // A compaction also flushes. The log is truncated up to the state that this call reports as
+        // flushed, so the copy must include it.
         self.snapshot();
         Ok(found)
     }
@@ -335,12 +339,12 @@ impl Engine for SnapshotEngine {
         Arc::clone(&self.inner).snapshot()
     }
 
-    fn stage(&self, cf: Cf) -> Result<Box<dyn Stage>> {
-        self.inner.stage(cf)
+    fn create_sst(&self, cf: Cf) -> Result<Box<dyn SstWriter>> {
+        self.inner.create_sst(cf)
     }
 
-    fn staged(&self) -> Result<Vec<String>> {
-        self.inner.staged()
+    fn staged_ssts(&self) -> Result<Vec<String>> {
+        self.inner.staged_ssts()
     }
 
     fn ingest(&self, cf: Cf, names: &[String]) -> Result<()> {
@@ -349,16 +353,16 @@ impl Engine for SnapshotEngine {
         Ok(())
     }
 
-    fn load(&self, cf: Cf, entries: &mut Entries<'_>) -> Result<()> {
+    fn load(&self, cf: Cf, entries: &mut EntrySource<'_>) -> Result<()> {
         self.inner.load(cf, entries)
     }
 
-    fn scattered(&self) -> Option<(Cf, Vec<u8>, Vec<u8>)> {
-        self.inner.scattered()
+    fn take_fragmented_span(&self) -> Option<(Cf, Vec<u8>, Vec<u8>)> {
+        self.inner.take_fragmented_span()
     }
 
-    fn discard(&self, name: &str) -> Result<()> {
-        self.inner.discard(name)
+    fn discard_sst(&self, name: &str) -> Result<()> {
+        self.inner.discard_sst(name)
     }
 
     fn approximate_size(&self, cf: Cf, start: &[u8], end: &[u8]) -> Result<u64> {

@@ -1,4 +1,5 @@
-//! The catalogs of functions, operators, casts and aggregates have PostgreSQL's rows for what a node has.
+//! Tests that the catalog rows of Cairn's built-in functions, operators, casts, aggregates and
+//! types equal PostgreSQL's.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -7,8 +8,9 @@ use crate::postgresql::PostgreSql;
 use crate::process::Node;
 use crate::session::Session;
 
-/// What is compared, and how many rows a node has of it at least. It leaves out what a node has of extensions, and the columns
-/// that tell of a function's body. Functions are shown by number and by name.
+/// The queries to compare, each with the minimum number of rows that a node must return. They
+/// exclude objects from extensions and the columns that describe a function's body. Function
+/// references are compared both by OID and by name.
 const CATALOGS: [(&str, usize); 5] = [
     (
         "SELECT oid, proname, pronamespace, proowner, procost, prorows, provariadic, prosupport::oid, prokind, prosecdef, proleakproof,
@@ -27,8 +29,9 @@ const CATALOGS: [(&str, usize); 5] = [
     ),
 ];
 
-/// Queries that find nothing: no function is named without being there, none is there twice, and none that cannot be called.
-const FAULTS: [&str; 3] = [
+/// Queries that must return no rows. They find references to missing functions, duplicate
+/// functions, and listed functions that cannot be called.
+const CONSISTENCY_CHECKS: [&str; 3] = [
     "SELECT unnest(ARRAY[oprcode, oprrest, oprjoin]::oid[]) FROM pg_operator
     UNION SELECT castfunc FROM pg_cast
     UNION SELECT prosupport::oid FROM pg_proc
@@ -40,36 +43,38 @@ const FAULTS: [&str; 3] = [
     "SELECT proname FROM pg_proc WHERE proname IN ('xmlcomment', 'area', 'current_date', 'not_distinct')",
 ];
 
-/// The rows of an answer, without the columns' names and the tag.
+/// Returns the rows of a query, without the header and the command tag.
 fn rows(session: &mut Session, sql: &str) -> BTreeSet<String> {
-    let answer = session.query(sql);
-    let mut lines: Vec<&str> = answer.lines().collect();
-    assert!(lines.pop().is_some_and(|tag| tag.starts_with("SELECT ")), "{sql}\n{answer}");
+    let response = session.query(sql);
+    let mut lines: Vec<&str> = response.lines().collect();
+    assert!(lines.pop().is_some_and(|tag| tag.starts_with("SELECT ")), "{sql}\n{response}");
     lines.into_iter().skip(1).map(str::to_owned).collect()
 }
 
 #[test]
-fn catalogs_have_the_rows_of_postgresql() {
+fn catalog_rows_match_postgresql() {
     let Some(server) = PostgreSql::start() else { return };
     let root = tempfile::tempdir().unwrap();
     let node = Node::start(root.path(), &[]);
     let address: SocketAddr = ([127, 0, 0, 1], node.port).into();
-    let (mut theirs, mut ours) =
+    let (mut postgresql, mut cairn) =
         (Session::connect(server.address(), "postgres"), Session::connect(address, "postgres"));
     let mut report = String::new();
-    for (sql, least) in CATALOGS {
-        let (expected, found) = (rows(&mut theirs, sql), rows(&mut ours, sql));
-        if found.len() < least {
+    for (sql, min_rows) in CATALOGS {
+        let (expected, found) = (rows(&mut postgresql, sql), rows(&mut cairn, sql));
+        if found.len() < min_rows {
             report += &format!("only {} rows: {sql}\n", found.len());
         }
-        found.difference(&expected).for_each(|row| report += &format!("not PostgreSQL's: {row}\n"));
+        found.difference(&expected).for_each(|row| report += &format!("row not in PostgreSQL: {row}\n"));
     }
-    for sql in FAULTS {
-        rows(&mut ours, sql).iter().for_each(|row| report += &format!("{row} is found by {sql}\n"));
+    for sql in CONSISTENCY_CHECKS {
+        rows(&mut cairn, sql).iter().for_each(|row| report += &format!("{row} is found by {sql}\n"));
     }
-    let own = rows(&mut ours, "SELECT proname, proargtypes FROM pg_proc WHERE oid >= 8000");
-    let known = rows(&mut theirs, "SELECT proname, proargtypes FROM pg_proc WHERE oid < 8000");
-    own.intersection(&known).for_each(|row| report += &format!("has an OID of its own: {row}\n"));
+    let cairn_oids = rows(&mut cairn, "SELECT proname, proargtypes FROM pg_proc WHERE oid >= 8000");
+    let postgresql_oids = rows(&mut postgresql, "SELECT proname, proargtypes FROM pg_proc WHERE oid < 8000");
+    cairn_oids
+        .intersection(&postgresql_oids)
+        .for_each(|row| report += &format!("does not use PostgreSQL's OID: {row}\n"));
     node.stop();
     assert!(report.is_empty(), "{report}");
 }

@@ -1,12 +1,15 @@
-//! A store written by an earlier version, which every later one opens.
+//! Tests that stores written by earlier versions can still be opened.
 //!
-//! `fixture/store-1.tar.gz` was written by format 1: `write.sql` and a clean stop, then
-//! `write_more.sql` and kill -9, so that tables, log and their replay are all in it. It is never
-//! written anew: a version that changes a format adds a store of its own, by
+//! `fixture/store-1.tar.gz` was written in format 1 by running `write_fixture.sql` with a clean
+//! shutdown, and then `write_more.sql` with `kill -9`. It therefore covers table files, the log and
+//! log replay. Never regenerate it. A version that changes a format adds its own store with:
 //!
-//! `CAIRN_FIXTURE=store-2 cargo nextest run --workspace -E 'test(the_fixture_store_opens)'`
+//! ```text
+//! CAIRN_FIXTURE=store-2 cargo nextest run --workspace -E 'test(the_fixture_store_opens)'
+//! ```
 //!
-//! What is read from them, `read.sql`, is judged by PostgreSQL like any script.
+//! The stores are read with `read.sql`, whose expected output comes from PostgreSQL like that of
+//! any other script.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -16,40 +19,41 @@ use std::{env, fs};
 use crate::process::{Node, psql};
 use crate::script::Script;
 use crate::session::Protocol;
-use crate::{answers, compare, recorded, render};
+use crate::{compare, read_recorded, render, run_script};
 
-fn folder() -> PathBuf {
+fn fixture_dir() -> PathBuf {
     PathBuf::from("tests/golden/fixture")
 }
 
 fn script(name: &str) -> Script {
-    Script::parse(&fs::read_to_string(folder().join(name)).unwrap())
+    Script::parse(&fs::read_to_string(fixture_dir().join(name)).unwrap())
 }
 
-/// The answers of PostgreSQL: written down if `record`, else compared with what was.
-pub fn judge(address: SocketAddr, record: bool, report: &mut String) {
+/// Runs the fixture scripts against PostgreSQL. Records its responses if `record` is true, and
+/// otherwise compares them with the recorded ones.
+pub fn check_postgresql(address: SocketAddr, record: bool, report: &mut String) {
     for name in ["write.sql", "write_more.sql"] {
-        answers(&script(name), address, Protocol::Simple, false);
+        run_script(&script(name), address, Protocol::Simple, false);
     }
-    let (path, read) = (folder().join("read.sql"), script("read.sql"));
-    let found = answers(&read, address, Protocol::Simple, false);
+    let (path, read) = (fixture_dir().join("read.sql"), script("read.sql"));
+    let found = run_script(&read, address, Protocol::Simple, false);
     if record {
-        // Nothing in it is marked as different.
+        // `read.sql` has no statements that are expected to differ.
         fs::write(path.with_extension("out"), render(&read, &found, &found)).unwrap();
     } else {
-        compare(&read, &path, "PostgreSQL", &recorded(&read, &path).0, &found, report);
+        compare(&read, &path, "PostgreSQL", &read_recorded(&read, &path).0, &found, report);
     }
 }
 
-/// Writes a store with this version.
-fn write(archive: &Path) {
+/// Writes a fixture store with the current version.
+fn write_fixture(archive: &Path) {
     let root = tempfile::tempdir().unwrap();
     let store = root.path().join("store");
     for (name, kill) in [("write.sql", false), ("write_more.sql", true)] {
         let node = Node::start(&store, &[]);
         let address = ([127, 0, 0, 1], node.port).into();
-        for answer in answers(&script(name), address, Protocol::Simple, true) {
-            assert!(!answer.contains("ERROR"), "{answer}");
+        for response in run_script(&script(name), address, Protocol::Simple, true) {
+            assert!(!response.contains("ERROR"), "{response}");
         }
         if kill { node.kill() } else { node.stop() }
     }
@@ -64,14 +68,14 @@ fn tar(args: &[&str]) {
 #[test]
 fn the_fixture_store_opens() {
     if let Ok(name) = env::var("CAIRN_FIXTURE") {
-        let archive = folder().join(format!("{name}.tar.gz"));
-        assert!(!archive.exists(), "{} stays as it is", archive.display());
-        write(&archive);
+        let archive = fixture_dir().join(format!("{name}.tar.gz"));
+        assert!(!archive.exists(), "{} already exists and must not be overwritten", archive.display());
+        write_fixture(&archive);
     }
-    let archives = fs::read_dir(folder()).unwrap().map(|entry| entry.unwrap().path());
+    let archives = fs::read_dir(fixture_dir()).unwrap().map(|entry| entry.unwrap().path());
     let archives: Vec<PathBuf> =
         archives.filter(|path| path.extension().is_some_and(|extension| extension == "gz")).collect();
-    assert!(!archives.is_empty(), "there is a store");
+    assert!(!archives.is_empty(), "no fixture stores found");
     for archive in archives {
         let root = tempfile::tempdir().unwrap();
         tar(&["-xzf", archive.to_str().unwrap(), "-C", root.path().to_str().unwrap()]);
@@ -84,11 +88,11 @@ fn the_fixture_store_opens() {
         let level = psql(&node, &["SHOW transaction_isolation"]);
         assert!(level.contains("serializable"), "an existing store keeps its default level: {level}");
         let address = ([127, 0, 0, 1], node.port).into();
-        let (path, read) = (folder().join("read.sql"), script("read.sql"));
-        let found = answers(&read, address, Protocol::Extended, true);
+        let (path, read) = (fixture_dir().join("read.sql"), script("read.sql"));
+        let found = run_script(&read, address, Protocol::Extended, true);
         let mut report = String::new();
-        let who = format!("Cairn on {}", archive.display());
-        compare(&read, &path, &who, &recorded(&read, &path).1, &found, &mut report);
+        let label = format!("Cairn on {}", archive.display());
+        compare(&read, &path, &label, &read_recorded(&read, &path).1, &found, &mut report);
         node.stop();
         assert!(report.is_empty(), "{report}");
     }

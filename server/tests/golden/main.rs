@@ -1,19 +1,18 @@
-//! SQL scripts against a whole node, with PostgreSQL 15 as the judge.
+//! Golden tests that run SQL scripts against a whole node, with PostgreSQL 15 as the reference.
 //!
-//! `scripts/sql/NAME.sql` holds statements, `NAME.out` their answers as PostgreSQL gives them:
-//! columns with their types, rows, command tags, errors with SQLSTATE, details and position, and the
-//! state of the transaction. A node must answer alike in the simple and in the extended protocol.
-//! Where PostgreSQL 15 is installed, the recorded answers are compared with it too.
+//! `scripts/sql/NAME.sql` holds the statements and `NAME.out` PostgreSQL's responses: columns with
+//! their types, rows, command tags, errors with SQLSTATE, details and position, and the transaction
+//! status. A node must respond identically in both the simple and the extended protocol. If
+//! PostgreSQL 15 is installed, it is also checked against the recorded responses.
 //!
-//! A difference needs a mark with its reason in front of its statement ([`script`] lists them);
-//! then both answers are recorded, and an answer that no longer differs is an error.
+//! An intended difference needs a directive with a reason before its statement (see [`script`]).
+//! Both responses are then recorded, and it is an error if they no longer differ.
 //!
-//! `CAIRN_RECORD=1 cargo nextest run --workspace -E 'binary(golden)'` writes the answers anew, from
-//! PostgreSQL and, where a mark allows it, from the node. Read the diff as carefully as code.
+//! `CAIRN_RECORD=1 cargo nextest run --workspace -E 'binary(golden)'` records the responses again,
+//! from PostgreSQL and, where a directive allows it, from the node. Review the diff as carefully as
+//! code.
 
-mod absent;
 mod catalogs;
-mod crews;
 #[path = "../wire/fields.rs"]
 mod fields;
 mod fixture;
@@ -25,7 +24,9 @@ mod process;
 mod random;
 mod script;
 mod session;
-mod words;
+mod shards;
+mod tokenizer;
+mod unsupported;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -34,10 +35,10 @@ use std::{env, fs};
 
 use postgresql::PostgreSql;
 use process::Node;
-use script::{Mark, Script};
+use script::{Deviation, Script};
 use session::{Protocol, Session};
 
-/// The binary.
+/// Returns the path of the `cairn` binary.
 fn cairn() -> &'static str {
     env!("CARGO_BIN_EXE_cairn")
 }
@@ -46,20 +47,20 @@ fn scripts() -> Vec<PathBuf> {
     let files = fs::read_dir("tests/scripts/sql").unwrap().map(|entry| entry.unwrap().path());
     let mut files: Vec<PathBuf> =
         files.filter(|path| path.extension().is_some_and(|extension| extension == "sql")).collect();
-    // CAIRN_SCRIPT=name runs one.
+    // `CAIRN_SCRIPT=name` runs a single script.
     if let Ok(only) = env::var("CAIRN_SCRIPT") {
         files.retain(|path| path.file_stem().is_some_and(|stem| stem.to_string_lossy() == only));
     }
     files.sort();
-    assert!(!files.is_empty(), "there are scripts");
+    assert!(!files.is_empty(), "no scripts found");
     files
 }
 
-/// The answers of a server to a script, one for each statement.
-fn answers(script: &Script, address: SocketAddr, protocol: Protocol, is_cairn: bool) -> Vec<String> {
+/// Runs a script against a server and returns one response per statement.
+fn run_script(script: &Script, address: SocketAddr, protocol: Protocol, is_cairn: bool) -> Vec<String> {
     let mut sessions: BTreeMap<String, Session> = BTreeMap::new();
-    let answer = |statement: &script::Statement| {
-        if matches!(statement.mark, Some(Mark::CairnOnly(_))) && !is_cairn {
+    let response = |statement: &script::Statement| {
+        if matches!(statement.deviation, Some(Deviation::CairnOnly(_))) && !is_cairn {
             return String::new();
         }
         let session = sessions.entry(statement.session.clone());
@@ -67,29 +68,29 @@ fn answers(script: &Script, address: SocketAddr, protocol: Protocol, is_cairn: b
         let session = session.or_insert_with(|| Session::connect_to(address, "postgres", database));
         session.run(statement, protocol)
     };
-    let answers = script.statements.iter().map(answer).collect();
-    // Or the next script might meet their temporary tables and locks.
+    let responses = script.statements.iter().map(response).collect();
+    // End the sessions, or the next script might see their temporary tables and locks.
     sessions.into_values().for_each(Session::end);
-    answers
+    responses
 }
 
-/// Leaves an empty database, for the next script.
-fn clear(address: SocketAddr) {
+/// Empties the database for the next script.
+fn reset_database(address: SocketAddr) {
     let mut session = Session::connect(address, "postgres");
-    let answer = session.query("DROP SCHEMA public CASCADE; CREATE SCHEMA public");
-    assert!(answer.contains("CREATE SCHEMA"), "{answer}");
+    let response = session.query("DROP SCHEMA public CASCADE; CREATE SCHEMA public");
+    assert!(response.contains("CREATE SCHEMA"), "{response}");
     session.end();
 }
 
-/// A file's text with the answers put in.
+/// Returns the contents of the `.out` file for the given responses.
 fn render(script: &Script, postgresql: &[String], cairn: &[String]) -> String {
     let mut text = String::new();
     for (i, statement) in script.statements.iter().enumerate() {
         text += &statement.source;
-        match &statement.mark {
+        match &statement.deviation {
             None => text += &postgresql[i],
-            Some(Mark::CairnOnly(reason)) => text += &format!("[Cairn only: {reason}]\n{}", cairn[i]),
-            Some(Mark::Differs(reason)) => {
+            Some(Deviation::CairnOnly(reason)) => text += &format!("[Cairn only: {reason}]\n{}", cairn[i]),
+            Some(Deviation::Differs(reason)) => {
                 text += &format!("[PostgreSQL]\n{}[Cairn: {reason}]\n{}", postgresql[i], cairn[i]);
             }
         }
@@ -98,43 +99,47 @@ fn render(script: &Script, postgresql: &[String], cairn: &[String]) -> String {
     text
 }
 
-/// The recorded answers as PostgreSQL's and Cairn's, by statement.
-fn recorded(script: &Script, path: &Path) -> (Vec<String>, Vec<String>) {
+/// Reads the recorded responses to each statement, first PostgreSQL's and then Cairn's.
+fn read_recorded(script: &Script, path: &Path) -> (Vec<String>, Vec<String>) {
     let text = fs::read_to_string(path.with_extension("out")).unwrap_or_default();
     let mut rest = text.as_str();
     let (mut postgresql, mut cairn) = (Vec::new(), Vec::new());
-    let stale =
-        || -> ! { panic!("{} is not of this script: record it anew", path.with_extension("out").display()) };
+    let stale = || -> ! {
+        panic!(
+            "{} does not match its script: record it again with CAIRN_RECORD=1",
+            path.with_extension("out").display()
+        )
+    };
     for (i, statement) in script.statements.iter().enumerate() {
         let Some(after) = rest.strip_prefix(statement.source.as_str()) else { stale() };
         let next = script.statements.get(i + 1).map(|next| format!("\n{}", next.source));
         let end = next.map_or(after.len() - 1, |next| after.find(&next).unwrap_or_else(|| stale()));
-        let answer = &after[..end];
+        let response = &after[..end];
         rest = &after[end + 1..];
-        match &statement.mark {
+        match &statement.deviation {
             None => {
-                postgresql.push(answer.to_owned());
-                cairn.push(answer.to_owned());
+                postgresql.push(response.to_owned());
+                cairn.push(response.to_owned());
             }
             Some(mark) => {
                 let title = match mark {
-                    Mark::CairnOnly(reason) => format!("[Cairn only: {reason}]\n"),
-                    Mark::Differs(reason) => format!("[Cairn: {reason}]\n"),
+                    Deviation::CairnOnly(reason) => format!("[Cairn only: {reason}]\n"),
+                    Deviation::Differs(reason) => format!("[Cairn: {reason}]\n"),
                 };
-                let Some((before, behind)) = answer.split_once(&title) else { stale() };
+                let Some((before, cairn_part)) = response.split_once(&title) else { stale() };
                 postgresql.push(before.strip_prefix("[PostgreSQL]\n").unwrap_or(before).to_owned());
-                cairn.push(behind.to_owned());
+                cairn.push(cairn_part.to_owned());
             }
         }
     }
     (postgresql, cairn)
 }
 
-/// Adds to `report` where `found` is not what was recorded.
+/// Appends each difference between `expected` and `found` to `report`.
 fn compare(
     script: &Script,
     path: &Path,
-    who: &str,
+    label: &str,
     expected: &[String],
     found: &[String],
     report: &mut String,
@@ -143,52 +148,52 @@ fn compare(
         if expected != found {
             let name = path.file_name().unwrap().to_string_lossy();
             *report += &format!(
-                "\n{name}:{} {who}\n{}--- recorded\n{expected}--- found\n{found}",
+                "\n{name}:{} {label}\n{}--- recorded\n{expected}--- found\n{found}",
                 statement.line, statement.source
             );
         }
     }
 }
 
-/// Runs all scripts against a node and compares.
-fn check_node(protocol: Protocol, who: &str) {
+/// Runs all scripts against a node and compares its responses with the recorded ones.
+fn check_node(protocol: Protocol, label: &str) {
     let root = tempfile::tempdir().unwrap();
     let node = Node::start(root.path(), &[]);
     let address: SocketAddr = ([127, 0, 0, 1], node.port).into();
     let mut report = String::new();
     for path in scripts() {
         let script = Script::parse(&fs::read_to_string(&path).unwrap());
-        let (postgresql, expected) = recorded(&script, &path);
+        let (postgresql, expected) = read_recorded(&script, &path);
         for (i, statement) in script.statements.iter().enumerate() {
-            if matches!(statement.mark, Some(Mark::Differs(_))) && postgresql[i] == expected[i] {
+            if matches!(statement.deviation, Some(Deviation::Differs(_))) && postgresql[i] == expected[i] {
                 report += &format!("\n{}:{} no longer differs\n", path.display(), statement.line);
             }
         }
-        let found = answers(&script, address, protocol, true);
-        compare(&script, &path, who, &expected, &found, &mut report);
-        clear(address);
+        let found = run_script(&script, address, protocol, true);
+        compare(&script, &path, label, &expected, &found, &mut report);
+        reset_database(address);
     }
     node.stop();
     assert!(report.is_empty(), "{report}");
 }
 
 #[test]
-fn a_node_answers_as_recorded_in_the_simple_protocol() {
+fn node_matches_recording_in_simple_protocol() {
     if env::var_os("CAIRN_RECORD").is_none() {
         check_node(Protocol::Simple, "Cairn, simple protocol");
     }
 }
 
 #[test]
-fn a_node_answers_as_recorded_in_the_extended_protocol() {
+fn node_matches_recording_in_extended_protocol() {
     if env::var_os("CAIRN_RECORD").is_none() {
         check_node(Protocol::Extended, "Cairn, extended protocol");
     }
 }
 
-/// Compares the record with PostgreSQL, or writes it.
+/// Checks PostgreSQL against the recorded responses, or records them if `CAIRN_RECORD` is set.
 #[test]
-fn postgresql_answers_as_recorded() {
+fn postgresql_matches_recording() {
     let record = env::var_os("CAIRN_RECORD").is_some();
     let Some(server) = PostgreSql::start() else {
         assert!(!record, "recording needs PostgreSQL 15");
@@ -199,19 +204,19 @@ fn postgresql_answers_as_recorded() {
     let mut report = String::new();
     for path in scripts() {
         let script = Script::parse(&fs::read_to_string(&path).unwrap());
-        clear(server.address());
-        let found = answers(&script, server.address(), Protocol::Simple, false);
+        reset_database(server.address());
+        let found = run_script(&script, server.address(), Protocol::Simple, false);
         if let Some(node) = &node {
             let address: SocketAddr = ([127, 0, 0, 1], node.port).into();
-            let cairn = answers(&script, address, Protocol::Simple, true);
-            clear(address);
+            let cairn = run_script(&script, address, Protocol::Simple, true);
+            reset_database(address);
             fs::write(path.with_extension("out"), render(&script, &found, &cairn)).unwrap();
             continue;
         }
-        let (expected, _) = recorded(&script, &path);
+        let (expected, _) = read_recorded(&script, &path);
         compare(&script, &path, "PostgreSQL", &expected, &found, &mut report);
     }
-    clear(server.address());
-    fixture::judge(server.address(), record, &mut report);
+    reset_database(server.address());
+    fixture::check_postgresql(server.address(), record, &mut report);
     assert!(report.is_empty(), "{report}");
 }

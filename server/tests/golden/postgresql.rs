@@ -1,4 +1,4 @@
-//! A PostgreSQL 15 server of our own, where the machine has one.
+//! Starts a temporary PostgreSQL 15 server as the reference for golden tests.
 
 use std::io::{Read, Seek};
 use std::net::SocketAddr;
@@ -10,7 +10,7 @@ use crate::process::free_port;
 
 const VERSION: &str = "15";
 
-/// A server on a temporary directory; ended and removed when dropped.
+/// A server in a temporary directory. It is stopped and removed on drop.
 pub struct PostgreSql {
     child: Child,
     directory: PathBuf,
@@ -18,8 +18,9 @@ pub struct PostgreSql {
 }
 
 impl PostgreSql {
-    /// Starts a server, or returns nothing where its programs are not installed. They must be where
-    /// `CAIRN_POSTGRESQL=required`, as CI has it: nothing may be skipped there.
+    /// Starts a server, or returns `None` if PostgreSQL is not installed. With
+    /// `CAIRN_POSTGRESQL=required`, which CI sets so that no test is skipped, a missing
+    /// installation panics.
     pub fn start() -> Option<PostgreSql> {
         let debian = PathBuf::from(format!("/usr/lib/postgresql/{VERSION}/bin"));
         let path = std::env::var_os("PATH").unwrap_or_default();
@@ -29,10 +30,10 @@ impl PostgreSql {
             eprintln!("SKIPPED: PostgreSQL {VERSION} is not installed");
             return None;
         };
-        let directory = output(as_user("mktemp").args(["-d", "/tmp/cairn-postgresql-XXXXXX"]));
+        let directory = output(non_root_command("mktemp").args(["-d", "/tmp/cairn-postgresql-XXXXXX"]));
         let directory = PathBuf::from(directory.trim());
         let data = directory.join("data");
-        output(as_user(bin.join("initdb")).arg("-D").arg(&data).args([
+        output(non_root_command(bin.join("initdb")).arg("-D").arg(&data).args([
             "-A",
             "trust",
             "-U",
@@ -45,12 +46,12 @@ impl PostgreSql {
         ]));
         let port = free_port();
         let mut log = tempfile::tempfile().unwrap();
-        let mut child = as_user(bin.join("postgres"))
+        let mut child = non_root_command(bin.join("postgres"))
             .arg("-D")
             .arg(&data)
             .args(["-p", &port.to_string(), "-h", "127.0.0.1", "-k"])
             .arg(&directory)
-            // Autovacuum would take locks and change plans at times of its own.
+            // Autovacuum would take locks and change plans at unpredictable times.
             .args(["-c", "fsync=off", "-c", "autovacuum=off"])
             .stdin(Stdio::null())
             .stdout(Stdio::null())
@@ -58,13 +59,16 @@ impl PostgreSql {
             .spawn()
             .unwrap();
         let start = Instant::now();
-        let mut said = String::new();
-        while !said.contains("ready to accept connections") {
+        let mut log_text = String::new();
+        while !log_text.contains("ready to accept connections") {
             log.rewind().unwrap();
-            said.clear();
-            log.read_to_string(&mut said).unwrap();
+            log_text.clear();
+            log.read_to_string(&mut log_text).unwrap();
             let ended = child.try_wait().unwrap();
-            assert!(ended.is_none() && start.elapsed() < Duration::from_secs(60), "no PostgreSQL: {said}");
+            assert!(
+                ended.is_none() && start.elapsed() < Duration::from_secs(60),
+                "PostgreSQL did not start: {log_text}"
+            );
             std::thread::sleep(Duration::from_millis(10));
         }
         Some(PostgreSql { child, directory, port })
@@ -77,11 +81,11 @@ impl PostgreSql {
 
 impl Drop for PostgreSql {
     fn drop(&mut self) {
-        // The postmaster's own id: `runuser` may stand between.
+        // Use the postmaster's own pid, because the child process may be `runuser`.
         if let Ok(file) = std::fs::read_to_string(self.directory.join("data/postmaster.pid"))
             && let Some(id) = file.lines().next()
         {
-            // At once: nothing of it is kept.
+            // Immediate shutdown, because the data is discarded.
             let _ = Command::new("kill").args(["-QUIT", id]).status();
         }
         let _ = self.child.wait();
@@ -94,8 +98,9 @@ fn is_version(bin: &Path) -> bool {
     String::from_utf8_lossy(&output.stdout).contains(&format!("(PostgreSQL) {VERSION}."))
 }
 
-/// A command that does not run as root, which PostgreSQL refuses.
-fn as_user(program: impl AsRef<Path>) -> Command {
+/// Builds a command that runs as the `postgres` user if the tests run as root, which PostgreSQL
+/// refuses.
+fn non_root_command(program: impl AsRef<Path>) -> Command {
     let mut command;
     if rustix::process::geteuid().is_root() {
         command = Command::new("runuser");

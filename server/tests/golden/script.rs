@@ -1,50 +1,52 @@
-//! The statements of a script file.
+//! Parser for golden script files.
 //!
-//! A statement ends with a line that ends with `;`. Lines beginning with `--!` concern the statement
-//! that follows:
+//! A statement ends at a line that ends with `;`. Lines beginning with `--!` are directives for the
+//! next statement:
 //!
-//! - `--! differs: reason`: Cairn answers otherwise than PostgreSQL.
-//! - `--! cairn: reason`: only Cairn runs it.
-//! - `--! unordered`: rows come in any order and are sorted.
-//! - `--! simple`: several statements in one message; the simple protocol in any case.
-//! - `--! bind NAME`: the statement is bound to a portal of that name and not executed.
-//! - `--! fetch`: not SQL but `NAME ROWS`: so many rows of a portal.
-//! - `--! session NAME`: this and the following statements run in that session; `NAME@DATABASE`: which is in that database.
+//! - `--! differs: reason`: Cairn's response differs from PostgreSQL's.
+//! - `--! cairn: reason`: only Cairn runs the statement.
+//! - `--! unordered`: the rows may come in any order, and are sorted before comparison.
+//! - `--! simple`: always use the simple protocol, which allows several statements in one message.
+//! - `--! bind NAME`: bind the statement to the portal NAME without executing it.
+//! - `--! fetch`: the text is `NAME ROWS` instead of SQL, and fetches ROWS rows from the portal
+//!   NAME.
+//! - `--! session NAME`: run this and the following statements in the session NAME. `NAME@DATABASE`
+//!   connects that session to DATABASE.
 //!
-//! Behind COPY … FROM STDIN its data follow, up to a line `\.`.
+//! COPY ... FROM STDIN is followed by its data, up to a line `\.`.
 
-/// Why PostgreSQL's answer is not Cairn's.
-pub enum Mark {
-    /// Cairn answers otherwise, for this reason.
+/// An intended difference between Cairn and PostgreSQL, with its reason.
+pub enum Deviation {
+    /// Cairn responds differently.
     Differs(String),
-    /// What PostgreSQL does not have.
+    /// PostgreSQL lacks the feature, so only Cairn runs the statement.
     CairnOnly(String),
 }
 
-/// Messages that a statement goes in.
+/// The protocol messages with which a statement is sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Messages {
-    /// Those of the protocol that the script runs in.
+pub enum SendMode {
+    /// The simple or the extended protocol, whichever the script is run with.
     Either,
-    /// One query.
+    /// A single Query message.
     Simple,
     /// Parse and Bind to a portal of this name.
     Bind(String),
-    /// Execute.
+    /// Execute of an existing portal.
     Fetch,
 }
 
 pub struct Statement {
-    /// Its first line in the file, counted from 1.
+    /// The statement's first line in the file, counted from 1.
     pub line: usize,
-    /// As it stands in the file, with marks and data.
+    /// The text as it appears in the file, including directives and COPY data.
     pub source: String,
     pub sql: String,
     /// Data for COPY FROM STDIN.
     pub data: Option<String>,
-    pub mark: Option<Mark>,
+    pub deviation: Option<Deviation>,
     pub unordered: bool,
-    pub messages: Messages,
+    pub send_mode: SendMode,
     pub session: String,
 }
 
@@ -62,9 +64,9 @@ impl Script {
             source: String::new(),
             sql: String::new(),
             data: None,
-            mark: None,
+            deviation: None,
             unordered: false,
-            messages: Messages::Either,
+            send_mode: SendMode::Either,
             session: session.to_owned(),
         };
         let mut next = new(&session);
@@ -78,12 +80,12 @@ impl Script {
                 next.line = i + 1;
                 if let Some(directive) = trimmed.strip_prefix("--! ") {
                     match directive.split_once(' ').unwrap_or((directive, "")) {
-                        ("differs:", reason) => next.mark = Some(Mark::Differs(reason.to_owned())),
-                        ("cairn:", reason) => next.mark = Some(Mark::CairnOnly(reason.to_owned())),
+                        ("differs:", reason) => next.deviation = Some(Deviation::Differs(reason.to_owned())),
+                        ("cairn:", reason) => next.deviation = Some(Deviation::CairnOnly(reason.to_owned())),
                         ("unordered", "") => next.unordered = true,
-                        ("simple", "") => next.messages = Messages::Simple,
-                        ("bind", name) => next.messages = Messages::Bind(name.to_owned()),
-                        ("fetch", "") => next.messages = Messages::Fetch,
+                        ("simple", "") => next.send_mode = SendMode::Simple,
+                        ("bind", name) => next.send_mode = SendMode::Bind(name.to_owned()),
+                        ("fetch", "") => next.send_mode = SendMode::Fetch,
                         ("session", name) => {
                             session = name.to_owned();
                             next.session.clone_from(&session);
@@ -100,7 +102,7 @@ impl Script {
             if !trimmed.ends_with(';') {
                 continue;
             }
-            // The semicolon is left away: a Parse message holds one statement.
+            // Remove the semicolon, because a Parse message holds a single statement.
             next.sql.truncate(next.sql.trim_end().len() - 1);
             let upper = next.sql.to_uppercase();
             if upper.starts_with("COPY") && upper.contains("FROM STDIN") {
@@ -116,7 +118,7 @@ impl Script {
             }
             statements.push(std::mem::replace(&mut next, new(&session)));
         }
-        assert!(next.sql.is_empty(), "the last statement ends with a semicolon: {}", next.sql);
+        assert!(next.sql.is_empty(), "the last statement lacks a semicolon: {}", next.sql);
         Script { statements }
     }
 }

@@ -1,11 +1,11 @@
-//! A session over the wire, and its answers as text.
+//! A minimal wire-protocol client that renders the server's responses as the text of golden files.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::time::Duration;
 
 use crate::fields::Fields;
-use crate::script::{Messages, Statement};
+use crate::script::{SendMode, Statement};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Protocol {
@@ -15,9 +15,9 @@ pub enum Protocol {
 
 pub struct Session {
     stream: TcpStream,
-    /// The last query, to be named where it is not answered.
-    last: String,
-    /// Its process id.
+    /// The last query, for the error message if there is no response.
+    last_query: String,
+    /// The backend's process id.
     pid: i32,
 }
 
@@ -29,7 +29,8 @@ impl Session {
     pub fn connect_to(address: SocketAddr, user: &str, database: &str) -> Session {
         let mut stream = TcpStream::connect(address).unwrap();
         stream.set_nodelay(true).unwrap();
-        // Only against hanging: with crews a statement of `foreign_key` takes seconds of a processor, which others want, too.
+        // This only guards against hangs. With multiple shards, one statement of `foreign_key`
+        // takes seconds of CPU time, in competition with other tests.
         stream.set_read_timeout(Some(Duration::from_secs(180))).unwrap();
         let mut body = 196_608_u32.to_be_bytes().to_vec();
         for (name, value) in [("user", user), ("database", database), ("TimeZone", "America/New_York")] {
@@ -39,62 +40,64 @@ impl Session {
         let mut packet = (body.len() as u32 + 4).to_be_bytes().to_vec();
         packet.extend(body);
         stream.write_all(&packet).unwrap();
-        let mut session = Session { stream, last: String::new(), pid: 0 };
-        let greeting = session.answer(false);
+        let mut session = Session { stream, last_query: String::new(), pid: 0 };
+        let greeting = session.read_response(false);
         assert!(!greeting.contains("ERROR"), "{greeting}");
         session
     }
 
-    /// Says goodbye, and waits until the server has let go of what the session had: it hangs up last.
+    /// Sends Terminate and waits for the server to close the connection, which it does after
+    /// releasing the session's resources.
     pub fn end(mut self) {
-        // It may have been ended already.
+        // The server may have terminated the session already.
         let _ = self.stream.write_all(&message(b'X', &[]));
         let _ = self.stream.shutdown(Shutdown::Write);
         if let Err(error) = self.stream.read_to_end(&mut Vec::new()) {
-            assert_eq!(error.kind(), ErrorKind::ConnectionReset, "a session does not end");
+            assert_eq!(error.kind(), ErrorKind::ConnectionReset, "session did not close");
         }
     }
 
     /// Runs one query in the simple protocol.
     pub fn query(&mut self, sql: &str) -> String {
-        self.last = sql.to_owned();
+        self.last_query = sql.to_owned();
         self.send(&[message(b'Q', &[sql.as_bytes(), b"\0"])]);
-        self.answer(false)
+        self.read_response(false)
     }
 
-    /// Has statements parsed, and not run. All are sent at once.
+    /// Sends Parse and Sync for all statements at once, without executing them. Returns one
+    /// response per statement.
     pub fn parse(&mut self, statements: &[String]) -> Vec<String> {
         let parse = |sql: &String| message(b'P', &[b"\0", sql.as_bytes(), b"\0\0\0"]);
         let messages: Vec<_> = statements.iter().flat_map(|sql| [parse(sql), message(b'S', &[])]).collect();
         self.send(&messages);
-        let answer = |sql: &String| {
-            self.last.clone_from(sql);
-            self.answer(false)
+        let response = |sql: &String| {
+            self.last_query.clone_from(sql);
+            self.read_response(false)
         };
-        statements.iter().map(answer).collect()
+        statements.iter().map(response).collect()
     }
 
     /// Runs a statement of a script.
     pub fn run(&mut self, statement: &Statement, protocol: Protocol) -> String {
-        self.last.clone_from(&statement.sql);
+        self.last_query.clone_from(&statement.sql);
         let sql = statement.sql.as_bytes();
         let sync = message(b'S', &[]);
-        match &statement.messages {
-            Messages::Bind(portal) => {
+        match &statement.send_mode {
+            SendMode::Bind(portal) => {
                 let portal = portal.as_bytes();
                 let bind = message(b'B', &[portal, b"\0\0\0\0\0\0\0\0"]);
                 self.send(&[message(b'P', &[b"\0", sql, b"\0\0\0"]), bind, sync]);
-                return self.answer(false);
+                return self.read_response(false);
             }
-            Messages::Fetch => {
+            SendMode::Fetch => {
                 let (portal, rows) = statement.sql.split_once(' ').expect("a portal and a number");
                 let rows: u32 = rows.parse().expect("a number");
                 self.send(&[message(b'E', &[portal.as_bytes(), b"\0", &rows.to_be_bytes()]), sync]);
-                return self.answer(false);
+                return self.read_response(false);
             }
-            Messages::Either | Messages::Simple => {}
+            SendMode::Either | SendMode::Simple => {}
         }
-        let extended = protocol == Protocol::Extended && statement.messages == Messages::Either;
+        let extended = protocol == Protocol::Extended && statement.send_mode == SendMode::Either;
         let copies = statement.data.is_some();
         if extended {
             self.send(&[
@@ -102,7 +105,7 @@ impl Session {
                 message(b'B', &[b"\0\0\0\0\0\0\0\0"]),
                 message(b'D', &[b"P\0"]),
                 message(b'E', &[b"\0\0\0\0\0"]),
-                // While data are copied in, a Sync would be passed over.
+                // A Sync would be ignored during COPY FROM STDIN, so send Flush.
                 if copies { message(b'H', &[]) } else { sync.clone() },
             ]);
         } else {
@@ -110,10 +113,10 @@ impl Session {
         }
         let mut text = String::new();
         if let Some(data) = &statement.data {
-            let begins = self.until(|kind| matches!(kind, b'G' | b'E' | b'Z'), &mut text);
+            let begins = self.read_until(|kind| matches!(kind, b'G' | b'E' | b'Z'), &mut text);
             match begins {
                 b'G' => {
-                    // In pieces, so that a line is cut in two.
+                    // Send small chunks, so that lines are split across messages.
                     for piece in data.as_bytes().chunks(7) {
                         self.send(&[message(b'd', &[piece])]);
                     }
@@ -126,17 +129,17 @@ impl Session {
                 self.send(&[sync]);
             }
         }
-        text + &self.answer(statement.unordered)
+        text + &self.read_response(statement.unordered)
     }
 
     fn send(&mut self, messages: &[Vec<u8>]) {
         self.stream.write_all(&messages.concat()).unwrap();
     }
 
-    /// What comes up to ReadyForQuery.
-    fn answer(&mut self, sorted: bool) -> String {
+    /// Reads and renders all messages up to ReadyForQuery.
+    fn read_response(&mut self, sorted: bool) -> String {
         let mut text = String::new();
-        self.until(|kind| kind == b'Z', &mut text);
+        self.read_until(|kind| kind == b'Z', &mut text);
         if sorted {
             let mut lines: Vec<&str> = text.lines().collect();
             let rows = 1..lines.len().saturating_sub(1).max(1);
@@ -146,14 +149,15 @@ impl Session {
         text
     }
 
-    /// Adds what comes up to a message of which `last` is true; returns its kind.
-    fn until(&mut self, last: impl Fn(u8) -> bool, text: &mut String) -> u8 {
-        // Where the notices at the end of `text` begin.
+    /// Appends messages to `text`, up to and including the first whose type satisfies `last`.
+    /// Returns that type.
+    fn read_until(&mut self, last: impl Fn(u8) -> bool, text: &mut String) -> u8 {
+        // Offset of the trailing notices in `text`.
         let mut notices_start = text.len();
         loop {
             let mut header = [0; 5];
             if let Err(error) = self.stream.read_exact(&mut header) {
-                panic!("no answer to {}: {error}", self.last);
+                panic!("no response to {}: {error}", self.last_query);
             }
             let mut body = vec![0; u32::from_be_bytes(header[1..].try_into().unwrap()) as usize - 4];
             self.stream.read_exact(&mut body).expect("whole messages");
@@ -161,18 +165,22 @@ impl Session {
                 b'K' => self.pid = Fields(&body).i32(),
                 b'A' => {
                     let mut fields = Fields(&body);
-                    let whose = if fields.i32() == self.pid { "itself" } else { "another session" };
+                    let sender = if fields.i32() == self.pid { "itself" } else { "another session" };
                     let (channel, payload) = (fields.text(), fields.text());
-                    *text += &format!("NOTIFICATION {} {} from {whose}\n", shown(&channel), shown(&payload));
+                    *text += &format!(
+                        "NOTIFICATION {} {} from {sender}\n",
+                        quote_value(&channel),
+                        quote_value(&payload)
+                    );
                 }
-                // The notices of a slow statement arrive before its RowDescription. Always show them
-                // after it, so that the transcript does not depend on timing.
+                // The notices of a slow statement arrive before its RowDescription. Always show
+                // them after it, so that the transcript does not depend on timing.
                 b'T' => {
                     let notices = text.split_off(notices_start);
-                    show(b'T', &body, text);
+                    render_message(b'T', &body, text);
                     *text += &notices;
                 }
-                kind => show(kind, &body, text),
+                kind => render_message(kind, &body, text),
             }
             if !matches!(header[0], b'N' | b'1' | b'2') {
                 notices_start = text.len();
@@ -184,8 +192,8 @@ impl Session {
     }
 }
 
-/// Behind the line that describes columns.
-const COLUMNS: &str = " :";
+/// Suffix of the line that describes the result columns.
+const COLUMNS_SUFFIX: &str = " :";
 
 fn message(kind: u8, parts: &[&[u8]]) -> Vec<u8> {
     let length: usize = parts.iter().map(|part| part.len()).sum();
@@ -195,14 +203,14 @@ fn message(kind: u8, parts: &[&[u8]]) -> Vec<u8> {
     bytes
 }
 
-fn show(kind: u8, body: &[u8], text: &mut String) {
+fn render_message(kind: u8, body: &[u8], text: &mut String) {
     let mut fields = Fields(body);
     match kind {
         b'C' => *text += &format!("{}\n", fields.text()),
         b'I' => text.push_str("(empty)\n"),
         b's' => text.push_str("(suspended)\n"),
         b'd' => *text += &format!("{}\n", String::from_utf8_lossy(body).trim_end_matches('\n')),
-        // In front of the last line's end: the state of the transaction, where there is one.
+        // Inside a transaction, append its status to the last line.
         b'Z' if body[0] != b'I' && !text.is_empty() => {
             text.truncate(text.trim_end_matches('\n').len());
             *text += if body[0] == b'T' { "  {in transaction}\n" } else { "  {failed transaction}\n" };
@@ -220,13 +228,13 @@ fn show(kind: u8, body: &[u8], text: &mut String) {
                     format!("{name} {}{modifier}", type_name(oid))
                 })
                 .collect();
-            *text += &format!("{}{COLUMNS}\n", columns.join(" | "));
+            *text += &format!("{}{COLUMNS_SUFFIX}\n", columns.join(" | "));
         }
         b'D' => {
             let columns: Vec<String> = (0..fields.i16())
                 .map(|_| match fields.i32() {
                     -1 => "NULL".to_owned(),
-                    length => shown(&String::from_utf8_lossy(fields.take(length as usize))),
+                    length => quote_value(&String::from_utf8_lossy(fields.take(length as usize))),
                 })
                 .collect();
             *text += &format!("{}\n", columns.join(" | "));
@@ -240,7 +248,7 @@ fn show(kind: u8, body: &[u8], text: &mut String) {
                     b'S' => head = format!("{value}{head}"),
                     b'C' => head += &format!(" {value}"),
                     b'M' => head += &format!(": {value}"),
-                    // Who has won a conflict has another number each time.
+                    // The id of the session that won a conflict differs between runs.
                     b'D' => match value.split_once(" was changed by session ") {
                         Some((what, _)) => tail += &format!("DETAIL: {what} was changed by …\n"),
                         None => tail += &format!("DETAIL: {value}\n"),
@@ -252,13 +260,13 @@ fn show(kind: u8, body: &[u8], text: &mut String) {
                     b'c' => names.push(format!("column {value}")),
                     b'n' => names.push(format!("constraint {value}")),
                     b'd' => names.push(format!("type {value}")),
-                    // Schema, and PostgreSQL's source files.
+                    // Ignore the schema name and PostgreSQL's source location.
                     _ => {}
                 }
             }
-            // Whether an error comes before or behind the columns that it leaves without rows says
-            // only whether it was found in planning.
-            if kind == b'E' && text.lines().last().is_some_and(|line| line.ends_with(COLUMNS)) {
+            // Drop a RowDescription that is directly followed by an error. Its presence only shows
+            // whether the error was raised in planning or in execution.
+            if kind == b'E' && text.lines().last().is_some_and(|line| line.ends_with(COLUMNS_SUFFIX)) {
                 let without = text.trim_end_matches('\n').rfind('\n').map_or(0, |end| end + 1);
                 text.truncate(without);
             }
@@ -271,8 +279,8 @@ fn show(kind: u8, body: &[u8], text: &mut String) {
     }
 }
 
-/// A value that cannot be taken for another one.
-fn shown(value: &str) -> String {
+/// Quotes a value if it would otherwise be ambiguous.
+fn quote_value(value: &str) -> String {
     let plain = !value.is_empty()
         && value != "NULL"
         && value.trim() == value
@@ -312,7 +320,7 @@ fn type_name(oid: i32) -> String {
     ];
     match known.iter().find(|(known, _)| *known == oid) {
         Some((_, name)) => (*name).to_owned(),
-        // Numbered in the order in which all scripts create them.
+        // The OIDs of user-defined types depend on the order in which the scripts run.
         None if oid >= 16384 => "of a table".to_owned(),
         None => oid.to_string(),
     }

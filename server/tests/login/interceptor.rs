@@ -1,4 +1,4 @@
-//! Somebody between client and node who speaks TLS with both.
+//! A man-in-the-middle proxy that terminates TLS towards both the client and the node.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -14,16 +14,16 @@ use tokio_rustls::TlsConnector;
 
 const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
 
-/// What it does with what passes.
+/// How the proxy treats the traffic.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Trick {
-    /// Nothing.
-    Listen,
-    /// Makes the client believe that the node has no channel binding.
+pub enum Attack {
+    /// Relays it unchanged.
+    Eavesdrop,
+    /// Removes SCRAM-SHA-256-PLUS from the mechanisms that the node offers.
     HideChannelBinding,
 }
 
-/// Ends when dropped.
+/// A running proxy, which stops on drop.
 pub struct Interceptor {
     pub port: u16,
     task: JoinHandle<()>,
@@ -36,16 +36,16 @@ impl Drop for Interceptor {
 }
 
 impl Interceptor {
-    /// Passes connections on to the node at `port`, with the certificate in `folder`.
-    pub async fn start(folder: &Path, port: u16, trick: Trick) -> Interceptor {
-        let certificates = Certificates::load(folder).unwrap();
+    /// Starts relaying connections to the node at `port`, using the certificate in `certs_dir`.
+    pub async fn start(certs_dir: &Path, port: u16, attack: Attack) -> Interceptor {
+        let certificates = Certificates::load(certs_dir).unwrap();
         let mut roots = RootCertStore::empty();
-        roots.add(CertificateDer::from_pem_file(folder.join("ca.crt")).unwrap()).unwrap();
+        roots.add(CertificateDer::from_pem_file(certs_dir.join("ca.crt")).unwrap()).unwrap();
         let config = ClientConfig::builder_with_provider(provider());
         let config = config.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots);
         let connector = TlsConnector::from(Arc::new(config.with_no_client_auth()));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let listens = listener.local_addr().unwrap().port();
+        let proxy_port = listener.local_addr().unwrap().port();
         let task = tokio::spawn(async move {
             while let Ok((mut client, _)) = listener.accept().await {
                 let mut request = [0; 8];
@@ -58,8 +58,9 @@ impl Interceptor {
                 assert_eq!(node.read_u8().await.unwrap(), b'S');
                 let name = ServerName::try_from("127.0.0.1").unwrap();
                 let mut node = connector.connect(name, node).await.unwrap();
-                if trick == Trick::HideChannelBinding {
-                    // The startup message goes there, the mechanisms come back.
+                if attack == Attack::HideChannelBinding {
+                    // Forward the startup message, then replace the list of SASL mechanisms in the
+                    // response.
                     let length = client.read_u32().await.unwrap();
                     let mut startup = vec![0; length as usize - 4];
                     client.read_exact(&mut startup).await.unwrap();
@@ -69,13 +70,13 @@ impl Interceptor {
                     let mut mechanisms = vec![0; 200];
                     let count = node.read(&mut mechanisms).await.unwrap();
                     assert!(mechanisms[..count].windows(5).any(|bytes| bytes == b"-PLUS"));
-                    let fewer = b"R\0\0\0\x17\0\0\0\x0aSCRAM-SHA-256\0\0";
-                    client.write_all(fewer).await.unwrap();
+                    let without_plus = b"R\0\0\0\x17\0\0\0\x0aSCRAM-SHA-256\0\0";
+                    client.write_all(without_plus).await.unwrap();
                     client.flush().await.unwrap();
                 }
                 let _ = copy_bidirectional(&mut client, &mut node).await;
             }
         });
-        Interceptor { port: listens, task }
+        Interceptor { port: proxy_port, task }
     }
 }

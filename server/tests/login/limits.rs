@@ -9,7 +9,7 @@ use tokio::net::TcpSocket;
 use tokio_postgres::NoTls;
 
 use super::process::{Node, free_port, output_of};
-use super::{HERE, cairn, log_in};
+use super::{LOCALHOST, cairn, log_in};
 
 /// Starts a node with 256 file descriptors, which is enough for 25 sessions.
 fn start_small(store: &Path, flags: &[&str]) -> Node {
@@ -50,7 +50,7 @@ async fn idle_sockets_are_evicted_on_every_port() {
     let established = log_in(node.port, "postgres", None).await.unwrap();
     let slow = TcpSocket::new_v4().unwrap();
     slow.bind("127.0.0.2:0".parse().unwrap()).unwrap();
-    let slow = slow.connect((HERE, node.port).into()).await.unwrap();
+    let slow = slow.connect((LOCALHOST, node.port).into()).await.unwrap();
 
     let mut flood = Vec::new();
     for address in [&sql, &rpc, &http] {
@@ -59,7 +59,7 @@ async fn idle_sockets_are_evicted_on_every_port() {
 
     log_in(node.port, "postgres", None).await.unwrap();
     established.batch_execute("CREATE TABLE t (a int)").await.unwrap();
-    // The oldest socket survives because it comes from another address than the flood.
+    // The oldest socket survives because it comes from a different address than the flood.
     assert!(tokio_postgres::Config::new().user("postgres").connect_raw(slow, NoTls).await.is_ok());
     output_of(Command::new(cairn()).args(["node", "status", "--host", &rpc]));
     let (mut health, mut response) = (TcpStream::connect(&http).unwrap(), String::new());

@@ -1,4 +1,5 @@
-//! Who is let in: roles and their passwords, certificates, and what somebody in between can do.
+//! End-to-end tests of client authentication: role passwords, certificates, TLS, and resistance to
+//! a man in the middle.
 
 mod clients;
 mod interceptor;
@@ -12,20 +13,20 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use interceptor::{Interceptor, Trick};
+use interceptor::{Attack, Interceptor};
 use process::Node;
 use tokio_postgres::{Client, NoTls};
 
-/// The binary.
+/// Returns the path of the `cairn` binary.
 fn cairn() -> &'static str {
     env!("CARGO_BIN_EXE_cairn")
 }
 
-/// How a login failed: SQLSTATE and message.
-type Refusal = (String, String);
+/// The SQLSTATE and message of a failed login.
+type LoginError = (String, String);
 
-/// Logs in over a plain connection.
-async fn log_in(port: u16, user: &str, password: Option<&str>) -> Result<Client, Refusal> {
+/// Logs in over an unencrypted connection.
+async fn log_in(port: u16, user: &str, password: Option<&str>) -> Result<Client, LoginError> {
     let mut config = tokio_postgres::Config::new();
     config.host("127.0.0.1").port(port).user(user).dbname("postgres");
     if let Some(password) = password {
@@ -43,15 +44,15 @@ async fn log_in(port: u16, user: &str, password: Option<&str>) -> Result<Client,
     }
 }
 
-fn state(refused: Result<Client, Refusal>) -> String {
-    refused.map(|_| ()).expect_err("nobody should be let in").0
+fn error_state(refused: Result<Client, LoginError>) -> String {
+    refused.map(|_| ()).expect_err("login should fail").0
 }
 
 #[tokio::test]
 async fn a_role_logs_in_with_its_password() {
     let root = tempfile::tempdir().unwrap();
     let node = Node::start(root.path(), &[]);
-    // Nobody has a password yet: there is nothing to be secret about.
+    // No role has a password yet, so the error may reveal that the role does not exist.
     let (state_, message) = log_in(node.port, "nobody", None).await.map(|_| ()).unwrap_err();
     assert_eq!((&*state_, &*message), ("28000", "role \"nobody\" does not exist"));
     let admin = log_in(node.port, "postgres", None).await.unwrap();
@@ -60,47 +61,47 @@ async fn a_role_logs_in_with_its_password() {
         CREATE ROLE late LOGIN PASSWORD 'x' VALID UNTIL '2020-01-01';
         CREATE ROLE single LOGIN PASSWORD 'x' CONNECTION LIMIT 1";
     admin.batch_execute(roles).await.unwrap();
-    // The password as another keyboard writes it (RFC 4013).
+    // A different Unicode spelling of the same password under SASLprep (RFC 4013).
     let ann = log_in(node.port, "ann", Some("\u{2168}")).await.unwrap();
     let row = ann.query_one("SELECT current_user::text, session_user::text", &[]).await.unwrap();
     assert_eq!((row.get::<_, &str>(0), row.get::<_, &str>(1)), ("ann", "ann"));
     assert!(log_in(node.port, "open", None).await.is_ok());
     admin.batch_execute("REVOKE CONNECT ON DATABASE postgres FROM PUBLIC").await.unwrap();
-    assert_eq!(state(log_in(node.port, "open", None).await), "42501");
+    assert_eq!(error_state(log_in(node.port, "open", None).await), "42501");
     admin.batch_execute("GRANT CONNECT ON DATABASE postgres TO PUBLIC").await.unwrap();
 
-    // Whether the role is unknown, its password wrong or past makes no difference.
+    // An unknown role, a wrong password and an expired one are indistinguishable.
     for (user, password) in [("ann", "ix"), ("nobody", "x"), ("late", "x")] {
         let began = Instant::now();
         let refused = log_in(node.port, user, Some(password)).await.map(|_| ()).unwrap_err();
         let expected = format!("password authentication failed for user \"{user}\"");
         assert_eq!(refused, ("28P01".to_owned(), expected));
-        assert!(began.elapsed() > Duration::from_millis(450), "{user} fails at once");
+        assert!(began.elapsed() > Duration::from_millis(450), "{user} failed without a delay");
     }
-    assert_eq!(state(log_in(node.port, "idle", Some("x")).await), "28000");
+    assert_eq!(error_state(log_in(node.port, "idle", Some("x")).await), "28000");
     let _first = log_in(node.port, "single", Some("x")).await.unwrap();
-    assert_eq!(state(log_in(node.port, "single", Some("x")).await), "53300");
+    assert_eq!(error_state(log_in(node.port, "single", Some("x")).await), "53300");
 
-    // From the moment on at which it is said, and after a crash.
+    // A password change takes effect immediately and survives a crash.
     admin.batch_execute("ALTER ROLE postgres PASSWORD 'new'").await.unwrap();
-    assert_eq!(state(log_in(node.port, "postgres", None).await), "client");
+    assert_eq!(error_state(log_in(node.port, "postgres", None).await), "client");
     node.kill();
     let node = Node::start(root.path(), &[]);
-    assert_eq!(state(log_in(node.port, "postgres", Some("old")).await), "28P01");
+    assert_eq!(error_state(log_in(node.port, "postgres", Some("old")).await), "28P01");
     let admin = log_in(node.port, "postgres", Some("new")).await.unwrap();
     admin.batch_execute("DROP ROLE ann").await.unwrap();
-    assert_eq!(state(log_in(node.port, "ann", Some("\u{2168}")).await), "28P01");
+    assert_eq!(error_state(log_in(node.port, "ann", Some("\u{2168}")).await), "28P01");
     node.stop();
 }
 
-/// Certificates, and a node that has them, with the role `ann` and her password.
-struct Guarded {
+/// A node with certificates and the role `ann`, which has a password.
+struct SecureNode {
     root: tempfile::TempDir,
     node: Node,
 }
 
-impl Guarded {
-    async fn start(sql_host: &str) -> Guarded {
+impl SecureNode {
+    async fn start(sql_host: &str) -> SecureNode {
         let root = tempfile::tempdir().unwrap();
         let certs = root.path().join("certs");
         for args in [&["create-ca"][..], &["create-node", "127.0.0.1"], &["create-client", "ann"]] {
@@ -121,18 +122,19 @@ impl Guarded {
         process::output_of(Command::new("sh").args(["-c", &script]));
         let admin = log_in(node.port, "postgres", Some("admin")).await.unwrap();
         admin.batch_execute("CREATE ROLE ann LOGIN PASSWORD 'secret'; CREATE ROLE open LOGIN").await.unwrap();
-        Guarded { root, node }
+        SecureNode { root, node }
     }
 
     fn file(&self, name: &str) -> PathBuf {
         self.root.path().join("certs").join(name)
     }
 
-    /// Connects as `user` with what `how` adds; the answer to `SELECT current_user`, or why there is none.
-    fn psql(&self, host: IpAddr, port: u16, user: &str, how: &str) -> Result<String, String> {
+    /// Connects with psql as `user`, with the additional connection parameters `options`. Returns
+    /// the result of `SELECT current_user` or the error.
+    fn psql(&self, host: IpAddr, port: u16, user: &str, options: &str) -> Result<String, String> {
         let root = self.file("ca.crt");
         let target = format!(
-            "host={host} port={port} user={user} dbname=postgres sslrootcert={} {how}",
+            "host={host} port={port} user={user} dbname=postgres sslrootcert={} {options}",
             root.display()
         );
         let output = Command::new("psql")
@@ -144,104 +146,104 @@ impl Guarded {
     }
 }
 
-fn cert(folder: &Path, args: &[&str]) {
-    let output =
-        Command::new(cairn()).arg("cert").args(args).arg("--certs-dir").arg(folder).output().unwrap();
+fn cert(dir: &Path, args: &[&str]) {
+    let output = Command::new(cairn()).arg("cert").args(args).arg("--certs-dir").arg(dir).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
-const HERE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
+const LOCALHOST: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
 
-/// Full protection, without a certificate of the client's.
-const FULL: &str = "sslmode=verify-full channel_binding=require";
+/// Full verification and channel binding, without a client certificate.
+const VERIFY_FULL: &str = "sslmode=verify-full channel_binding=require";
 
 #[tokio::test]
-async fn a_certificate_speaks_for_its_role_only() {
-    let guarded = Guarded::start("127.0.0.1").await;
-    let psql = |user: &str, how: &str| guarded.psql(HERE, guarded.node.port, user, how);
-    assert_eq!(psql("ann", &format!("{FULL} password=secret")).as_deref(), Ok("ann"));
-    let older = format!("{FULL} ssl_max_protocol_version=TLSv1.2 password=secret");
+async fn client_certificate_authenticates_only_its_own_role() {
+    let secure = SecureNode::start("127.0.0.1").await;
+    let psql = |user: &str, options: &str| secure.psql(LOCALHOST, secure.node.port, user, options);
+    assert_eq!(psql("ann", &format!("{VERIFY_FULL} password=secret")).as_deref(), Ok("ann"));
+    let older = format!("{VERIFY_FULL} ssl_max_protocol_version=TLSv1.2 password=secret");
     assert_eq!(psql("ann", &older).as_deref(), Ok("ann"));
-    assert!(psql("ann", FULL).unwrap_err().contains("no password supplied"));
-    let with = |name: &str, folder: &Path| {
-        let (certificate, key) = (folder.join(format!("{name}.crt")), folder.join(format!("{name}.key")));
+    assert!(psql("ann", VERIFY_FULL).unwrap_err().contains("no password supplied"));
+    let with = |name: &str, dir: &Path| {
+        let (certificate, key) = (dir.join(format!("{name}.crt")), dir.join(format!("{name}.key")));
         format!("sslmode=verify-full sslcert={} sslkey={}", certificate.display(), key.display())
     };
-    let certs = guarded.root.path().join("certs");
+    let certs = secure.root.path().join("certs");
     assert_eq!(psql("ann", &with("client.ann", &certs)).as_deref(), Ok("ann"));
-    log_in(guarded.node.port, "postgres", Some("admin"))
+    log_in(secure.node.port, "postgres", Some("admin"))
         .await
         .unwrap()
         .batch_execute("ALTER ROLE open PASSWORD 'x'")
         .await
         .unwrap();
     assert!(psql("open", &with("client.ann", &certs)).unwrap_err().contains("no password supplied"));
-    // That of a node names no role, and that of another authority nobody.
+    // A node certificate authenticates no role, and a certificate from another authority is
+    // rejected.
     assert!(psql("node", &with("node", &certs)).unwrap_err().contains("no password supplied"));
-    let foreign = guarded.root.path().join("foreign");
+    let foreign = secure.root.path().join("foreign");
     cert(&foreign, &["create-ca"]);
     cert(&foreign, &["create-client", "ann"]);
     let refused = psql("ann", &format!("{} password=secret", with("client.ann", &foreign))).unwrap_err();
     assert!(refused.contains("SSL"), "{refused}");
-    // Nor is the node believed by who trusts another authority.
+    // A client that trusts another authority rejects the node.
     let other =
         format!("sslmode=verify-full sslrootcert={} password=secret", foreign.join("ca.crt").display());
     assert!(psql("ann", &other).unwrap_err().contains("certificate verify failed"));
-    guarded.node.stop();
+    secure.node.stop();
 }
 
 #[tokio::test]
 async fn loopback_clients_authenticate_if_the_node_has_certificates() {
-    let guarded = Guarded::start("127.0.0.1").await;
+    let secure = SecureNode::start("127.0.0.1").await;
     for mode in ["sslmode=disable", "sslmode=verify-full"] {
         let psql =
-            |user, password| guarded.psql(HERE, guarded.node.port, user, &format!("{mode} {password}"));
+            |user, password| secure.psql(LOCALHOST, secure.node.port, user, &format!("{mode} {password}"));
         assert!(psql("open", "").unwrap_err().contains("no password supplied"));
         assert!(psql("open", "password=x").unwrap_err().contains("authentication failed"));
         assert_eq!(psql("ann", "password=secret").as_deref(), Ok("ann"));
     }
-    guarded.node.stop();
+    secure.node.stop();
 }
 
-/// Certificates are replaced under a running node, which shows the new ones once it was told, and keeps what it has where they
-/// cannot be used.
+/// A running node serves replaced certificates after `pg_reload_conf()`, and keeps the current ones
+/// if the new files are invalid.
 #[tokio::test]
-async fn certificates_are_read_again() {
-    let guarded = Guarded::start("127.0.0.1").await;
-    let psql = || guarded.psql(HERE, guarded.node.port, "ann", &format!("{FULL} password=secret"));
-    let admin = log_in(guarded.node.port, "postgres", Some("admin")).await.unwrap();
+async fn certificates_are_reloaded() {
+    let secure = SecureNode::start("127.0.0.1").await;
+    let psql = || secure.psql(LOCALHOST, secure.node.port, "ann", &format!("{VERIFY_FULL} password=secret"));
+    let admin = log_in(secure.node.port, "postgres", Some("admin")).await.unwrap();
     assert_eq!(psql().as_deref(), Ok("ann"));
     for name in ["ca.crt", "ca.key", "node.crt", "node.key"] {
-        std::fs::remove_file(guarded.file(name)).unwrap();
+        std::fs::remove_file(secure.file(name)).unwrap();
     }
-    let certs = guarded.root.path().join("certs");
+    let certs = secure.root.path().join("certs");
     cert(&certs, &["create-ca"]);
     cert(&certs, &["create-node", "127.0.0.1"]);
     assert!(psql().unwrap_err().contains("certificate verify failed"));
     admin.batch_execute("SELECT pg_reload_conf()").await.unwrap();
     assert_eq!(psql().as_deref(), Ok("ann"));
-    std::fs::write(guarded.file("node.crt"), "nonsense").unwrap();
+    std::fs::write(secure.file("node.crt"), "nonsense").unwrap();
     admin.batch_execute("SELECT pg_reload_conf()").await.unwrap();
     assert_eq!(psql().as_deref(), Ok("ann"));
-    guarded.node.stop();
+    secure.node.stop();
 }
 
-/// The address at which other machines would reach this one, if there is any.
-fn outside() -> Option<IpAddr> {
+/// Returns this machine's non-loopback address, if it has one.
+fn external_address() -> Option<IpAddr> {
     let socket = UdpSocket::bind("0.0.0.0:0").ok()?;
-    // Nothing is sent.
+    // Connecting a UDP socket sends nothing.
     socket.connect("192.0.2.1:9").ok()?;
     Some(socket.local_addr().ok()?.ip()).filter(|address| !address.is_loopback() && !address.is_unspecified())
 }
 
 #[tokio::test]
-async fn from_outside_encryption_and_a_password_are_required() {
-    let Some(outside) = outside() else {
-        eprintln!("SKIPPED: this machine has no address but that of the loopback");
+async fn remote_clients_need_tls_and_a_password() {
+    let Some(outside) = external_address() else {
+        eprintln!("SKIPPED: this machine has only a loopback address");
         return;
     };
-    let guarded = Guarded::start("0.0.0.0").await;
-    let psql = |user: &str, how: &str| guarded.psql(outside, guarded.node.port, user, how);
+    let secure = SecureNode::start("0.0.0.0").await;
+    let psql = |user: &str, options: &str| secure.psql(outside, secure.node.port, user, options);
     let refused = psql("ann", "sslmode=disable password=secret").unwrap_err();
     assert!(refused.contains(&format!("a connection from {outside} must be encrypted")), "{refused}");
     let encrypted = "sslmode=verify-ca channel_binding=require";
@@ -254,33 +256,34 @@ async fn from_outside_encryption_and_a_password_are_required() {
     assert!(
         psql("postgres", &format!("{encrypted} password=x")).unwrap_err().contains("authentication failed")
     );
-    guarded.node.stop();
+    secure.node.stop();
 }
 
-/// Somebody has a certificate that the client takes for that of the node, and passes everything on.
+/// The attacker has a certificate that the client accepts as the node's, and relays all traffic.
 #[tokio::test(flavor = "multi_thread")]
-async fn nobody_can_sit_in_between() {
-    let guarded = Guarded::start("127.0.0.1").await;
-    let own = guarded.root.path().join("own");
-    std::fs::create_dir(&own).unwrap();
+async fn channel_binding_defeats_a_man_in_the_middle() {
+    let secure = SecureNode::start("127.0.0.1").await;
+    let attacker_dir = secure.root.path().join("own");
+    std::fs::create_dir(&attacker_dir).unwrap();
     for name in ["ca.crt", "ca.key"] {
-        std::fs::copy(guarded.file(name), own.join(name)).unwrap();
+        std::fs::copy(secure.file(name), attacker_dir.join(name)).unwrap();
     }
-    cert(&own, &["create-node", "127.0.0.1"]);
-    for (trick, how, expected) in [
-        (Trick::Listen, "channel_binding=prefer", "SCRAM channel binding check failed"),
-        (Trick::HideChannelBinding, "channel_binding=prefer", "SCRAM channel binding negotiation error"),
-        (Trick::HideChannelBinding, "channel_binding=require", "channel binding is required"),
-        // Who asks for it is not protected.
-        (Trick::Listen, "channel_binding=disable", ""),
+    cert(&attacker_dir, &["create-node", "127.0.0.1"]);
+    for (attack, options, expected) in [
+        (Attack::Eavesdrop, "channel_binding=prefer", "SCRAM channel binding check failed"),
+        (Attack::HideChannelBinding, "channel_binding=prefer", "SCRAM channel binding negotiation error"),
+        (Attack::HideChannelBinding, "channel_binding=require", "channel binding is required"),
+        // A client that disables channel binding is not protected.
+        (Attack::Eavesdrop, "channel_binding=disable", ""),
     ] {
-        let interceptor = Interceptor::start(&own, guarded.node.port, trick).await;
-        let how = format!("sslmode=verify-full {how} password=secret");
-        let answer = tokio::task::block_in_place(|| guarded.psql(HERE, interceptor.port, "ann", &how));
-        match answer {
+        let interceptor = Interceptor::start(&attacker_dir, secure.node.port, attack).await;
+        let options = format!("sslmode=verify-full {options} password=secret");
+        let result =
+            tokio::task::block_in_place(|| secure.psql(LOCALHOST, interceptor.port, "ann", &options));
+        match result {
             Ok(user) => assert_eq!((user.as_str(), expected), ("ann", "")),
-            Err(error) => assert!(!expected.is_empty() && error.contains(expected), "{how}: {error}"),
+            Err(error) => assert!(!expected.is_empty() && error.contains(expected), "{options}: {error}"),
         }
     }
-    guarded.node.stop();
+    secure.node.stop();
 }

@@ -1,12 +1,12 @@
-//! A whole node as clients see it: tokio-postgres, psql, pgbench and sysbench against
+//! End-to-end tests of a single node, running tokio-postgres, psql, pgbench and sysbench against
 //! the real binary.
 
 mod function_sweep;
 mod fuzz_targets;
-mod giants;
 mod limits;
 mod process;
 mod recursion;
+mod size_limits;
 mod user_types;
 
 use std::process::Command;
@@ -19,7 +19,7 @@ use tokio_postgres::error::ErrorPosition;
 use tokio_postgres::types::Type;
 use tokio_postgres::{Client, NoTls};
 
-/// The binary.
+/// Returns the path of the `cairn` binary.
 fn cairn() -> &'static str {
     env!("CARGO_BIN_EXE_cairn")
 }
@@ -40,7 +40,7 @@ async fn tokio_postgres_prepares_fetches_and_pipelines() {
     client.batch_execute("CREATE TABLE t (a int PRIMARY KEY, b text)").await.unwrap();
     let insert = client.prepare("INSERT INTO t VALUES ($1, $2)").await.unwrap();
     assert_eq!(insert.params(), [Type::INT4, Type::TEXT]);
-    // Pipelined: all are sent before the first answer is awaited.
+    // Pipeline the inserts: send all of them before awaiting the first response.
     let words: Vec<String> = (0..100).map(|i| format!("wörd {i}")).collect();
     let keys: Vec<i32> = (0..100).collect();
     let parameters: Vec<[&(dyn tokio_postgres::types::ToSql + Sync); 2]> =
@@ -70,7 +70,7 @@ async fn tokio_postgres_prepares_fetches_and_pipelines() {
 }
 
 #[tokio::test]
-async fn execute_in_the_extended_protocol_is_described_and_fetched_in_pieces() {
+async fn sql_execute_can_be_described_and_fetched_in_batches() {
     let root = tempfile::tempdir().unwrap();
     let node = Node::start(root.path(), &[]);
     let mut client = connect(&node).await;
@@ -97,10 +97,10 @@ async fn execute_in_the_extended_protocol_is_described_and_fetched_in_pieces() {
     node.stop();
 }
 
-/// Statements of a pipeline are one transaction, which commits at Sync. A conflict found there, or
-/// at any statement before, is not the client's affair while it has seen no answer.
+/// The statements of a pipeline form one transaction, which commits at Sync. The server retries it
+/// after any conflict, as long as the client has received no response.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn conflicts_of_small_transactions_stay_in_the_server() {
+async fn conflicts_in_short_transactions_are_retried_by_the_server() {
     const CLIENTS: usize = 8;
     const ROUNDS: i64 = 60;
     let root = tempfile::tempdir().unwrap();
@@ -119,7 +119,7 @@ async fn conflicts_of_small_transactions_stay_in_the_server() {
             let (client, connection) = tokio_postgres::connect(&config, NoTls).await.unwrap();
             tokio::spawn(connection);
             let add = client.prepare("UPDATE t SET v = v + 1 WHERE a = $1 RETURNING v").await.unwrap();
-            // It reads what others change and writes what they read.
+            // This statement reads what other clients write, and writes what they read.
             let sum =
                 client.prepare("UPDATE t SET w = (SELECT sum(v)::int8 FROM t) WHERE a = $1").await.unwrap();
             let log = client.prepare("INSERT INTO log SELECT $1, $2, sum(v)::int8 FROM t").await.unwrap();
@@ -139,7 +139,8 @@ async fn conflicts_of_small_transactions_stay_in_the_server() {
     let logged = client.query_one("SELECT count(*) FROM log", &[]).await.unwrap();
     assert_eq!(logged.get::<_, i64>(0), CLIENTS as i64 * ROUNDS);
 
-    // Several statements before one Sync: all of them run again, and each has its own answer.
+    // With several statements before one Sync, all are retried, and each still gets its own
+    // response.
     let script = root.path().join("pipeline.sql");
     let lines = [
         "\\set a random(1, 4)",
@@ -181,7 +182,7 @@ async fn conflicts_of_small_transactions_stay_in_the_server() {
 }
 
 #[tokio::test]
-async fn errors_have_state_position_and_names() {
+async fn errors_have_sqlstate_position_and_object_names() {
     let root = tempfile::tempdir().unwrap();
     let node = Node::start(root.path(), &[]);
     let client = connect(&node).await;
@@ -197,13 +198,13 @@ async fn errors_have_state_position_and_names() {
     let error = error.as_db_error().unwrap();
     assert_eq!(error.code().code(), "23505");
     assert_eq!((error.table(), error.constraint()), (Some("t"), Some("t_pkey")));
-    // The session goes on.
+    // The session is still usable.
     client.batch_execute("SELECT 1").await.unwrap();
     node.stop();
 }
 
 #[tokio::test]
-async fn copy_goes_in_and_out() {
+async fn copy_from_and_to_round_trip() {
     let root = tempfile::tempdir().unwrap();
     let node = Node::start(root.path(), &[]);
     let client = connect(&node).await;
@@ -217,7 +218,7 @@ async fn copy_goes_in_and_out() {
     let stream = client.copy_out("COPY t TO STDOUT").await.unwrap();
     let text: Vec<Bytes> = stream.try_collect().await.unwrap();
     assert_eq!(text.concat().iter().filter(|&&byte| byte == b'\n').count(), 20_000);
-    // Abandoned: nothing of it stays.
+    // An abandoned COPY inserts nothing.
     client.batch_execute("TRUNCATE t").await.unwrap();
     {
         let sink = client.copy_in::<_, Bytes>("COPY t FROM STDIN").await.unwrap();
@@ -272,7 +273,8 @@ async fn every_write_keeps_the_rows_of_a_table_without_primary_key() {
         client.batch_execute(statement).await.unwrap();
         let row = client.query_one("SELECT count(*) FROM t", &[]).await.unwrap();
         assert_eq!(row.get::<_, i64>(0), rows, "{statement}");
-        // By the index, where there is one by now, and past it: the sum cannot be looked up.
+        // Compare a lookup through the index, once it exists, with a scan. `a + 0` cannot use the
+        // index.
         let both = "SELECT (SELECT count(*) FROM t WHERE a = 2) = (SELECT count(*) FROM t WHERE a + 0 = 2)";
         assert!(client.query_one(both, &[]).await.unwrap().get::<_, bool>(0), "{statement}");
     }
@@ -290,10 +292,10 @@ async fn every_write_keeps_the_rows_of_a_table_without_primary_key() {
     node.stop();
 }
 
-/// The collector of dropped indexes runs while an index is built that stands on its list: what comes
-/// to be in use must stay.
+/// An index is on the garbage list while it is being built. The collector of dropped indexes must
+/// not remove it when it runs during or after the build.
 #[tokio::test]
-async fn an_index_built_beside_the_removal_of_another_stays() {
+async fn garbage_collection_spares_an_index_being_built() {
     let root = tempfile::tempdir().unwrap();
     let node = Node::start(root.path(), &["--history-retention", "0s"]);
     let client = connect(&node).await;
@@ -306,7 +308,7 @@ async fn an_index_built_beside_the_removal_of_another_stays() {
         .await
         .unwrap();
     client.batch_execute("DROP TABLE dropped").await.unwrap();
-    // VACUUM sends the collector, again and again while the index is built and once behind it.
+    // VACUUM triggers the collector, repeatedly during the build and once after it.
     let other = connect(&node).await;
     let vacuum = async {
         loop {
@@ -333,11 +335,15 @@ async fn a_lock_wait_is_canceled_and_times_out() {
     holder.batch_execute("BEGIN; UPDATE t SET b = 2 WHERE a = 1").await.unwrap();
     let token = waiter.cancel_token();
     let cancel = async {
-        // A request that comes before the statement is forgotten.
-        let (looking, waits) = (connect(&node).await, "SELECT count(*) FROM pg_locks WHERE NOT granted");
-        let begun = Instant::now();
-        while looking.query_one(waits, &[]).await.unwrap().get::<_, i64>(0) == 0 {
-            assert!(begun.elapsed() < Duration::from_secs(20), "nobody waits");
+        // A cancel request that arrives before the statement is ignored, so wait for the lock wait
+        // first.
+        let (observer, waits) = (connect(&node).await, "SELECT count(*) FROM pg_locks WHERE NOT granted");
+        let started_at = Instant::now();
+        while observer.query_one(waits, &[]).await.unwrap().get::<_, i64>(0) == 0 {
+            assert!(
+                started_at.elapsed() < Duration::from_secs(20),
+                "the statement never waited for the lock"
+            );
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         token.cancel_query(NoTls).await.unwrap();
@@ -360,7 +366,7 @@ async fn a_lock_wait_is_canceled_and_times_out() {
 }
 
 #[tokio::test]
-async fn a_timeout_holds_for_the_rest_of_the_query_string_that_sets_it() {
+async fn timeout_applies_to_the_rest_of_the_query_string_that_sets_it() {
     let root = tempfile::tempdir().unwrap();
     let node = Node::start(root.path(), &[]);
     let (holder, waiter) = (connect(&node).await, connect(&node).await);
@@ -388,14 +394,14 @@ async fn a_copy_times_out_as_one_statement() {
     client.batch_execute("SET statement_timeout = 300").await.unwrap();
     let sink = client.copy_in::<_, Bytes>("COPY t FROM STDIN").await.unwrap();
     pin_mut!(sink);
-    // No single message takes long; those behind the timeout may find the sink closed.
+    // No single message takes long. Those sent after the timeout may find the sink closed.
     for _ in 0..25 {
         let _ = sink.send(Bytes::from_static(b"1\n")).await;
         let _ = sink.flush().await;
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     let error = sink.finish().await.unwrap_err();
-    let error = error.as_db_error().expect("an answer of the server");
+    let error = error.as_db_error().expect("an error from the server");
     assert_eq!(
         (error.code().code(), error.message()),
         ("57014", "canceling statement due to statement timeout")
@@ -422,23 +428,23 @@ async fn acknowledged_rows_survive_kill_9() {
             client.execute("INSERT INTO t VALUES ($1)", &[&(acknowledged as i32)]).await.unwrap();
             acknowledged += 1;
         }
-        // An open transaction leaves nothing.
+        // An uncommitted transaction must leave no rows.
         client.batch_execute("BEGIN; INSERT INTO t VALUES (-1)").await.unwrap();
         node.kill();
     }
 }
 
 #[test]
-fn a_node_shows_how_many_connections_it_takes() {
+fn show_max_connections_reflects_the_flag() {
     let root = tempfile::tempdir().unwrap();
     let node = Node::start(root.path(), &["--max-connections", "37"]);
-    let shown = psql(&node, &["RESET ALL", "SHOW max_connections"]);
-    assert!(shown.contains(" 37\n"), "{shown}");
+    let output = psql(&node, &["RESET ALL", "SHOW max_connections"]);
+    assert!(output.contains(" 37\n"), "{output}");
     node.stop();
 }
 
 #[test]
-fn psql_describes() {
+fn psql_describe_commands_work() {
     let root = tempfile::tempdir().unwrap();
     let node = Node::start(root.path(), &[]);
     psql(
@@ -459,10 +465,10 @@ fn psql_describes() {
     assert!(psql(&node, &["\\dt"]).contains("| t "));
     assert!(psql(&node, &["\\l"]).contains("postgres"));
     assert!(psql(&node, &["\\dn"]).contains("public"));
-    // Whatever it asks the catalog for is answered.
-    let about = "d d+ da dA db dC dconfig dD ddp dE des det dew df dg di di+ dl dm dn dn+ do dp dP dRp dRs ds dt+ dT dT+ \
+    // The catalog queries of all these psql commands must succeed.
+    let commands = "d d+ da dA db dC dconfig dD ddp dE des det dew df dg di di+ dl dm dn dn+ do dp dP dRp dRs ds dt+ dT dT+ \
                  du dv dx dy l l+ z";
-    for command in about.split_whitespace() {
+    for command in commands.split_whitespace() {
         psql(&node, &[&format!("\\{command}")]);
         psql(&node, &[&format!("\\{command} t")]);
     }
@@ -480,14 +486,15 @@ fn pgbench_runs_unmodified() {
         output_of(&mut command)
     };
     pgbench(&["-i", "-q"]);
-    // Without -n each run would truncate the history, which the sums are compared with.
+    // Without `-n`, each run would truncate `pgbench_history`, which the sums are compared with.
     for protocol in ["simple", "extended", "prepared"] {
         for script in ["tpcb-like", "simple-update", "select-only"] {
             let report = pgbench(&["-n", "-M", protocol, "-b", script, "-c", "2", "-t", "20"]);
             assert!(report.contains("number of transactions actually processed: 40/40"), "{report}");
         }
     }
-    // simple-update leaves branches and tellers alone, so each pair is compared on its own.
+    // `simple-update` does not touch branches and tellers, so each pair of tables is compared
+    // separately.
     for invariant in [
         "SELECT (SELECT sum(abalance) FROM pgbench_accounts) = (SELECT sum(delta) FROM pgbench_history)",
         "SELECT (SELECT sum(bbalance) FROM pgbench_branches) = (SELECT sum(tbalance) FROM pgbench_tellers)",
@@ -496,7 +503,7 @@ fn pgbench_runs_unmodified() {
     ] {
         assert!(psql(&node, &[invariant]).contains(" t\n"), "{invariant}");
     }
-    // With its VACUUM and TRUNCATE.
+    // Without `-n`, pgbench also runs VACUUM and TRUNCATE.
     pgbench(&["-t", "5"]);
     assert!(psql(&node, &["SELECT count(*) = 5 FROM pgbench_history"]).contains(" t\n"));
     node.stop();
@@ -558,7 +565,7 @@ fn health_and_metrics_are_served() {
 }
 
 #[test]
-fn a_truncated_table_is_readable_in_the_past_and_a_dropped_one_leaves_the_disk() {
+fn truncated_table_keeps_history_and_dropped_table_is_removed() {
     let root = tempfile::tempdir().unwrap();
     let node = Node::start(root.path(), &[]);
     let before = psql(
@@ -574,8 +581,8 @@ fn a_truncated_table_is_readable_in_the_past_and_a_dropped_one_leaves_the_disk()
     );
     let now = before.lines().find(|line| line.starts_with(" 20")).unwrap().trim().to_owned();
     psql(&node, &["DROP TABLE gone", "TRUNCATE kept", "INSERT INTO kept VALUES (2, 'kept')"]);
-    let past = psql(&node, &[&format!("SELECT * FROM kept AS OF SYSTEM TIME '{now}'")]);
-    assert!(past.contains("1 | kept"), "{past}");
+    let historical = psql(&node, &[&format!("SELECT * FROM kept AS OF SYSTEM TIME '{now}'")]);
+    assert!(historical.contains("1 | kept"), "{historical}");
     node.stop();
     let node = Node::start(root.path(), &["--history-retention", "0s"]);
     assert!(psql(&node, &["SHOW cairn.history_retention"]).contains(" 0s\n"));
@@ -588,9 +595,9 @@ fn a_truncated_table_is_readable_in_the_past_and_a_dropped_one_leaves_the_disk()
     assert!(!keys.contains("dropped-"), "the dropped table's rows are still in the store");
 }
 
-/// Names mean in the past what they meant then.
+/// A historical read resolves names in the catalog as of its timestamp.
 #[tokio::test]
-async fn the_past_has_its_own_catalog() {
+async fn historical_reads_use_the_historical_catalog() {
     let root = tempfile::tempdir().unwrap();
     let node = Node::start(root.path(), &[]);
     let client = connect(&node).await;
@@ -613,7 +620,7 @@ async fn the_past_has_its_own_catalog() {
     client.batch_execute("CREATE TABLE t (x text); INSERT INTO t VALUES ('new')").await.unwrap();
     let last = now().await;
 
-    // What a simple query and a prepared statement see: columns and rows.
+    // Formats the column names and values of a simple query's result.
     let simple = async |sql: &str| -> Result<String, tokio_postgres::Error> {
         let mut text = String::new();
         for message in client.simple_query(sql).await? {
@@ -631,7 +638,8 @@ async fn the_past_has_its_own_catalog() {
     for (time, expected) in seen {
         let query = format!("SELECT * FROM t AS OF SYSTEM TIME '{time}'");
         assert_eq!(simple(&query).await.unwrap(), expected);
-        // One transaction after another, and one that stays.
+        // Run a historical transaction in one query string, then one that stays open across
+        // queries.
         let begin = format!("BEGIN AS OF SYSTEM TIME '{time}'; SELECT * FROM t; COMMIT");
         assert_eq!(simple(&begin).await.unwrap(), expected);
         client.batch_execute(&format!("BEGIN; SET TRANSACTION AS OF SYSTEM TIME '{time}'")).await.unwrap();
@@ -643,7 +651,7 @@ async fn the_past_has_its_own_catalog() {
         let described = first_row.split(' ').map(|c| format!("attname={}; ", c.split('=').next().unwrap()));
         assert_eq!(names, described.collect::<String>());
         client.batch_execute("COMMIT").await.unwrap();
-        // Described, with the types of then.
+        // A prepared statement is described with the historical columns.
         let statement = client.prepare(&query).await.unwrap();
         let names: Vec<&str> = statement.columns().iter().map(|c| c.name()).collect();
         let rows = client.query(&statement, &[]).await.unwrap();
@@ -656,7 +664,7 @@ async fn the_past_has_its_own_catalog() {
     let explained = simple(&format!("EXPLAIN SELECT * FROM t AS OF SYSTEM TIME '{first}' WHERE b = 'two'"))
         .await
         .unwrap();
-    assert!(explained.contains("t_b"), "an index of then: {explained}");
+    assert!(explained.contains("t_b"), "plan should use the historical index: {explained}");
     for time in [&before, &dropped] {
         let query = format!("SELECT * FROM t AS OF SYSTEM TIME '{time}'");
         assert_eq!(state(simple(&query).await.unwrap_err()), "42P01");
@@ -665,14 +673,15 @@ async fn the_past_has_its_own_catalog() {
         assert_eq!(state(simple("SELECT * FROM t").await.unwrap_err()), "42P01");
         client.batch_execute("ROLLBACK").await.unwrap();
     }
-    // A time that comes with the parameters: described as of now, and run if that is what it returns.
+    // If the timestamp is a parameter, the statement is described with the current catalog, and
+    // runs only if the historical result type is the same.
     let timed = client.prepare("SELECT * FROM t AS OF SYSTEM TIME $1").await.unwrap();
     assert_eq!(client.query_one(&timed, &[&last]).await.unwrap().get::<_, &str>(0), "new");
     assert_eq!(state(client.query(&timed, &[&first]).await.unwrap_err()), "0A000");
     assert_eq!(state(client.query(&timed, &[&dropped]).await.unwrap_err()), "42P01");
     assert_eq!(simple("SELECT * FROM t").await.unwrap(), "x=new; ");
-    let made = format!("CREATE TABLE u AS SELECT * FROM t AS OF SYSTEM TIME '{first}'");
-    assert_eq!(state(simple(&made).await.unwrap_err()), "0A000");
+    let create_as = format!("CREATE TABLE u AS SELECT * FROM t AS OF SYSTEM TIME '{first}'");
+    assert_eq!(state(simple(&create_as).await.unwrap_err()), "0A000");
     // VACUUM removes only the history that is older than the retention period.
     client.batch_execute("VACUUM").await.unwrap();
     assert_eq!(simple(&format!("SELECT a FROM t AS OF SYSTEM TIME '{first}'")).await.unwrap(), "a=1; a=2; ");
@@ -688,9 +697,10 @@ async fn the_past_has_its_own_catalog() {
     node.stop();
 }
 
-/// COPY of many rows goes another way than that of a few: duplicates of every origin are noticed.
+/// A large COPY takes a different code path from a small one. It must detect duplicates within a
+/// batch, across batches and against committed rows.
 #[tokio::test]
-async fn copy_in_bulk_checks_every_key() {
+async fn bulk_copy_checks_every_key() {
     let root = tempfile::tempdir().unwrap();
     let node = Node::start(root.path(), &[]);
     let client = connect(&node).await;
@@ -707,8 +717,9 @@ async fn copy_in_bulk_checks_every_key() {
     };
     const ROWS: i32 = 30_000;
     let rows = || (1..=ROWS).map(row).collect::<Vec<_>>();
-    // (where a wrong line stands, the line, what is said of it)
-    let wrong = [
+    // Each case has the position of a duplicate line, the line, the violated constraint and the
+    // error detail.
+    let duplicates = [
         (1_500, row(1_501 - 3), "t_pkey", "Key (a)=(1498) already exists."),
         (25_000, row(24_998), "t_pkey", "Key (a)=(24998) already exists."),
         (25_000, row(2_000), "t_pkey", "Key (a)=(2000) already exists."),
@@ -717,22 +728,22 @@ async fn copy_in_bulk_checks_every_key() {
         (20_000, "-2\tcommitted\t1\n".to_owned(), "t_b_key", "Key (b)=(committed) already exists."),
         (20_000, "-2\tb7\t1\n".to_owned(), "t_b_key", "Key (b)=(b7) already exists."),
     ];
-    for (at, line, constraint, detail) in wrong {
+    for (position, line, constraint, detail) in duplicates {
         let mut lines = rows();
-        lines.insert(at, line);
+        lines.insert(position, line);
         let error = copy(lines).await.unwrap_err();
         let error = error.as_db_error().unwrap();
         assert_eq!((error.code().code(), error.constraint()), ("23505", Some(constraint)));
         assert_eq!(error.detail(), Some(detail));
-        assert_eq!(error.where_(), Some(&*format!("COPY t, line {}", at + 1)));
+        assert_eq!(error.where_(), Some(&*format!("COPY t, line {}", position + 1)));
         let count: i64 = client.query_one("SELECT count(*) FROM t", &[]).await.unwrap().get(0);
-        assert_eq!(count, 1, "nothing of it is left");
+        assert_eq!(count, 1, "the failed COPY inserted nothing");
     }
     let mut lines = rows();
     lines.insert(20_000, "-3\tx\t\\N\n".to_owned());
     assert_eq!(copy(lines).await.unwrap_err().code().unwrap().code(), "23502");
 
-    // Keys that the transaction itself deleted are free, and free again behind a savepoint.
+    // Keys that the transaction deleted can be inserted, and again after a rollback to a savepoint.
     client.batch_execute("BEGIN; DELETE FROM t; SAVEPOINT s").await.unwrap();
     let mut lines = rows();
     lines.push("-1\tcommitted\t1\n".to_owned());

@@ -1,17 +1,20 @@
-//! Ports for processes that are still to be started.
+//! Allocates TCP ports for processes that have not started yet.
 
 use std::net::{TcpListener, UdpSocket};
 
-/// Below those that the system hands out, to who connects or asks for any.
+/// Start of the port range. It lies below the ephemeral ports that the system assigns to outgoing
+/// connections and to port 0.
 const FIRST: u32 = 10_000;
 const COUNT: u32 = 6_000;
 
-/// A port that no other test gets while this process lives, nor this one again: also while its node is down.
+/// Returns a port that is reserved for as long as this process lives, even while its node is down.
+/// Neither another test nor a later call gets the same port.
 pub fn free_port() -> u16 {
     let start = std::process::id() % COUNT * 16;
     for step in 0..COUNT {
         let port = (FIRST + (start + step) % COUNT) as u16;
-        // Who has the number for UDP has it for TCP.
+        // By convention among the tests, binding the UDP port reserves the TCP port with the same
+        // number.
         if let Ok(claim) = UdpSocket::bind(("127.0.0.1", port))
             && TcpListener::bind(("127.0.0.1", port)).is_ok()
         {

@@ -1,4 +1,5 @@
-//! A node in a child process. The test that uses this has the path of the binary: `cairn()`.
+//! Runs a node in a child process. The including test crate must define `cairn()`, which returns
+//! the path of the binary.
 
 #[path = "port.rs"]
 mod port;
@@ -12,21 +13,22 @@ use std::time::{Duration, Instant};
 
 pub use self::port::free_port;
 
-/// A node in a child process; killed when dropped.
+/// A node in a child process, which is killed on drop.
 pub struct Node {
     child: Child,
     pub port: u16,
-    /// What it printed when it began to serve.
+    /// The output that the node printed at startup.
     pub announcement: String,
 }
 
 impl Node {
-    /// Starts a node on `store` with further flags.
+    /// Starts a node on `store` with additional flags, and waits until it serves.
     pub fn start(store: &Path, flags: &[&str]) -> Node {
         Node::start_with(Command::new(super::cairn()), store, flags)
     }
 
-    /// Starts a node through `command`, which must execute the binary with the arguments added here.
+    /// Starts a node through `command`, which must execute the binary with the arguments added
+    /// here.
     pub fn start_with(mut command: Command, store: &Path, flags: &[&str]) -> Node {
         let own_address = format!("127.0.0.1:{}", free_port());
         let given = flags.iter().position(|flag| *flag == "--sql-addr").map(|at| flags[at + 1]);
@@ -63,14 +65,14 @@ impl Node {
         }
     }
 
-    /// The most memory it has had at a time, KiB.
+    /// Returns the peak resident memory of the process in KiB.
     pub fn memory_peak_kb(&self) -> u64 {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.child.id())).unwrap();
         let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("a Linux process");
         peak.trim().trim_end_matches(" kB").parse().unwrap()
     }
 
-    /// SIGTERM; the exit must be a clean one.
+    /// Sends SIGTERM and checks that the node exits cleanly.
     pub fn stop(mut self) {
         let id = self.child.id().to_string();
         assert!(Command::new("kill").args(["-TERM", &id]).status().unwrap().success());
@@ -78,7 +80,7 @@ impl Node {
         let status = loop {
             match self.child.try_wait().unwrap() {
                 Some(status) => break status,
-                None if start.elapsed() > Duration::from_secs(20) => panic!("did not end"),
+                None if start.elapsed() > Duration::from_secs(20) => panic!("node did not exit"),
                 None => std::thread::sleep(Duration::from_millis(5)),
             }
         };
@@ -87,7 +89,7 @@ impl Node {
         assert!(status.success(), "{log}");
     }
 
-    /// kill -9.
+    /// Kills the node with SIGKILL.
     pub fn kill(mut self) {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
@@ -109,7 +111,7 @@ pub fn output_of(command: &mut Command) -> String {
     stdout.into_owned()
 }
 
-/// Has psql run commands that must succeed; returns what it prints.
+/// Runs commands with psql and returns the output. Panics if one fails.
 pub fn psql(node: &Node, commands: &[&str]) -> String {
     let mut psql = Command::new("psql");
     psql.args([

@@ -1,4 +1,5 @@
-//! Types that users make, as a driver finds and sends them in binary, and after a restart.
+//! Tests that a driver can look up user-defined types and exchange their values in binary format,
+//! before and after a restart.
 
 use std::error::Error;
 
@@ -75,7 +76,7 @@ impl FromSql<'_> for Pair {
 }
 
 #[tokio::test]
-async fn a_driver_sends_users_types_in_binary_before_and_after_a_restart() {
+async fn user_defined_types_work_in_binary_format_across_a_restart() {
     let root = tempfile::tempdir().unwrap();
     let node = Node::start(root.path(), &[]);
     let client = connect(&node).await;

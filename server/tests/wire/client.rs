@@ -1,4 +1,4 @@
-//! A client that sends bytes and shows what comes back.
+//! A raw wire-protocol client that sends arbitrary bytes and renders the responses as text.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -13,7 +13,7 @@ pub struct Client {
     pub key: Vec<u8>,
 }
 
-/// A message with its type byte and length.
+/// Encodes a message with its type byte and length.
 pub fn message(kind: char, body: &[u8]) -> Vec<u8> {
     let mut bytes = vec![kind as u8];
     bytes.extend((body.len() as u32 + 4).to_be_bytes());
@@ -21,7 +21,7 @@ pub fn message(kind: char, body: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// A startup packet.
+/// Encodes a startup packet.
 pub fn startup(version: u32, parameters: &[(&str, &str)]) -> Vec<u8> {
     let mut body = version.to_be_bytes().to_vec();
     for (name, value) in parameters {
@@ -31,7 +31,7 @@ pub fn startup(version: u32, parameters: &[(&str, &str)]) -> Vec<u8> {
     packet(&body)
 }
 
-/// A packet without type byte.
+/// Encodes a length-prefixed packet without a type byte.
 pub fn packet(body: &[u8]) -> Vec<u8> {
     let mut bytes = (body.len() as u32 + 4).to_be_bytes().to_vec();
     bytes.extend(body);
@@ -51,7 +51,7 @@ impl Client {
     pub fn connect(address: SocketAddr) -> Client {
         let mut client = Client::dial(address);
         client.send(&startup(196_608, &[("user", "postgres")]));
-        let greeting = client.until_ready();
+        let greeting = client.read_until_ready();
         assert!(greeting.ends_with("ReadyForQuery I\n"), "{greeting}");
         client
     }
@@ -62,10 +62,10 @@ impl Client {
 
     pub fn query(&mut self, sql: &str) -> String {
         self.send(&message('Q', format!("{sql}\0").as_bytes()));
-        self.until_ready()
+        self.read_until_ready()
     }
 
-    /// The next message, or `None` at the end of the stream.
+    /// Reads the next message. Returns `None` at the end of the stream.
     pub fn read(&mut self) -> Option<(u8, Vec<u8>)> {
         let mut header = [0; 5];
         match self.stream.read_exact(&mut header) {
@@ -75,7 +75,7 @@ impl Client {
             {
                 return None;
             }
-            Err(error) => panic!("no answer: {error}"),
+            Err(error) => panic!("no response: {error}"),
         }
         let length = u32::from_be_bytes(header[1..].try_into().unwrap()) as usize;
         let mut body = vec![0; length - 4];
@@ -86,20 +86,21 @@ impl Client {
         Some((header[0], body))
     }
 
-    /// Shows messages up to ReadyForQuery, the start of COPY FROM STDIN, or the end.
-    pub fn until_ready(&mut self) -> String {
-        self.until(|kind| matches!(kind, b'Z' | b'G'))
+    /// Reads and renders messages up to ReadyForQuery, CopyInResponse or the end of the stream.
+    pub fn read_until_ready(&mut self) -> String {
+        self.read_until(|kind| matches!(kind, b'Z' | b'G'))
     }
 
-    /// Shows messages up to the first of which `last` is true, or the end.
-    pub fn until(&mut self, last: impl Fn(u8) -> bool) -> String {
+    /// Reads and renders messages up to the first whose type satisfies `last`, or the end of the
+    /// stream.
+    pub fn read_until(&mut self, last: impl Fn(u8) -> bool) -> String {
         let mut text = String::new();
         loop {
             let Some((kind, body)) = self.read() else {
                 text.push_str("(closed)\n");
                 return text;
             };
-            text.push_str(&show(kind, &body));
+            text.push_str(&render_message(kind, &body));
             text.push('\n');
             if last(kind) {
                 return text;
@@ -108,8 +109,8 @@ impl Client {
     }
 }
 
-/// A message in words.
-pub fn show(kind: u8, body: &[u8]) -> String {
+/// Renders a backend message as text.
+pub fn render_message(kind: u8, body: &[u8]) -> String {
     let mut fields = Fields(body);
     match kind {
         b'R' => format!("Authentication {}", fields.i32()),

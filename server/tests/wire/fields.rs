@@ -1,6 +1,6 @@
-//! The fields of the protocol's messages.
+//! Decodes the fields of wire-protocol messages.
 
-/// The rest of a message's body, read from the front.
+/// A cursor over the unread part of a message body.
 pub struct Fields<'a>(pub &'a [u8]);
 
 impl<'a> Fields<'a> {

@@ -55,9 +55,9 @@ fn errors_and_notices_do_not_wait_for_sync() {
     with_locked_row(|client, _| {
         for (sql, kind) in [("SELECT 1 / 0", b'E'), ("SELEC", b'E'), ("DROP TABLE IF EXISTS absent", b'N')] {
             execute(client, sql);
-            assert_eq!(texts(&client.until(|found| found == kind)).len(), 1, "{sql}");
+            assert_eq!(texts(&client.read_until(|found| found == kind)).len(), 1, "{sql}");
             client.send(&message('S', b""));
-            let rest = client.until_ready();
+            let rest = client.read_until_ready();
             assert!(texts(&rest).is_empty() && rest.ends_with("ReadyForQuery I\n"), "{rest}");
         }
     });
@@ -68,7 +68,8 @@ fn early_notices_allow_retries_and_are_not_repeated() {
     for (begin, sql) in [
         ("BEGIN ISOLATION LEVEL READ COMMITTED", "SELECT bump()"),
         ("BEGIN ISOLATION LEVEL SERIALIZABLE", "DO $$ BEGIN PERFORM bump(); END $$"),
-        // The whole transaction is replayed, including a notice that the client already has.
+        // The whole transaction is retried, including a notice that the client has already
+        // received.
         (
             "BEGIN ISOLATION LEVEL SERIALIZABLE; DO $$ BEGIN RAISE NOTICE 'old'; END $$",
             "SELECT sum(v) FROM t; SELECT bump()",
@@ -77,9 +78,9 @@ fn early_notices_allow_retries_and_are_not_repeated() {
         with_locked_row(|client, blocker| {
             client.query(begin);
             client.send(&message('Q', format!("{sql}\0").as_bytes()));
-            let mut transcript = client.until(|kind| kind == b'N');
+            let mut transcript = client.read_until(|kind| kind == b'N');
             blocker.query("COMMIT");
-            transcript += &client.until_ready();
+            transcript += &client.read_until_ready();
             assert_eq!(texts(&transcript), ["before", "before", "after 11"], "{sql}");
             assert_eq!(texts(&client.query("SELECT bump(); COMMIT")), ["before", "before", "after 12"]);
         });

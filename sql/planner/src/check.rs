@@ -1,8 +1,10 @@
-//! Tables of a stopped store held against their indexes, for `cairn debug check`.
+//! Offline consistency check of tables against their indexes, for `cairn debug check`.
 //!
-//! A flush covers all families at one point of the log, so the newest committed versions agree
-//! with one another in whatever was flushed. Keys with an intent are left out: their transaction
-//! may have been resolved on one side only. So are keys of two ranges of which one may lag: their logs are in no order to one another.
+//! A flush covers all column families at the same log position, so the latest committed versions in
+//! a stopped store are consistent with each other. Two cases are skipped. A key with an intent may
+//! belong to a transaction that has been resolved for only one of the row and its entry. And if the
+//! two keys are in different ranges, one range may lag, because their logs are not ordered relative
+//! to each other.
 
 use std::cell::OnceCell;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -18,26 +20,25 @@ use crate::bind::Binder;
 use crate::catalog::cache::CatalogView;
 use crate::catalog::{Catalog, TableDesc, codec};
 use crate::plan::PlanSettings;
-use crate::storage::entry::TableLayout;
+use crate::storage::layout::TableLayout;
 use crate::storage::{ids, key};
-use crate::types::{Domain, Field, Labels, ObjectNames, TextContext, TypeKind};
+use crate::types::{Domain, EnumLabels, Field, ObjectNames, TextContext, TypeKind};
 
-/// What was found of a table.
+/// The counts from checking one table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TableCheck {
-    /// Its name.
     pub name: String,
-    /// Rows.
     pub rows: u64,
-    /// Entries of its secondary indexes.
+    /// Number of secondary index entries.
     pub entries: u64,
 }
 
-/// Tells of two keys that disagree whether that may be because the store has a commit's write of one, and not yet of the other.
+/// Given two inconsistent keys, returns true if the store may have applied a commit's write to one
+/// of them but not yet to the other.
 pub type MayLag<'a> = dyn Fn([&[u8]; 2]) -> Result<bool> + 'a;
 
-/// Checks all tables: each row decodes and has its entry in each index, each entry its row. What
-/// is wrong goes to `problem`, with family and key.
+/// Checks all tables: every row must decode and have its entries in every index, and every entry
+/// must have its row. Each inconsistency is reported to `problem`, with the column family and key.
 pub fn check_tables(
     engine: &dyn Engine,
     may_lag: &MayLag<'_>,
@@ -46,14 +47,14 @@ pub fn check_tables(
     let mut tables = Vec::new();
     let (start, end) = (key::index_prefix(ids::DESCRIPTORS), key::index_end(ids::DESCRIPTORS));
     let mut catalog = Catalog::default();
-    for_each_version(engine, &start, &end, &mut |key, value| {
+    for_each_latest(engine, &start, &end, &mut |key, value| {
         match codec::decode(value) {
             Ok(table) => {
                 let table = Arc::new(table);
                 catalog.put(table.clone());
                 tables.extend(Some(table).filter(|table| table.has_rows()));
             }
-            Err(error) => problem(at(key, error.message())),
+            Err(error) => problem(format_problem(key, error.message())),
         }
         Ok(())
     })?;
@@ -68,7 +69,7 @@ pub fn check_tables(
     Ok(checked)
 }
 
-/// Names of types, for expressions that are stored: these call users' types by their OIDs.
+/// Resolves user-defined types for stored expressions, which refer to them by OID.
 struct StoredNames(Arc<Catalog>);
 
 impl ObjectNames for StoredNames {
@@ -104,7 +105,7 @@ impl ObjectNames for StoredNames {
         self.0.user_type(oid)?.domain()
     }
 
-    fn labels(&self, oid: u32) -> Option<&Labels> {
+    fn labels(&self, oid: u32) -> Option<&EnumLabels> {
         self.0.user_type(oid)?.labels()
     }
 
@@ -113,13 +114,13 @@ impl ObjectNames for StoredNames {
     }
 }
 
-/// Binds what a table's entries are computed by.
+/// Binds the expressions from which a table's index entries are computed.
 pub fn bind_expressions(table: &TableDesc, catalog: &Arc<Catalog>) -> crate::Result<()> {
     let names: Arc<dyn ObjectNames> = Arc::new(StoredNames(catalog.clone()));
     let text = TextContext { names: Some(names), ..TextContext::default() };
     let settings = PlanSettings { text: Arc::new(text), ..PlanSettings::default() };
     let view = CatalogView { catalog: catalog.clone(), search_path: Arc::new([]) };
-    Binder::new(&view, &settings, &[]).bind_expressions(table)
+    Binder::new(&view, &settings, &[]).bind_table_expressions(table)
 }
 
 /// Checks one table.
@@ -130,16 +131,16 @@ pub fn check_table(
     problem: &mut dyn FnMut(String),
 ) -> Result<TableCheck> {
     let layout = TableLayout::new(table);
-    let locked = Locked { engine, layout: &layout, hashes: OnceCell::new() };
+    let locked = LockedKeys { engine, layout: &layout, hashes: OnceCell::new() };
     let mut found = TableCheck { name: table.name.clone(), rows: 0, entries: 0 };
     let name = |position: usize| format!("index {} of table {}", table.indexes[position].name, table.name);
     let mut row = Vec::new();
     let primary = layout.primary();
-    for_each_version(engine, &primary.prefix, &key::index_end(primary.id), &mut |row_key, value| {
+    for_each_latest(engine, &primary.prefix, &key::index_end(primary.id), &mut |row_key, value| {
         found.rows += 1;
         let primary_key = &row_key[key::PREFIX_LEN..];
         if let Err(error) = layout.row.decode(primary_key, value, &mut row) {
-            problem(at(row_key, &format!("row of table {}: {}", table.name, error.message())));
+            problem(format_problem(row_key, &format!("row of table {}: {}", table.name, error.message())));
             return Ok(());
         }
         for (position, index) in layout.indexes.iter().enumerate().skip(1) {
@@ -147,27 +148,30 @@ pub fn check_table(
                 continue;
             }
             for (entry, value) in index.entries(&row, primary_key).map_err(corruption)? {
-                let there = newest(engine, &entry)?;
-                if there.as_deref() == Some(&value[..])
-                    || locked.has(&[row_key, &entry])?
+                let stored = latest_value(engine, &entry)?;
+                if stored.as_deref() == Some(&value[..])
+                    || locked.contains_any(&[row_key, &entry])?
                     || may_lag([row_key, &entry])?
                 {
                     continue;
                 }
-                let what = match there {
+                let description = match stored {
                     None => "is missing".to_owned(),
                     Some(other) => format!("leads to another row, {}", version::escape(&other)),
                 };
                 let row = version::escape(row_key);
-                problem(at(&entry, &format!("{} {what}: the entry of row {row}", name(position))));
+                problem(format_problem(
+                    &entry,
+                    &format!("{} {description}: the entry of row {row}", name(position)),
+                ));
             }
         }
         Ok(())
     })?;
     for (position, index) in layout.indexes.iter().enumerate().skip(1) {
-        for_each_version(engine, &index.prefix, &key::index_end(index.id), &mut |entry_key, value| {
+        for_each_latest(engine, &index.prefix, &key::index_end(index.id), &mut |entry_key, value| {
             found.entries += 1;
-            let orphan = |why: &str| at(entry_key, &format!("{}: {why}", name(position)));
+            let orphan = |reason: &str| format_problem(entry_key, &format!("{}: {reason}", name(position)));
             let primary_key = match index.primary_key(&entry_key[key::PREFIX_LEN..], value) {
                 Ok(primary_key) => primary_key,
                 Err(error) => {
@@ -176,22 +180,22 @@ pub fn check_table(
                 }
             };
             let row_key = [&primary.prefix[..], primary_key].concat();
-            let why = match newest(engine, &row_key)? {
+            let reason = match latest_value(engine, &row_key)? {
                 None => "an entry without its row",
                 Some(value) => {
-                    // Said already, above.
+                    // The scan of the rows has already reported this.
                     if layout.row.decode(primary_key, &value, &mut row).is_err() {
                         return Ok(());
                     }
-                    let own = index.entries(&row, primary_key).map_err(corruption)?;
-                    if own.iter().any(|(key, _)| key == entry_key) {
+                    let expected_entries = index.entries(&row, primary_key).map_err(corruption)?;
+                    if expected_entries.iter().any(|(key, _)| key == entry_key) {
                         return Ok(());
                     }
                     "an entry that its row does not have"
                 }
             };
-            if !locked.has(&[&row_key, entry_key])? && !may_lag([&row_key, entry_key])? {
-                problem(orphan(&format!("{why}, {}", version::escape(&row_key))));
+            if !locked.contains_any(&[&row_key, entry_key])? && !may_lag([&row_key, entry_key])? {
+                problem(orphan(&format!("{reason}, {}", version::escape(&row_key))));
             }
             Ok(())
         })?;
@@ -199,16 +203,16 @@ pub fn check_table(
     Ok(found)
 }
 
-fn at(key: &[u8], what: &str) -> String {
-    format!("family data, key {} ({}): {what}", version::escape(key), key::describe_key(key))
+fn format_problem(key: &[u8], description: &str) -> String {
+    format!("family data, key {} ({}): {description}", version::escape(key), key::describe_key(key))
 }
 
 fn corruption(error: SqlError) -> Error {
     Error::Corruption(error.message().to_string())
 }
 
-/// The newest committed value of a key.
-fn newest(engine: &dyn Engine, key: &[u8]) -> Result<Option<Vec<u8>>> {
+/// Returns the latest committed value of a key.
+fn latest_value(engine: &dyn Engine, key: &[u8]) -> Result<Option<Vec<u8>>> {
     let mut stored = Vec::new();
     if !engine.get(Cf::Data, key, &mut stored)? || version::header(key, &stored)?.tombstone {
         return Ok(None);
@@ -216,17 +220,18 @@ fn newest(engine: &dyn Engine, key: &[u8]) -> Result<Option<Vec<u8>>> {
     Ok(Some(stored.split_off(HEADER_LEN)))
 }
 
-/// The keys of a table and its indexes that are locked, looked for once the first one is asked for.
-struct Locked<'a> {
+/// The keys of a table and its indexes that have intents. Loaded on first use.
+struct LockedKeys<'a> {
     engine: &'a dyn Engine,
     layout: &'a TableLayout,
-    /// Their hashes: a store may have been stopped while millions of rows were being resolved.
+    /// Only hashes are kept, because a store may have stopped while millions of intents were being
+    /// resolved.
     hashes: OnceCell<HashSet<u64>>,
 }
 
-impl Locked<'_> {
-    /// Whether a transaction has an intent on one of the keys.
-    fn has(&self, keys: &[&[u8]]) -> Result<bool> {
+impl LockedKeys<'_> {
+    /// Returns true if any of the keys has an intent.
+    fn contains_any(&self, keys: &[&[u8]]) -> Result<bool> {
         let hash = |key: &[u8]| BuildHasherDefault::<DefaultHasher>::default().hash_one(key);
         if self.hashes.get().is_none() {
             let mut found = HashSet::new();
@@ -243,11 +248,11 @@ impl Locked<'_> {
     }
 }
 
-/// Called with key and value.
+/// A callback that receives a key and a value.
 type Visitor<'a> = dyn FnMut(&[u8], &[u8]) -> Result<()> + 'a;
 
-/// Visits the newest committed values of a span.
-fn for_each_version(engine: &dyn Engine, start: &[u8], end: &[u8], visit: &mut Visitor<'_>) -> Result<()> {
+/// Visits the latest committed value of every key in a span.
+fn for_each_latest(engine: &dyn Engine, start: &[u8], end: &[u8], visit: &mut Visitor<'_>) -> Result<()> {
     let mut iter = engine.iter(Cf::Data, start, end)?;
     iter.seek_to_first();
     while iter.valid() {

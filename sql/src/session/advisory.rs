@@ -1,12 +1,15 @@
-//! Advisory locks: what applications lock by numbers of their own.
+//! Advisory locks: locks on application-defined integer keys.
 //!
-//! They are in the leaseholder's lock table, so that the sessions of all nodes exclude each other there and deadlocks
-//! are found. A transaction of its own, which outlives those of the session, holds them all; whoever looks for a deadlock
-//! takes it for one with them. When the session ends, or its node dies, so does that transaction, and the locks go.
+//! They live in the leaseholder's lock table, so they exclude sessions on all nodes and take part
+//! in deadlock detection. A dedicated transaction holds all advisory locks of a session and
+//! outlives the session's SQL transactions. The deadlock detector treats it and those transactions
+//! as one owner. When the session ends or its node dies, the dedicated transaction ends and the
+//! locks are released.
 //!
-//! PostgreSQL counts how often a session takes a lock, and has locks that end with the transaction. What is counted is
-//! kept apart from what is held: a statement that runs again after a conflict begins with the counts that it found, while the
-//! locks stay, and those that are not needed go when it has run.
+//! As in PostgreSQL, session-level locks are counted, and transaction-level locks end with the
+//! transaction. The counts are tracked separately from the locks actually held. A statement that is
+//! retried after a conflict restarts from the counts it began with, but keeps the locks. Locks that
+//! are no longer needed are released when the statement finishes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,36 +17,38 @@ use std::time::Duration;
 use cairn_txn::{LockStrength, Txn};
 
 use super::Session;
-use crate::func::Wait;
+use crate::func::AsyncOp;
 use crate::storage::ADVISORY_LOCK;
 use crate::types::Datum;
 use crate::{Result, SqlError, SqlState};
 
-/// Numbers as a key of the lock table: one int8, or two int4, which are locks of their own.
-type Key = [u8; 10];
+/// Lock table key of an advisory lock. One `int8` and two `int4` arguments form separate key
+/// spaces.
+type AdvisoryKey = [u8; 10];
 
 /// The advisory locks of a session.
 #[derive(Default)]
-pub struct Advisory {
-    /// Holds them.
-    keeper: Option<Txn>,
-    held: BTreeMap<Key, LockStrength>,
-    wanted: Wanted,
-    /// What was wanted before the running statement.
-    before: Wanted,
+pub struct AdvisoryLocks {
+    /// The dedicated transaction that holds the locks.
+    lock_txn: Option<Txn>,
+    held: BTreeMap<AdvisoryKey, LockStrength>,
+    counts: AdvisoryCounts,
+    /// `counts` as of the start of the running statement.
+    counts_at_start: AdvisoryCounts,
 }
 
+/// The locks that the session has requested and not yet unlocked.
 #[derive(Clone, Default, PartialEq)]
-struct Wanted {
-    /// How often the session has taken each, shared and exclusively.
-    by_session: BTreeMap<Key, [u32; 2]>,
-    /// Those that end with the transaction, in the order in which they were taken.
-    by_transaction: Vec<(Key, LockStrength)>,
+struct AdvisoryCounts {
+    /// Session-level locks: the number of shared and exclusive acquisitions of each key.
+    by_session: BTreeMap<AdvisoryKey, [u32; 2]>,
+    /// Transaction-level locks, in acquisition order.
+    by_transaction: Vec<(AdvisoryKey, LockStrength)>,
 }
 
-impl Wanted {
-    /// How strongly a lock is needed.
-    fn strength(&self, key: &Key) -> Option<LockStrength> {
+impl AdvisoryCounts {
+    /// Returns the strength at which `key` must be held, or `None` if it can be released.
+    fn strength(&self, key: &AdvisoryKey) -> Option<LockStrength> {
         let [shared, exclusive] = self.by_session.get(key).copied().unwrap_or_default();
         let of_transaction = |strength| self.by_transaction.contains(&(*key, strength));
         if exclusive > 0 || of_transaction(LockStrength::Exclusive) {
@@ -53,8 +58,8 @@ impl Wanted {
     }
 }
 
-/// The key for a function's arguments.
-fn key_of(args: &[Datum]) -> Key {
+/// Builds the lock key from the arguments of an advisory lock function.
+fn encode_key(args: &[Datum]) -> AdvisoryKey {
     let mut key = [0; 10];
     key[0] = ADVISORY_LOCK;
     key[1] = args.len() as u8;
@@ -69,9 +74,9 @@ fn key_of(args: &[Datum]) -> Key {
     key
 }
 
-/// The arguments that a key was made of, in words.
-pub(super) fn numbers_of(key: &[u8]) -> Option<String> {
-    let [_, count, number @ ..] = Key::try_from(key).ok()?;
+/// Formats a lock key as the function arguments it was built from.
+pub(super) fn format_advisory_key(key: &[u8]) -> Option<String> {
+    let [_, count, number @ ..] = AdvisoryKey::try_from(key).ok()?;
     let number = i64::from_be_bytes(number);
     Some(if count == 1 { number.to_string() } else { format!("({}, {})", number >> 32, number as i32) })
 }
@@ -80,56 +85,59 @@ fn strength(shared: bool) -> LockStrength {
     if shared { LockStrength::Share } else { LockStrength::Exclusive }
 }
 
-impl Advisory {
-    /// Does what a function asks for; false: the lock could not be had, or was not held.
-    pub async fn serve(
+impl AdvisoryLocks {
+    /// Executes an advisory lock function. Returns false if a try-lock failed, or if the lock to
+    /// unlock was not held.
+    pub async fn execute(
         &mut self,
-        wait: Wait,
+        wait: AsyncOp,
         args: &[Datum],
         timeout: Option<Duration>,
         begin: impl FnOnce() -> Txn,
     ) -> Result<bool> {
-        self.check()?;
+        self.check_not_lost()?;
         match wait {
-            Wait::Lock { shared, of_transaction, tries } => {
-                let (key, strength) = (key_of(args), strength(shared));
-                if !self.hold(key, strength, tries, timeout, begin).await? {
+            AsyncOp::Lock { shared, transaction_level, nowait } => {
+                let (key, strength) = (encode_key(args), strength(shared));
+                if !self.acquire(key, strength, nowait, timeout, begin).await? {
                     return Ok(false);
                 }
-                if of_transaction {
-                    self.wanted.by_transaction.push((key, strength));
+                if transaction_level {
+                    self.counts.by_transaction.push((key, strength));
                 } else {
-                    self.wanted.by_session.entry(key).or_default()[usize::from(!shared)] += 1;
+                    self.counts.by_session.entry(key).or_default()[usize::from(!shared)] += 1;
                 }
                 Ok(true)
             }
-            Wait::Unlock { shared } => {
+            AsyncOp::Unlock { shared } => {
                 // The result tells the client that it held the lock up to now.
-                self.confirm().await?;
-                let Some(counts) = self.wanted.by_session.get_mut(&key_of(args)) else { return Ok(false) };
+                self.verify().await?;
+                let Some(counts) = self.counts.by_session.get_mut(&encode_key(args)) else {
+                    return Ok(false);
+                };
                 let count = &mut counts[usize::from(!shared)];
                 let was_held = *count > 0;
                 *count = count.saturating_sub(1);
                 Ok(was_held)
             }
-            Wait::UnlockAll => {
+            AsyncOp::UnlockAll => {
                 self.unlock_all();
                 Ok(true)
             }
-            Wait::Sleep
-            | Wait::Snapshot
-            | Wait::Blockers
-            | Wait::IsBlocked
-            | Wait::Signal { .. }
-            | Wait::Object(_) => {
-                unreachable!("that is not for advisory locks")
+            AsyncOp::Sleep
+            | AsyncOp::ExportSnapshot
+            | AsyncOp::BlockingPids
+            | AsyncOp::IsBlocked
+            | AsyncOp::Signal { .. }
+            | AsyncOp::LargeObject(_) => {
+                unreachable!("not an advisory lock request")
             }
         }
     }
 
-    async fn hold(
+    async fn acquire(
         &mut self,
-        key: Key,
+        key: AdvisoryKey,
         strength: LockStrength,
         tries: bool,
         timeout: Option<Duration>,
@@ -137,28 +145,29 @@ impl Advisory {
     ) -> Result<bool> {
         let held = self.held.get(&key).copied();
         if held == Some(LockStrength::Exclusive) || held == Some(strength) {
-            self.confirm().await?;
+            self.verify().await?;
             return Ok(true);
         }
-        let keeper = self.keeper.get_or_insert_with(begin);
-        keeper.set_lock_timeout(timeout);
+        let lock_txn = self.lock_txn.get_or_insert_with(begin);
+        lock_txn.set_lock_timeout(timeout);
         if tries {
-            if !keeper.try_lock(&key, strength).await? {
+            if !lock_txn.try_lock(&key, strength).await? {
                 return Ok(false);
             }
         } else {
-            keeper.lock(&key, strength).await?;
+            lock_txn.lock(&key, strength).await?;
         }
         self.held.insert(key, strength);
-        // A leaseholder that is cut off grants what the next one may have given to others.
-        self.confirm().await?;
+        // A partitioned leaseholder can grant a lock that its successor has already granted to
+        // another session.
+        self.verify().await?;
         Ok(true)
     }
 
-    /// Fails where the locks are gone though nobody has let go of them: the leaseholder that had them is. Another session
-    /// may have them now, so that this one must not go on.
-    pub fn check(&self) -> Result<()> {
-        if self.held.is_empty() || !self.keeper.as_ref().is_some_and(Txn::has_lost_locks) {
+    /// Fails if the locks were lost together with their leaseholder. Another session may hold them
+    /// now, so this one must terminate.
+    pub fn check_not_lost(&self) -> Result<()> {
+        if self.held.is_empty() || !self.lock_txn.as_ref().is_some_and(Txn::has_lost_locks) {
             return Ok(());
         }
         Err(SqlError::new(
@@ -167,110 +176,114 @@ impl Advisory {
         ))
     }
 
-    /// The same, where the keeper may not have heard of it: it takes no step while the locks are only held.
-    async fn confirm(&mut self) -> Result<()> {
-        let kept = match &mut self.keeper {
-            Some(keeper) if !self.held.is_empty() => keeper.verify_locks().await,
+    /// Like [`AdvisoryLocks::check_not_lost`], but asks the leaseholder first. The lock transaction
+    /// sends no requests while it only holds locks, so it may not know of the loss.
+    async fn verify(&mut self) -> Result<()> {
+        let keep = match &mut self.lock_txn {
+            Some(lock_txn) if !self.held.is_empty() => lock_txn.verify_locks().await,
             _ => Ok(()),
         };
-        self.check()?;
-        kept.map_err(SqlError::from)
+        self.check_not_lost()?;
+        keep.map_err(SqlError::from)
     }
 
-    /// [`Txn::make_lasting`], for locks of which the first was one of a transaction.
-    pub async fn make_lasting(&mut self) -> bool {
-        let Some(keeper) = &mut self.keeper else { return true };
-        keeper.make_lasting().await
+    /// Makes the lock transaction resumable (see [`Txn::make_resumable`]). Needed if its first lock
+    /// was a transaction-level lock.
+    pub async fn make_resumable(&mut self) -> bool {
+        let Some(lock_txn) = &mut self.lock_txn else { return true };
+        lock_txn.make_resumable().await
     }
 
-    /// All that the session holds itself goes with the running statement.
+    /// Clears all session-level counts. The locks are released when the running statement finishes.
     pub fn unlock_all(&mut self) {
-        self.wanted.by_session.clear();
+        self.counts.by_session.clear();
     }
 
-    /// Whether there are any.
-    pub fn is_held(&self) -> bool {
+    /// Returns whether any lock is held.
+    pub fn holds_any(&self) -> bool {
         !self.held.is_empty()
     }
 
-    /// How many locks end with the transaction.
-    pub fn of_transaction(&self) -> usize {
-        self.wanted.by_transaction.len()
+    /// Returns the number of transaction-level locks.
+    pub fn xact_lock_count(&self) -> usize {
+        self.counts.by_transaction.len()
     }
 
-    /// Locks that end with the transaction go, save the first `kept`.
-    pub fn end(&mut self, kept: usize) {
-        self.wanted.by_transaction.truncate(kept);
+    /// Marks all but the first `keep` transaction-level locks for release.
+    pub fn truncate_xact_locks(&mut self, keep: usize) {
+        self.counts.by_transaction.truncate(keep);
     }
 
-    /// The running statement begins anew.
+    /// Restores the counts before the running statement is retried.
     pub fn restart(&mut self) {
-        self.wanted = self.before.clone();
+        self.counts = self.counts_at_start.clone();
     }
 
-    /// A statement has run: lets go of what is not wanted any more.
-    pub async fn settle(&mut self) {
-        self.wanted.by_session.retain(|_, counts| *counts != [0, 0]);
-        if self.wanted != self.before {
-            self.before = self.wanted.clone();
+    /// Releases or downgrades the locks that are no longer needed. Called after a statement.
+    pub async fn release_unneeded(&mut self) {
+        self.counts.by_session.retain(|_, counts| *counts != [0, 0]);
+        if self.counts != self.counts_at_start {
+            self.counts_at_start = self.counts.clone();
         }
-        let Some(keeper) = &mut self.keeper else { return };
+        let Some(lock_txn) = &mut self.lock_txn else { return };
         for (key, held) in std::mem::take(&mut self.held) {
-            let wanted = self.wanted.strength(&key);
-            // One that could not be let go of is tried again behind the next statement.
-            let is_done = wanted == Some(held) || keeper.unlock(&key, wanted).await.is_ok();
-            if let Some(strength) = if is_done { wanted } else { Some(held) } {
+            let needed = self.counts.strength(&key);
+            // If the unlock fails, it is attempted again after the next statement.
+            let is_done = needed == Some(held) || lock_txn.unlock(&key, needed).await.is_ok();
+            if let Some(strength) = if is_done { needed } else { Some(held) } {
                 self.held.insert(key, strength);
             }
         }
         if self.held.is_empty()
-            && let Some(mut keeper) = self.keeper.take()
+            && let Some(mut lock_txn) = self.lock_txn.take()
         {
-            // The next one begins where the leaseholder is then.
-            keeper.rollback().await;
+            // The next lock transaction starts at whichever node holds the lease then.
+            lock_txn.rollback().await;
         }
     }
 }
 
 impl Session {
-    /// See [`Advisory::check`].
+    /// Fails if the session has lost its advisory locks. See [`AdvisoryLocks::check_not_lost`].
     pub(super) async fn check_advisory(&mut self) -> Result<()> {
         if !self.has_advisory {
             return Ok(());
         }
         let mut advisory = Box::pin(self.advisory.lock()).await;
-        Box::pin(advisory.confirm()).await
+        Box::pin(advisory.verify()).await
     }
 
-    /// A statement has run, or has failed for good. PostgreSQL keeps what a failed one has locked for the session.
-    pub(super) async fn settle_advisory(&mut self) {
+    /// Makes the statement's advisory lock changes final, after it succeeded or failed with no
+    /// retry left. As in PostgreSQL, session-level locks taken by a failed statement stay held.
+    pub(super) async fn finish_advisory(&mut self) {
         if !self.effects.lock().uses_advisory {
             return;
         }
         self.has_advisory = true;
-        if self.routines.is_inside() {
-            // The statement around may begin anew, with the counts that it found.
+        if self.routines.is_nested() {
+            // The enclosing statement may still be retried from its initial counts.
             return;
         }
         self.effects.lock().uses_advisory = false;
-        // What has been done must not be done once more.
-        self.journal.give_up();
-        Box::pin(self.advisory.lock().await.settle()).await;
+        // A transaction retry would apply these lock changes twice.
+        self.journal.disable();
+        Box::pin(self.advisory.lock().await.release_unneeded()).await;
     }
 
-    /// The transaction has ended, or goes back to where it had `kept` locks of its own: the others go.
-    pub(super) async fn end_advisory(&mut self, kept: usize) {
+    /// Releases all but the first `keep` transaction-level locks, at transaction end or on rollback
+    /// to a savepoint.
+    pub(super) async fn release_xact_advisory(&mut self, keep: usize) {
         if !self.has_advisory && !self.effects.lock().uses_advisory {
             return;
         }
         let mut advisory = self.advisory.lock().await;
-        advisory.end(kept);
-        if self.txn.is_some() && self.routines.is_inside() {
-            // As above: they go when the statement around has run.
+        advisory.truncate_xact_locks(keep);
+        if self.txn.is_some() && self.routines.is_nested() {
+            // The enclosing statement may still be retried, so release the locks when it finishes.
             self.effects.lock().uses_advisory = true;
             return;
         }
-        Box::pin(advisory.settle()).await;
-        self.has_advisory = advisory.is_held();
+        Box::pin(advisory.release_unneeded()).await;
+        self.has_advisory = advisory.holds_any();
     }
 }

@@ -1,4 +1,5 @@
-//! ANALYZE: statistics of a table, from a sample of its rows.
+//! ANALYZE: computes a table's statistics from a sample of its rows and stores them in its
+//! descriptor. Also reports row changes to the table activity counters. See [`crate::statistics`].
 
 use std::sync::Arc;
 
@@ -17,7 +18,8 @@ use crate::types::Oid;
 use crate::{Result, SqlError, SqlState};
 
 impl Session {
-    /// Statistics of one table, or of some columns of it.
+    /// Analyzes one table. If `only` is not empty, only the statistics of those columns are
+    /// replaced.
     pub(super) async fn analyze_table(&mut self, table: &Arc<TableDesc>, only: &[Ident]) -> Result<()> {
         let mut chosen = Vec::with_capacity(only.len());
         for column in only {
@@ -32,18 +34,21 @@ impl Session {
             chosen.push(position);
         }
         self.ensure_transaction();
-        let sample = self.sample(table).await?;
+        let sample = self.sample_table(table).await?;
         let (now, key) = (self.node.db().store().env().clock.wall_micros(), TableKey::of(table));
         // The transaction's own changes are added when it commits.
         let own = Activity::of_transaction(&self.txn.as_deref().expect("just opened").txn, now);
         let own: i64 = own.filter(|(changed, _)| *changed == key).map(|(_, delta)| delta.live).sum();
         let live = if table.is_partitioned() { 0 } else { sample.rows_seen() as i64 - own };
         let mut stats = sample.into_stats(table, now);
-        let known = self.node.statistics.newest(table);
+        let cached = self.node.statistics.newest(table);
         for (position, column) in stats.columns.iter_mut().enumerate() {
             if !chosen.is_empty() && !chosen.contains(&position) && !table.columns[position].hidden {
-                *column =
-                    known.as_ref().and_then(|known| known.columns.get(position)).cloned().unwrap_or_default();
+                *column = cached
+                    .as_ref()
+                    .and_then(|cached| cached.columns.get(position))
+                    .cloned()
+                    .unwrap_or_default();
             }
         }
         self.store_stats(table, stats).await?;
@@ -67,7 +72,7 @@ impl Session {
             return;
         }
         let now = self.node.db().store().env().clock.wall_micros();
-        let temporary = &self.resting.temporary.relations;
+        let temporary = &self.session_changes.temporary.relations;
         if !temporary.is_empty() {
             let own = &mut self.effects.lock().temporary_activity;
             Activity::of_transaction(txn, now).for_each(|(key, delta)| own.add(key, &delta));
@@ -81,47 +86,52 @@ impl Session {
         }
     }
 
-    /// Brings the number of rows up to date in the statistics of a table, if it has some and nobody has to be waited for.
-    pub(super) async fn count_anew(&mut self, table: Oid) -> Result<()> {
-        let table = self.present().get(table).filter(|table| !table.is_partitioned()).cloned();
+    /// Refreshes the row count in a table's statistics. Does nothing if the table has no statistics
+    /// or its lock is not immediately available.
+    pub(super) async fn refresh_row_count(&mut self, table: Oid) -> Result<()> {
+        let table = self.current_catalog().get(table).filter(|table| !table.is_partitioned()).cloned();
         let Some(table) = table else { return Ok(()) };
-        let Some(known) = self.node.statistics.newest(&table) else { return Ok(()) };
+        let Some(cached) = self.node.statistics.newest(&table) else { return Ok(()) };
         let options = TxnOptions { isolation: Isolation::ReadCommitted, ..self.derived().view.beside() };
         let mut counting = self.node.db().begin(options);
         let rows = count_rows(&mut counting, &table).await;
         counting.rollback().await;
         let rows = rows? as f64;
-        if rows == known.rows {
+        if rows == cached.rows {
             return Ok(());
         }
         self.ensure_transaction();
         let txn = self.txn.as_deref_mut().expect("just opened");
         let key = object_lock(table.id);
         if !txn.options.read_only && txn.txn.try_lock(&key, LockStrength::ShareUpdateExclusive).await? {
-            self.node.catch_up_with(&txn.txn).await?;
-            if self.present().get(table.id).is_some_and(|now| now.version == table.version) {
-                self.store_stats(&table, TableStats { rows, ..(*known).clone() }).await?;
+            self.node.refresh_catalog_for(&txn.txn).await?;
+            if self.current_catalog().get(table.id).is_some_and(|now| now.version == table.version) {
+                self.store_stats(&table, TableStats { rows, ..(*cached).clone() }).await?;
             }
         }
         self.commit().await
     }
 
-    /// Gives a table statistics; it is locked by the open transaction.
+    /// Stores statistics in the descriptor of a table, which the open transaction has locked.
     async fn store_stats(&mut self, table: &Arc<TableDesc>, stats: TableStats) -> Result<()> {
         let txn = self.txn.as_deref_mut().expect("just opened");
         txn.txn.begin_statement().await?;
         let mut newest = if table.is_temporary() {
-            // Nobody else changes it.
+            // No other session can change a temporary table.
             (**table).clone()
         } else {
-            // The newest descriptor, under its key's lock: another change of it is not lost.
+            // Read the latest descriptor under its key lock, so that a concurrent change is not
+            // lost.
             let key = store::system_key(crate::storage::ids::DESCRIPTORS, table.id as u64);
             let Some(stored) = txn.txn.get_for_update(&key).await? else { return Ok(()) };
             crate::catalog::codec::decode(&stored)?
         };
-        // Stores of earlier versions have other texts in them, which were brought up to date when they were read.
-        if let Some(known) = self.present().get(table.id).filter(|known| known.version == newest.version) {
-            newest = (**known).clone();
+        // Descriptors written by older versions contain texts in an older form. The cached copy was
+        // upgraded when it was loaded, so prefer it.
+        if let Some(cached) =
+            self.current_catalog().get(table.id).filter(|cached| cached.version == newest.version)
+        {
+            newest = (**cached).clone();
         }
         let txn = self.txn.as_deref_mut().expect("just opened");
         if newest.columns.len() == table.columns.len() {
@@ -130,7 +140,7 @@ impl Session {
             if !newest.is_temporary() {
                 store::write(&mut txn.txn, &newest).await?;
             }
-            txn.changes.touched.insert(newest.id, Some(Arc::new(newest)));
+            txn.changes.descriptors.insert(newest.id, Some(Arc::new(newest)));
             txn.changes.count += 1;
         }
         txn.statements += 1;
@@ -140,8 +150,9 @@ impl Session {
         Ok(())
     }
 
-    /// Reads a table once, or all partitions, and keeps some of the rows, which alone are decoded.
-    async fn sample(&mut self, table: &Arc<TableDesc>) -> Result<Sample> {
+    /// Scans a table, or all its partitions, once and samples the rows. Only sampled rows are
+    /// decoded.
+    async fn sample_table(&mut self, table: &Arc<TableDesc>) -> Result<Sample> {
         let catalog = self.derived().view.catalog.clone();
         let parts = match table.is_partitioned() {
             true => {
@@ -151,13 +162,15 @@ impl Session {
         };
         let rng = self.node.db().store().env().rng.clone();
         let options = TxnOptions { isolation: Isolation::ReadCommitted, ..self.derived().view.beside() };
-        let mut beside = self.node.db().begin(options);
+        let mut side_txn = self.node.db().begin(options);
         let txn = self.txn.as_deref_mut().expect("the caller opened one");
         for part in &parts {
             txn.lock_relation(part.id, LockStrength::AccessShare).await?;
         }
-        // A sample need not be true at the commit, which would fail for any row that is changed. But no other transaction sees own writes.
-        let reader = if txn.txn.has_writes() { &mut txn.txn } else { &mut beside };
+        // Scan in a separate transaction if possible. The sample need not be valid at commit, and
+        // validating it would fail if any row changed. A transaction that has written must do the
+        // scan itself, because no other transaction sees its writes.
+        let reader = if txn.txn.has_writes() { &mut txn.txn } else { &mut side_txn };
         reader.begin_statement().await?;
         let mut sample = Sample::new(self.settings.number("default_statistics_target") as usize);
         for part in parts.iter().filter(|part| !part.is_partitioned()) {

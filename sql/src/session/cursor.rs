@@ -1,26 +1,29 @@
-//! Cursors of SQL: DECLARE, FETCH, MOVE, CLOSE.
+//! SQL cursors: DECLARE, FETCH, MOVE and CLOSE.
 //!
-//! Rows are numbered from one. A cursor has a position, which is a row's number, zero before the first one, or one more
-//! than there are behind the last. What is read going forward is not kept, save the last batch. Who goes back further
-//! has the plan run once more from its beginning, where it reads what it read before, and has the rows kept from then on;
-//! with SCROLL they are kept from the beginning. WITH HOLD keeps all when the transaction commits.
+//! Rows are numbered from 1. A cursor's position is a row number, 0 before the first row, or the
+//! row count plus 1 after the last.
+//!
+//! By default a cursor keeps only the last batch that it read. Moving back beyond that batch runs
+//! the plan again from the start, with the same read view, and keeps all rows from then on. A
+//! SCROLL cursor keeps all rows from the start. A WITH HOLD cursor is materialized when its
+//! transaction commits.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::current_row::Standing;
-use super::portal::{PortalState, Prepared, Running};
-use super::run::Fetch;
-use super::{ResultSink, Session, Work};
-use crate::ast::{self, Movement, Statement};
+use super::current_of::CursorRow;
+use super::portal::{PortalState, Prepared, RunningQuery};
+use super::run::FetchOptions;
+use super::{ResultSink, Session, StatementToRun};
+use crate::ast::{self, CursorDirection, Statement};
 use crate::batch::Batch;
 use crate::catalog::system::CursorEntry;
 use crate::copy::Format;
-use crate::exec::Meters;
-use crate::exec::spill::Buffer;
-use crate::plan::{OutputColumn, Planned, QueryPlan};
+use crate::exec::ExecState;
+use crate::exec::spill::RowBuffer;
+use crate::plan::{OutputColumn, PlannedStatement, QueryPlan};
 use crate::session::plan_cache::Compiled;
 use crate::types::{Datum, TypeKind};
 use crate::{Result, SqlError, SqlState};
@@ -29,133 +32,136 @@ use crate::{Result, SqlError, SqlState};
 #[derive(Default)]
 pub struct Cursors {
     open: BTreeMap<String, Box<Cursor>>,
-    /// The same for `pg_cursors`.
-    shown: Arc<Mutex<Vec<CursorEntry>>>,
-    /// Where loops over cursors stand, by the cursors' names.
-    loops: BTreeMap<String, Standing>,
+    /// The entries of `open`, shared with `pg_cursors`.
+    entries: Arc<Mutex<Vec<CursorEntry>>>,
+    /// The current row of each cursor FOR loop, by cursor name.
+    loops: BTreeMap<String, CursorRow>,
 }
 
 struct Cursor {
     entry: CursorEntry,
-    /// Tells it from other cursors and portals of the session.
+    /// Sequence number, unique among the session's cursors and portals.
     number: u64,
     plan: Arc<QueryPlan>,
-    /// Its execution; absent once the transaction that declared it commits.
-    running: Option<Box<Running>>,
-    /// That commit has succeeded.
+    /// The running query. `None` once the cursor is materialized for the commit of its transaction.
+    running: Option<Box<RunningQuery>>,
+    /// Whether that commit succeeded, so that the cursor outlives the transaction.
     is_held: bool,
-    /// It may go back.
-    scrolls: bool,
-    rows: Rows,
+    /// Whether backward movement is allowed.
+    is_scrollable: bool,
+    rows: CursorRows,
     position: u64,
-    /// How many rows there are, once that is known.
+    /// The total number of rows, once known.
     end: Option<u64>,
-    /// It has failed.
-    is_broken: bool,
+    /// Whether a fetch has failed.
+    is_failed: bool,
 }
 
-/// The rows that have been read, as far as they are at hand.
-struct Rows {
-    /// How many there were before these.
-    before: u64,
-    kept: Kept,
+/// The rows that a cursor has read and still stores.
+struct CursorRows {
+    /// Number of rows that precede the stored ones.
+    discarded: u64,
+    storage: CursorStorage,
 }
 
-enum Kept {
-    /// The last batch.
+enum CursorStorage {
+    /// Only the last batch.
     Last(Option<Batch>),
-    /// All.
-    All(Buffer),
+    /// Every row; may spill to disk.
+    All(RowBuffer),
 }
 
-impl Rows {
-    fn all(plan: &QueryPlan) -> Rows {
+impl CursorRows {
+    fn all(plan: &QueryPlan) -> CursorRows {
         let kinds: Vec<TypeKind> = plan.root.schema.iter().map(|column| column.ty.kind).collect();
-        Rows { before: 0, kept: Kept::All(Buffer::new(kinds.into())) }
+        CursorRows { discarded: 0, storage: CursorStorage::All(RowBuffer::new(kinds.into())) }
     }
 
-    /// The batch that has a row, and its place there.
+    /// Returns the batch that contains row number `row` and the index within it, if the row is
+    /// stored.
     fn find(&self, row: u64) -> Result<Option<(Batch, usize)>> {
-        let Some(place) = row.checked_sub(self.before + 1) else { return Ok(None) };
-        match &self.kept {
-            Kept::All(buffer) => buffer.find(place),
-            Kept::Last(Some(batch)) if place < batch.rows as u64 => Ok(Some((batch.clone(), place as usize))),
-            Kept::Last(_) => Ok(None),
+        let Some(offset) = row.checked_sub(self.discarded + 1) else { return Ok(None) };
+        match &self.storage {
+            CursorStorage::All(buffer) => buffer.find(offset),
+            CursorStorage::Last(Some(batch)) if offset < batch.rows as u64 => {
+                Ok(Some((batch.clone(), offset as usize)))
+            }
+            CursorStorage::Last(_) => Ok(None),
         }
     }
 
-    /// How many rows have been read.
+    /// Returns the number of rows read so far.
     fn count(&self) -> u64 {
-        self.before
-            + match &self.kept {
-                Kept::Last(batch) => batch.as_ref().map_or(0, |batch| batch.rows as u64),
-                Kept::All(buffer) => buffer.rows(),
+        self.discarded
+            + match &self.storage {
+                CursorStorage::Last(batch) => batch.as_ref().map_or(0, |batch| batch.rows as u64),
+                CursorStorage::All(buffer) => buffer.rows(),
             }
     }
 }
 
 impl Cursors {
-    /// What `pg_cursors` shows.
-    pub fn shown(&self) -> &Arc<Mutex<Vec<CursorEntry>>> {
-        &self.shown
+    /// Returns the shared list behind `pg_cursors`.
+    pub fn entries(&self) -> &Arc<Mutex<Vec<CursorEntry>>> {
+        &self.entries
     }
 
-    fn show(&self) {
-        *self.shown.lock() = self.open.values().map(|cursor| cursor.entry.clone()).collect();
+    fn publish_entries(&self) {
+        *self.entries.lock() = self.open.values().map(|cursor| cursor.entry.clone()).collect();
     }
 
     fn retain(&mut self, keep: impl Fn(&Cursor) -> bool) {
         if !self.open.is_empty() {
             self.open.retain(|_, cursor| keep(cursor));
-            self.show();
+            self.publish_entries();
         }
     }
 
-    /// Whether there is one of this name.
     pub fn contains(&self, name: &str) -> bool {
         self.open.contains_key(name)
     }
 
-    /// The columns of a cursor, and the formats that it has them in by itself.
+    /// Returns a cursor's columns and its declared result formats.
     pub fn columns(&self, name: &str) -> Option<(&[OutputColumn], &'static [Format])> {
         self.open.get(name).map(|cursor| (&cursor.plan.columns[..], cursor.formats()))
     }
 
-    /// The transaction has committed: those are held that have kept their rows for it.
+    /// Marks the materialized cursors as held, after a successful commit.
     pub fn commit(&mut self) {
         self.open.values_mut().for_each(|cursor| cursor.is_held = cursor.running.is_none());
     }
 
-    /// The transaction has ended: what it declared goes, save what is held.
-    pub fn end(&mut self) {
+    /// Closes all cursors except held ones, at transaction end.
+    pub fn end_transaction(&mut self) {
         self.loops.clear();
         self.retain(|cursor| cursor.is_held);
     }
 
-    /// A cursor's number among the portals.
+    /// Returns a cursor's portal sequence number.
     pub fn number_of(&self, name: &str) -> Option<u64> {
         self.open.get(name).map(|cursor| cursor.number)
     }
 
-    /// What was declared after portal `number` goes with the savepoint.
-    pub fn end_after(&mut self, number: u64) {
+    /// Closes the cursors declared after portal `number`, on rollback to a savepoint.
+    pub fn close_after(&mut self, number: u64) {
         self.retain(|cursor| cursor.is_held || cursor.number <= number);
     }
 
-    /// Whether one declared before portal `number` has locked rows that it has yet to return.
-    pub fn lock_ahead(&self, number: u64) -> bool {
+    /// Returns whether a running cursor numbered `number` or lower locks rows. It may have locked
+    /// rows that it has not returned yet.
+    pub fn has_row_locker(&self, number: u64) -> bool {
         let locks = |cursor: &Cursor| cursor.number <= number && cursor.plan.locks_rows;
         self.open.values().any(|cursor| cursor.running.is_some() && locks(cursor))
     }
 
-    /// Where the cursors read.
-    pub fn views(&self) -> impl Iterator<Item = cairn_txn::Savepoint> {
+    /// Returns the read points of the running cursors.
+    pub fn read_points(&self) -> impl Iterator<Item = cairn_txn::Savepoint> {
         let running = self.open.values().filter_map(|cursor| cursor.running.as_ref());
         running.filter_map(|running| running.view.map(|view| view.point()))
     }
 
-    /// A cursor's query, and the primary keys of the row on which it stands, if it does.
-    pub fn standing(&self, name: &str) -> Result<(Arc<QueryPlan>, Option<Vec<Datum>>)> {
+    /// Returns a cursor's query and the primary keys of its current row, if it is on a row.
+    pub fn current_row(&self, name: &str) -> Result<(Arc<QueryPlan>, Option<Vec<Datum>>)> {
         if let Some((plan, keys)) = self.loops.get(name) {
             return Ok((plan.clone(), Some(keys.clone())));
         }
@@ -165,32 +171,32 @@ impl Cursors {
             return Err(SqlError::new(SqlState::INVALID_CURSOR_STATE, message));
         }
         let found = if cursor.position == 0 { None } else { cursor.rows.find(cursor.position)? };
-        let keys = found.map(|(batch, at)| {
-            batch.columns[cursor.plan.columns.len()..].iter().map(|column| column.get(at)).collect()
+        let keys = found.map(|(batch, index)| {
+            batch.columns[cursor.plan.columns.len()..].iter().map(|column| column.get(index)).collect()
         });
         Ok((cursor.plan.clone(), keys))
     }
 
-    /// A loop over a cursor stands on a row with these primary keys; `None`: it is over.
-    pub fn stand(&mut self, name: &str, row: Option<Standing>) {
+    /// Sets the current row of a cursor FOR loop. `None` means that the loop has ended.
+    pub fn set_loop_row(&mut self, name: &str, row: Option<CursorRow>) {
         match row {
             Some(row) => self.loops.insert(name.to_owned(), row),
             None => self.loops.remove(name),
         };
     }
 
-    /// Closes all.
+    /// Closes all cursors.
     pub fn clear(&mut self) {
         self.retain(|_| false);
     }
 
-    /// CLOSE; `None`: ALL.
+    /// Executes CLOSE. `None` means CLOSE ALL.
     pub fn close(&mut self, name: Option<&str>) -> Result<()> {
         match name {
             None => self.clear(),
             Some(name) => {
                 self.open.remove(name).ok_or_else(|| no_cursor(name))?;
-                self.show();
+                self.publish_entries();
             }
         }
         Ok(())
@@ -201,19 +207,19 @@ fn no_cursor(name: &str) -> SqlError {
     SqlError::new(SqlState::INVALID_CURSOR_NAME, format!("cursor \"{name}\" does not exist"))
 }
 
-/// Where the rows of a FETCH go; MOVE has none.
-struct Shown<'a> {
+/// Destination of the rows of a FETCH. MOVE has none.
+struct FetchOutput<'a> {
     sink: &'a mut dyn ResultSink,
     formats: &'a [Format],
 }
 
 impl Session {
-    /// DECLARE.
-    pub(super) async fn declare(
+    /// Executes DECLARE.
+    pub(super) async fn declare_cursor(
         &mut self,
         declare: &ast::Declare,
         plan: &Arc<QueryPlan>,
-        work: &Work,
+        work: &StatementToRun,
         sink: &mut dyn ResultSink,
     ) -> Result<()> {
         let name = &declare.name.name;
@@ -235,22 +241,22 @@ impl Session {
             return Err(SqlError::new(SqlState::DUPLICATE_CURSOR, message));
         }
         let version = work.compiled.as_ref().map_or(0, |compiled| compiled.version);
-        let compiled = Arc::new(Compiled::new(Planned::Query(plan.clone()), version)?);
+        let compiled = Arc::new(Compiled::new(PlannedStatement::Query(plan.clone()), version)?);
         let prepared = Prepared {
             statement: Some(Arc::new(Statement::Query(declare.query.clone()))),
             text: work.text.clone(),
-            written: None,
-            given: plan.parameter_types.iter().copied().map(Some).collect(),
+            original_text: None,
+            declared_types: plan.parameter_types.iter().copied().map(Some).collect(),
             types: plan.parameter_types.clone(),
             inferred: Default::default(),
             columns: Some(plan.columns.clone()),
             compiled: Default::default(),
             origin: None,
         };
-        let fetch = Fetch { opens: true, described: false, ..Fetch::ALL };
+        let fetch = FetchOptions { open_only: true, describe: false, ..FetchOptions::ALL };
         let (_, state) = self.run_query(&compiled, &prepared, work.params.clone(), fetch, sink).await?;
         let PortalState::Running(running) = state else {
-            return Err(SqlError::new(SqlState::INTERNAL, "a cursor that does not run"));
+            return Err(SqlError::new(SqlState::INTERNAL, "cursor query is not running after open"));
         };
         let entry = CursorEntry {
             name: name.clone(),
@@ -264,17 +270,17 @@ impl Session {
         Ok(())
     }
 
-    /// Adds a cursor over a query that has been opened.
+    /// Registers a cursor over an opened query.
     pub(super) fn add_cursor(
         &mut self,
         mut entry: CursorEntry,
         plan: &Arc<QueryPlan>,
-        running: Box<Running>,
+        running: Box<RunningQuery>,
         scroll: Option<bool>,
     ) {
         self.last_portal += 1;
-        let scrolls = scroll.unwrap_or(!plan.has_effects);
-        entry.is_scrollable = scrolls;
+        let is_scrollable = scroll.unwrap_or(!plan.has_effects);
+        entry.is_scrollable = is_scrollable;
         let name = entry.name.clone();
         let cursor = Cursor {
             entry,
@@ -282,24 +288,24 @@ impl Session {
             plan: plan.clone(),
             running: Some(running),
             is_held: false,
-            scrolls,
+            is_scrollable,
             rows: match scroll {
-                Some(true) => Rows::all(plan),
-                _ => Rows { before: 0, kept: Kept::Last(None) },
+                Some(true) => CursorRows::all(plan),
+                _ => CursorRows { discarded: 0, storage: CursorStorage::Last(None) },
             },
             position: 0,
             end: None,
-            is_broken: false,
+            is_failed: false,
         };
         self.cursors.open.insert(name, Box::new(cursor));
-        self.cursors.show();
+        self.cursors.publish_entries();
     }
 
-    /// FETCH and MOVE; returns how many rows there were.
+    /// Executes FETCH or MOVE and returns the row count.
     pub(super) async fn fetch(
         &mut self,
         fetch: &ast::Fetch,
-        work: &Work,
+        work: &StatementToRun,
         described: bool,
         sink: &mut dyn ResultSink,
     ) -> Result<u64> {
@@ -308,24 +314,24 @@ impl Session {
             return Box::pin(self.move_portal(fetch, sink)).await;
         }
         let mut cursor = self.cursors.open.remove(name).ok_or_else(|| no_cursor(name))?;
-        if cursor.is_broken {
+        if cursor.is_failed {
             self.cursors.open.insert(name.clone(), cursor);
             let message = format!("portal \"{name}\" cannot be run");
             return Err(SqlError::new(SqlState::OBJECT_NOT_IN_STATE, message));
         }
         self.ensure_transaction();
         let formats = if described { cursor.formats() } else { &work.formats[..] };
-        let shown = if fetch.skip {
+        let output = if fetch.is_move {
             None
         } else {
             if described {
                 sink.row_description(&cursor.plan.columns, formats);
             }
-            sink.text_context(&self.derived().text);
-            Some(Shown { sink, formats })
+            sink.set_text_context(&self.derived().text);
+            Some(FetchOutput { sink, formats })
         };
-        let moved = self.move_cursor(&mut cursor, fetch.movement, shown).await;
-        cursor.is_broken = moved.is_err();
+        let moved = self.move_cursor(&mut cursor, fetch.direction, output).await;
+        cursor.is_failed = moved.is_err();
         self.cursors.open.insert(name.clone(), cursor);
         moved
     }
@@ -333,176 +339,182 @@ impl Session {
     async fn move_cursor(
         &mut self,
         cursor: &mut Cursor,
-        movement: Movement,
-        shown: Option<Shown<'_>>,
+        movement: CursorDirection,
+        output: Option<FetchOutput<'_>>,
     ) -> Result<u64> {
-        let here = cursor.position;
+        let position = cursor.position;
         let target = match movement {
-            Movement::Forward(None) => return self.forward(cursor, u64::MAX, shown).await,
-            Movement::Forward(Some(count)) if count > 0 => {
-                return self.forward(cursor, count as u64, shown).await;
+            CursorDirection::Forward(None) => return self.fetch_forward(cursor, u64::MAX, output).await,
+            CursorDirection::Forward(Some(count)) if count > 0 => {
+                return self.fetch_forward(cursor, count as u64, output).await;
             }
-            Movement::Forward(Some(count)) if count < 0 => {
-                return self.backward(cursor, count.unsigned_abs(), shown).await;
+            CursorDirection::Forward(Some(count)) if count < 0 => {
+                return self.fetch_backward(cursor, count.unsigned_abs(), output).await;
             }
-            Movement::BackwardAll => return self.backward(cursor, u64::MAX, shown).await,
-            // The present row once more.
-            Movement::Forward(_) | Movement::Relative(0) => {
-                if here == 0 || cursor.end.is_some_and(|end| here > end) {
+            CursorDirection::BackwardAll => return self.fetch_backward(cursor, u64::MAX, output).await,
+            // Fetch the current row again.
+            CursorDirection::Forward(_) | CursorDirection::Relative(0) => {
+                if position == 0 || cursor.end.is_some_and(|end| position > end) {
                     return Ok(0);
                 }
-                if shown.is_none() {
+                if output.is_none() {
                     return Ok(1);
                 }
-                cursor.go_back()?;
-                here
+                cursor.check_scrollable()?;
+                position
             }
-            Movement::Absolute(row) if row < 0 => {
-                cursor.go_back()?;
-                self.forward(cursor, u64::MAX, None).await?;
+            CursorDirection::Absolute(row) if row < 0 => {
+                cursor.check_scrollable()?;
+                self.fetch_forward(cursor, u64::MAX, None).await?;
                 (cursor.position).saturating_sub(row.unsigned_abs())
             }
-            Movement::Absolute(row) => row as u64,
-            Movement::Relative(rows) => here.saturating_add_signed(rows),
+            CursorDirection::Absolute(row) => row as u64,
+            CursorDirection::Relative(rows) => position.saturating_add_signed(rows),
         };
-        if target <= here && here > 0 && movement != Movement::Absolute(0) || target < here {
-            cursor.go_back()?;
+        if target <= position && position > 0 && movement != CursorDirection::Absolute(0) || target < position
+        {
+            cursor.check_scrollable()?;
         }
         cursor.position = target.saturating_sub(1);
         match target {
             0 => Ok(0),
-            _ => self.forward(cursor, 1, shown).await,
+            _ => self.fetch_forward(cursor, 1, output).await,
         }
     }
 
-    /// Up to `count` rows from the position on.
-    async fn forward(
+    /// Moves forward by up to `count` rows and returns the number of rows passed.
+    async fn fetch_forward(
         &mut self,
         cursor: &mut Cursor,
         count: u64,
-        mut shown: Option<Shown<'_>>,
+        mut output: Option<FetchOutput<'_>>,
     ) -> Result<u64> {
-        let mut left = count;
-        while left > 0 {
-            let Some((batch, at)) = self.row_of(cursor, cursor.position + 1).await? else {
-                cursor.position = cursor.end.expect("it has come to the end") + 1;
+        let mut remaining = count;
+        while remaining > 0 {
+            let Some((batch, index)) = self.seek_row(cursor, cursor.position + 1).await? else {
+                cursor.position = cursor.end.expect("the cursor reached its end") + 1;
                 break;
             };
-            let to = batch.rows.min(at.saturating_add(usize::try_from(left).unwrap_or(usize::MAX)));
-            if let Some(shown) = &mut shown {
-                (at..to).for_each(|i| shown.row(&batch, i, &cursor.plan));
-                if shown.sink.is_full() {
-                    shown.sink.flush().await?;
+            let to = batch.rows.min(index.saturating_add(usize::try_from(remaining).unwrap_or(usize::MAX)));
+            if let Some(output) = &mut output {
+                (index..to).for_each(|i| output.row(&batch, i, &cursor.plan));
+                if output.sink.is_full() {
+                    output.sink.flush().await?;
                 }
             }
-            cursor.position += (to - at) as u64;
-            left -= (to - at) as u64;
+            cursor.position += (to - index) as u64;
+            remaining -= (to - index) as u64;
         }
-        Ok(count - left)
+        Ok(count - remaining)
     }
 
-    /// Up to `count` rows before the position, the nearest first.
-    async fn backward(
+    /// Moves backward by up to `count` rows, outputting the nearest first. Returns the number of
+    /// rows passed.
+    async fn fetch_backward(
         &mut self,
         cursor: &mut Cursor,
         count: u64,
-        mut shown: Option<Shown<'_>>,
+        mut output: Option<FetchOutput<'_>>,
     ) -> Result<u64> {
-        cursor.go_back()?;
-        let mut left = count;
-        while left > 0 && cursor.position > 0 {
+        cursor.check_scrollable()?;
+        let mut remaining = count;
+        while remaining > 0 && cursor.position > 0 {
             cursor.position -= 1;
             if cursor.position == 0 {
                 break;
             }
-            if let Some(shown) = &mut shown {
-                let found = self.row_of(cursor, cursor.position).await?;
-                let (batch, at) = found.expect("it has been there before");
-                shown.row(&batch, at, &cursor.plan);
-                if shown.sink.is_full() {
-                    shown.sink.flush().await?;
+            if let Some(output) = &mut output {
+                let found = self.seek_row(cursor, cursor.position).await?;
+                let (batch, index) = found.expect("the row was read before");
+                output.row(&batch, index, &cursor.plan);
+                if output.sink.is_full() {
+                    output.sink.flush().await?;
                 }
             }
-            left -= 1;
+            remaining -= 1;
         }
-        Ok(count - left)
+        Ok(count - remaining)
     }
 
-    /// The batch that has a row, and its place there; `None`: there are fewer rows.
-    async fn row_of(&mut self, cursor: &mut Cursor, row: u64) -> Result<Option<(Batch, usize)>> {
-        if row <= cursor.rows.before {
-            cursor.start_over();
+    /// Returns the batch that contains row number `row` and the index within it, reading more if
+    /// needed. Returns `None` past the last row.
+    async fn seek_row(&mut self, cursor: &mut Cursor, row: u64) -> Result<Option<(Batch, usize)>> {
+        if row <= cursor.rows.discarded {
+            cursor.rewind();
         }
         loop {
             if let Some(found) = cursor.rows.find(row)? {
                 return Ok(Some(found));
             }
-            if cursor.end.is_some_and(|end| row > end) || !self.read_on(cursor).await? {
+            if cursor.end.is_some_and(|end| row > end) || !self.read_cursor_batch(cursor).await? {
                 return Ok(None);
             }
         }
     }
 
-    /// Reads the next batch; false: there is none.
-    async fn read_on(&mut self, cursor: &mut Cursor) -> Result<bool> {
+    /// Reads the cursor's next batch. Returns false at the end.
+    async fn read_cursor_batch(&mut self, cursor: &mut Cursor) -> Result<bool> {
         let (Some(txn), Some(running)) = (self.txn.as_deref_mut(), &mut cursor.running) else {
-            return Err(SqlError::new(SqlState::INTERNAL, "a cursor whose transaction is over"));
+            return Err(SqlError::new(
+                SqlState::INTERNAL,
+                "cannot read from a cursor whose transaction has ended",
+            ));
         };
-        let left = txn.txn.enter(running.view.expect("it was opened with one"));
-        let batch = self.step(running).await;
-        let txn = self.txn.as_deref_mut().expect("fetching does not end it");
-        txn.txn.leave(left);
+        let remaining = txn.txn.enter_view(running.view.expect("a cursor has a read view"));
+        let batch = self.next_checked_batch(running).await;
+        let txn = self.txn.as_deref_mut().expect("a fetch does not end the transaction");
+        txn.txn.leave_view(remaining);
         let Some(batch) = batch? else {
             cursor.end = Some(cursor.rows.count());
             return Ok(false);
         };
         let batch = batch.compact();
         let read = cursor.rows.count();
-        match &mut cursor.rows.kept {
-            Kept::Last(last) => (*last, cursor.rows.before) = (Some(batch), read),
-            Kept::All(buffer) => {
-                let Running { eval, memory, .. } = &mut **running;
+        match &mut cursor.rows.storage {
+            CursorStorage::Last(last) => (*last, cursor.rows.discarded) = (Some(batch), read),
+            CursorStorage::All(buffer) => {
+                let RunningQuery { eval, memory, .. } = &mut **running;
                 buffer.push(batch, &txn.context(&self.node, eval, memory, &self.cancel))?;
             }
         }
         Ok(true)
     }
 
-    /// Before a commit: cursors WITH HOLD keep what they have yet to return.
+    /// Materializes WITH HOLD cursors before a commit.
     pub(super) async fn hold_cursors(&mut self) -> Result<()> {
-        // Those that have failed go with the transaction.
+        // Failed cursors are closed with the transaction.
         let held =
-            |cursor: &Cursor| cursor.entry.is_holdable && cursor.running.is_some() && !cursor.is_broken;
+            |cursor: &Cursor| cursor.entry.is_holdable && cursor.running.is_some() && !cursor.is_failed;
         let names = self.cursors.open.iter().filter(|(_, cursor)| held(cursor));
         let names: Vec<String> = names.map(|(name, _)| name.clone()).collect();
         for name in names {
             let mut cursor = self.cursors.open.remove(&name).expect("just seen");
-            let kept = Box::pin(self.keep_rows(&mut cursor)).await;
+            let result = Box::pin(self.materialize_cursor(&mut cursor)).await;
             self.cursors.open.insert(name, cursor);
-            kept?;
+            result?;
         }
         Ok(())
     }
 
-    /// Reads a cursor to its end, and keeps what it may still be asked for.
-    async fn keep_rows(&mut self, cursor: &mut Cursor) -> Result<()> {
-        if let Kept::Last(last) = &mut cursor.rows.kept {
-            if cursor.scrolls {
-                cursor.start_over();
+    /// Reads a cursor to its end and stores every row that can still be fetched.
+    async fn materialize_cursor(&mut self, cursor: &mut Cursor) -> Result<()> {
+        if let CursorStorage::Last(last) = &mut cursor.rows.storage {
+            if cursor.is_scrollable {
+                cursor.rewind();
             } else {
                 let last = last.take();
-                let before = cursor.rows.before;
-                cursor.rows = Rows { before, ..Rows::all(&cursor.plan) };
+                let discarded = cursor.rows.discarded;
+                cursor.rows = CursorRows { discarded, ..CursorRows::all(&cursor.plan) };
                 if let (Some(last), Some(txn), Some(running)) =
                     (last, self.txn.as_deref_mut(), &mut cursor.running)
-                    && let Kept::All(buffer) = &mut cursor.rows.kept
+                    && let CursorStorage::All(buffer) = &mut cursor.rows.storage
                 {
-                    let Running { eval, memory, .. } = &mut **running;
+                    let RunningQuery { eval, memory, .. } = &mut **running;
                     buffer.push(last, &txn.context(&self.node, eval, memory, &self.cancel))?;
                 }
             }
         }
-        while cursor.end.is_none() && self.read_on(cursor).await? {}
+        while cursor.end.is_none() && self.read_cursor_batch(cursor).await? {}
         cursor.running = None;
         self.apply_effects().await
     }
@@ -513,29 +525,29 @@ impl Cursor {
         if self.entry.is_binary { &[Format::Binary] } else { &[] }
     }
 
-    /// Fails where it must not go back.
-    fn go_back(&self) -> Result<()> {
-        if self.scrolls {
+    /// Fails if the cursor cannot move backward.
+    fn check_scrollable(&self) -> Result<()> {
+        if self.is_scrollable {
             return Ok(());
         }
         Err(SqlError::new(SqlState::OBJECT_NOT_IN_STATE, "cursor can only scan forward")
             .hint("Declare it with SCROLL option to enable backward scan."))
     }
 
-    /// Runs the plan once more from its beginning, and keeps all rows from now on.
-    fn start_over(&mut self) {
-        let running = self.running.as_mut().expect("what is held is kept as a whole");
+    /// Restarts the plan from the beginning and stores all rows from now on.
+    fn rewind(&mut self) {
+        let running = self.running.as_mut().expect("a held cursor is materialized and never rewinds");
         let root = &running.compiled.query.as_ref().expect("a query").root;
-        running.operator = root.open(&Meters::default());
-        self.rows = Rows::all(&self.plan);
+        running.operator = root.open(&ExecState::default());
+        self.rows = CursorRows::all(&self.plan);
         self.end = None;
     }
 }
 
-impl Shown<'_> {
+impl FetchOutput<'_> {
     fn row(&mut self, batch: &Batch, i: usize, plan: &QueryPlan) {
-        let shown = &batch.columns[..plan.columns.len()];
-        let row: Vec<_> = shown.iter().map(|column| column.get(i)).collect();
+        let output = &batch.columns[..plan.columns.len()];
+        let row: Vec<_> = output.iter().map(|column| column.get(i)).collect();
         self.sink.row(&row, &plan.columns, self.formats);
     }
 }

@@ -1,4 +1,4 @@
-//! Describe: what a statement returns.
+//! The Describe message: reports the parameter types and result columns of a statement or portal.
 
 use std::sync::Arc;
 
@@ -6,19 +6,19 @@ use super::plan_cache::Compiled;
 use super::{ResultSink, Session};
 use crate::Result;
 use crate::copy::Format;
-use crate::plan::{ExplainOptions, OutputColumn, Planned, Utility};
+use crate::plan::{ExplainOptions, OutputColumn, PlannedStatement, Utility};
 use crate::settings::Settings;
 use crate::types::{Type, TypeKind};
 
-/// A text column of a utility statement's output.
+/// Builds a text column for the output of a utility statement.
 pub fn text_column(name: &str) -> OutputColumn {
     OutputColumn { name: name.to_owned(), ty: Type::new(TypeKind::Text), source: (0, 0) }
 }
 
-/// The column of EXPLAIN.
+/// Builds the output column of EXPLAIN.
 pub fn plan_column(options: ExplainOptions) -> OutputColumn {
-    // There is no type xml.
-    let kind = if options.document == Some(crate::ast::DocumentFormat::Json) {
+    // FORMAT XML returns text, because Cairn has no `xml` type.
+    let kind = if options.document == Some(crate::ast::ExplainFormat::Json) {
         TypeKind::Json
     } else {
         TypeKind::Text
@@ -27,22 +27,23 @@ pub fn plan_column(options: ExplainOptions) -> OutputColumn {
 }
 
 impl Session {
-    /// The columns of the rows that a utility statement returns; `None`: it returns none.
+    /// Returns the result columns of a utility statement, or `None` if it returns no rows.
     async fn utility_columns(&mut self, utility: &Utility) -> Result<Option<Vec<OutputColumn>>> {
         Ok(match utility {
             Utility::Show(Some(name)) => Some(vec![text_column(Settings::canonical_name(name))]),
             Utility::Show(None) => Some(["name", "setting", "description"].map(text_column).to_vec()),
             Utility::ShowRanges(_) => Some(super::ranges::columns()),
             Utility::Explain { options, .. } => Some(vec![plan_column(*options)]),
-            Utility::Fetch(fetch) if !fetch.skip => {
+            Utility::Fetch(fetch) if !fetch.is_move => {
                 self.cursors.columns(&fetch.cursor.name).map(|(columns, _)| columns.to_vec())
             }
             Utility::Call { columns, .. } if !columns.is_empty() => Some(columns.clone()),
-            // Where it cannot run it is run to say why.
-            Utility::Execute(execute) if self.statements.has(&execute.name.name) => {
-                let (_, compiled) = Box::pin(self.executed(execute)).await?;
+            // An unknown statement is described as returning no rows; executing it reports the
+            // error.
+            Utility::Execute(execute) if self.statements.contains(&execute.name.name) => {
+                let (_, compiled) = Box::pin(self.resolve_execute(execute)).await?;
                 match &compiled.planned {
-                    Planned::Query(plan) if plan.returns_rows => Some(plan.columns.clone()),
+                    PlannedStatement::Query(plan) if plan.returns_rows => Some(plan.columns.clone()),
                     _ => None,
                 }
             }
@@ -50,7 +51,7 @@ impl Session {
         })
     }
 
-    /// Sends the columns of a statement, or that it has none.
+    /// Sends a statement's RowDescription, or NoData.
     pub(super) async fn describe_columns(
         &mut self,
         compiled: &Option<Arc<Compiled>>,
@@ -58,9 +59,11 @@ impl Session {
         sink: &mut dyn ResultSink,
     ) -> Result<()> {
         match compiled.as_ref().map(|c| &c.planned) {
-            // Without a copy: it may be done for each execution.
-            Some(Planned::Query(plan)) if plan.returns_rows => sink.row_description(&plan.columns, formats),
-            Some(Planned::Utility(utility)) => match self.utility_columns(utility).await? {
+            // Avoid copying the columns: clients may send Describe for every execution.
+            Some(PlannedStatement::Query(plan)) if plan.returns_rows => {
+                sink.row_description(&plan.columns, formats)
+            }
+            Some(PlannedStatement::Utility(utility)) => match self.utility_columns(utility).await? {
                 Some(columns) => sink.row_description(&columns, formats),
                 None => sink.no_data(),
             },
@@ -77,11 +80,11 @@ impl Session {
         let compiled = self.compile_prepared(&prepared).await;
         let compiled = match compiled {
             Err(error) if prepared.inferred.may_change() => {
-                Box::pin(self.infer_anew(&mut prepared, error)).await?
+                Box::pin(self.reinfer_types(&mut prepared, error)).await?
             }
             compiled => compiled?,
         };
-        prepared.inferred.tell();
+        prepared.inferred.mark_described();
         sink.parameter_description(compiled.as_ref().map_or(&[][..], |c| c.parameter_types()));
         self.describe_columns(&compiled, &[], sink).await
     }

@@ -1,29 +1,32 @@
-//! EXECUTE of a prepared statement: what it names, what it returns, its arguments.
+//! The SQL EXECUTE statement: looks up the prepared statement and evaluates its arguments.
 
 use std::sync::Arc;
 
 use super::plan_cache::Compiled;
 use super::portal::{Prepared, no_statement};
-use super::run::TRIES;
-use super::{Session, Work};
+use super::run::MAX_RETRIES;
+use super::{Session, StatementToRun};
 use crate::ast::{CreateTable, Execute, Statement};
 use crate::catalog::cache::CatalogView;
 use crate::expr::program::evaluate_constant;
-use crate::plan::plain::{is_plain, is_plain_type};
-use crate::plan::{Planned, bind_arguments};
+use crate::plan::catalog_independent::{is_independent_expr, is_independent_type};
+use crate::plan::{PlannedStatement, bind_arguments};
 use crate::types::{Datum, Type};
 use crate::{Result, SqlError, SqlState};
 
 impl Session {
-    /// The prepared query that EXECUTE names, and its present plan.
-    pub(super) async fn executed(&mut self, execute: &Execute) -> Result<(Arc<Prepared>, Arc<Compiled>)> {
+    /// Returns the prepared query that EXECUTE names, and its current plan.
+    pub(super) async fn resolve_execute(
+        &mut self,
+        execute: &Execute,
+    ) -> Result<(Arc<Prepared>, Arc<Compiled>)> {
         let name = &execute.name.name;
-        self.journal.note_executed(name);
+        self.journal.record_execute(name);
         let prepared = self.statements.get(name).ok_or_else(|| no_statement(name))?;
-        let compiled = self.compile_for_values(&prepared).await?.ok_or_else(|| no_statement(name))?;
+        let compiled = self.compile_for_bind(&prepared).await?.ok_or_else(|| no_statement(name))?;
         match &compiled.planned {
-            Planned::Query(_) => Ok((prepared, compiled)),
-            Planned::Utility(_) => Err(SqlError::unsupported("EXECUTE of a utility statement")),
+            PlannedStatement::Query(_) => Ok((prepared, compiled)),
+            PlannedStatement::Utility(_) => Err(SqlError::unsupported("EXECUTE of a utility statement")),
         }
     }
 
@@ -33,51 +36,54 @@ impl Session {
         &mut self,
         table: &CreateTable,
         execute: &Execute,
-        work: Work,
-    ) -> Result<(Arc<Compiled>, Work)> {
-        let (prepared, compiled) = self.executed(execute).await?;
+        work: StatementToRun,
+    ) -> Result<(Arc<Compiled>, StatementToRun)> {
+        let (prepared, compiled) = self.resolve_execute(execute).await?;
         let Some(Statement::Query(query)) = prepared.statement.as_deref() else {
             return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, "prepared statement is not a SELECT"));
         };
         let params = self.execute_arguments(execute, &compiled, &prepared.types).await?;
         let table = CreateTable { query: Some(query.clone()), ..table.clone() };
         let statement = Arc::new(Statement::CreateTable(Box::new(table)));
-        let compiled = self.compile_as_told(&statement, &prepared.types).await?;
-        Ok((compiled, Work { statement, params, ..work }))
+        let compiled = self.compile_with_types(&statement, &prepared.types).await?;
+        Ok((compiled, StatementToRun { statement, params, ..work }))
     }
 
-    /// PREPARE in a transaction keeps the tables as they are until that ends.
+    /// Locks the tables of a statement prepared inside a transaction, so that their definitions
+    /// cannot change until it ends.
     pub(super) async fn lock_prepared(&mut self, prepared: &Prepared) -> Result<()> {
         let Some(compiled) = self.compile_prepared(prepared).await? else { return Ok(()) };
-        let txn = self.txn.as_deref_mut().filter(|txn| txn.past.is_none());
+        let txn = self.txn.as_deref_mut().filter(|txn| txn.historical_catalog.is_none());
         let (Some(executable), Some(txn)) = (&compiled.query, txn) else { return Ok(()) };
         for (table, strength) in executable.locks(false) {
-            txn.has_asked_for_locks = true;
+            txn.has_explicit_locks = true;
             txn.lock_relation(table, strength).await?;
         }
         if prepared.inferred.is_unconfirmed() {
-            self.node.catch_up_with(&txn.txn).await?;
+            self.node.refresh_catalog_for(&txn.txn).await?;
         }
         Ok(())
     }
 
-    /// The values of EXECUTE's arguments for a plan, as these types.
+    /// Evaluates the arguments of EXECUTE as `types`. Refreshes the catalog first if they may
+    /// depend on it.
     pub(super) async fn execute_arguments(
         &mut self,
         execute: &Execute,
         compiled: &Compiled,
         types: &[Type],
     ) -> Result<Arc<[Datum]>> {
-        // They are evaluated before the query has heard of other nodes' changes.
-        let uses_catalog =
-            !execute.args.iter().all(is_plain) || !types.iter().all(|ty| is_plain_type(ty.kind));
-        if uses_catalog && self.is_of_present(compiled) {
-            Box::pin(self.node.catch_up(&self.cancel)).await?;
+        // The arguments are evaluated before the query itself can detect schema changes on other
+        // nodes.
+        let uses_catalog = !execute.args.iter().all(is_independent_expr)
+            || !types.iter().all(|ty| is_independent_type(ty.kind));
+        if uses_catalog && self.is_top_level_current(compiled) {
+            Box::pin(self.node.refresh_catalog(&self.cancel)).await?;
         }
         self.evaluate_arguments(execute, types).await
     }
 
-    /// The same by the catalog as it is in the cache.
+    /// Evaluates the arguments of EXECUTE against the cached catalog.
     pub(super) async fn evaluate_arguments(
         &mut self,
         execute: &Execute,
@@ -100,17 +106,17 @@ impl Session {
             let eval = self.eval_context(Arc::new([]), 0);
             let values = arguments.iter().map(|a| evaluate_constant(a, &eval)).collect::<Result<Vec<_>>>();
             match values {
-                // A sequence had no value at hand.
-                Err(e) if e.fields().retryable && tries < TRIES => {
+                // A sequence had no cached value.
+                Err(e) if e.fields().retryable && tries < MAX_RETRIES => {
                     tries += 1;
-                    self.fetch_wanted(tries).await?;
+                    self.reserve_missing_sequences(tries).await?;
                 }
                 Ok(values) => {
                     self.apply_effects().await?;
                     return Ok(values.into());
                 }
                 Err(error) => {
-                    self.drop_effects().await;
+                    self.discard_effects().await;
                     return Err(error);
                 }
             }

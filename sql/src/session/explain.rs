@@ -1,27 +1,28 @@
-//! EXPLAIN: the plan's lines, with what was measured if it was run.
+//! Formats EXPLAIN output, adding run-time measurements for EXPLAIN ANALYZE.
 
-use crate::ast::DocumentFormat;
-use crate::exec::Meter;
-use crate::optimize::{self, Measured};
+use crate::ast::ExplainFormat;
+use crate::exec::NodeStats;
+use crate::optimize::{self, Measurements};
 use crate::plan::{ExplainOptions, QueryPlan};
 
-/// The plan as lines. Meters are numbered as [`optimize::explain`] visits the operators.
-pub fn explain(plan: &QueryPlan, options: ExplainOptions, meters: Option<&[Meter]>) -> Vec<String> {
+/// Formats a plan as text lines. `meters` is indexed in the order in which [`optimize::explain`]
+/// visits the operators.
+pub fn explain(plan: &QueryPlan, options: ExplainOptions, meters: Option<&[NodeStats]>) -> Vec<String> {
     optimize::explain(&plan.root, options.costs, options.verbose, &|number| match meters {
         None => String::new(),
-        Some(meters) => measured(meters.get(number).copied(), options.timing),
+        Some(meters) => format_meter(meters.get(number).copied(), options.timing),
     })
 }
 
-/// The same as a document. `millis`: how long all of it took.
+/// Formats a plan as a structured document. `millis` is the total execution time.
 pub fn explain_document(
     plan: &QueryPlan,
-    format: DocumentFormat,
+    format: ExplainFormat,
     options: ExplainOptions,
-    meters: Option<&[Meter]>,
+    meters: Option<&[NodeStats]>,
     millis: Option<f64>,
 ) -> String {
-    let measured = |number: usize| -> Measured {
+    let measured = |number: usize| -> Measurements {
         let Some(meters) = meters else { return Vec::new() };
         let m = meters.get(number).copied().unwrap_or_default();
         let loops = m.loops.max(1) as f64;
@@ -39,7 +40,7 @@ pub fn explain_document(
     optimize::explain_document(&plan.root, format, options.costs, options.verbose, &measured, last)
 }
 
-fn measured(meter: Option<Meter>, timing: bool) -> String {
+fn format_meter(meter: Option<NodeStats>, timing: bool) -> String {
     let Some(m) = meter.filter(|m| m.loops > 0) else { return " (never executed)".into() };
     let loops = m.loops as f64;
     let millis = |nanos: u64| nanos as f64 / loops / 1e6;

@@ -1,4 +1,4 @@
-//! Filling a table from a query: CREATE TABLE AS, SELECT INTO, REFRESH MATERIALIZED VIEW.
+//! Fills a table from a query, for CREATE TABLE AS, SELECT INTO and REFRESH MATERIALIZED VIEW.
 
 use std::sync::Arc;
 
@@ -8,25 +8,26 @@ use super::Session;
 use super::plan_cache::Executable;
 use crate::catalog::TableDesc;
 use crate::ddl::builder::begin_filling;
-use crate::exec::Meters;
-use crate::exec::bulk::Bulk;
+use crate::exec::ExecState;
+use crate::exec::bulk::InsertBuffer;
 use crate::exec::writer::{TableWriter, WriteState};
-use crate::plan::{QueryPlan, Rules};
+use crate::plan::{QueryPlan, WriteConstraints};
 use crate::types::Datum;
 use crate::{Result, SqlError, SqlState};
 
-/// What the query of a CREATE TABLE AS reads besides tables.
+/// The inputs of a CREATE TABLE AS query other than tables.
 #[derive(Clone, Default)]
 pub(super) struct QueryInputs {
-    /// Values of its parameters, or of the variables of the routine that runs it.
+    /// Parameter values, or the variables of the calling routine.
     pub params: Arc<[Datum]>,
-    /// Carries the transition tables of the trigger that runs it.
-    pub meters: Meters,
+    /// Carries the transition tables of the calling trigger.
+    pub meters: ExecState,
 }
 
 impl Session {
-    /// Writes the rows of a query into a table that this transaction has made or emptied; returns how many. The table has
-    /// the query's columns, then perhaps a hidden row id.
+    /// Writes the rows of a query into a table that this transaction created or truncated, and
+    /// returns the row count. The table has the query's columns, optionally followed by a hidden
+    /// row id.
     pub(super) async fn fill_table(
         &mut self,
         table: &Arc<TableDesc>,
@@ -43,18 +44,18 @@ impl Session {
         }
         let mut eval = self.eval_context(inputs.params.clone(), query.slots);
         let memory = self.memory();
-        let writer = TableWriter::new(table.clone(), &Rules::default())?;
-        let (mut bulk, mut state) = (Bulk::default(), WriteState::new(false));
-        // As for COPY.
-        let is_alone = self.portals.is_empty() && self.cursors.views().next().is_none();
+        let writer = TableWriter::new(table.clone(), &WriteConstraints::default())?;
+        let (mut bulk, mut state) = (InsertBuffer::default(), WriteState::new(false));
+        // As for COPY, bulk loading requires that no portal or cursor is open.
+        let no_open_portals = self.portals.is_empty() && self.cursors.read_points().next().is_none();
         let txn = self.txn.as_deref_mut().expect("the caller opened one");
-        txn.txn.begin_part();
-        if is_alone
+        txn.txn.begin_substatement();
+        if no_open_portals
             && txn.options.isolation != Isolation::RepeatableRead
-            && super::ranges::can_load(self.node.db(), table, writer.has_keys())
-            && txn.has_made(table, &self.node.catalog())
+            && super::ranges::can_bulk_load(self.node.db(), table, writer.has_unique_keys())
+            && txn.has_created_storage(table, &self.node.catalog())
         {
-            bulk.load_with(begin_filling(self.node.env(), &mut txn.txn, &mut txn.changes, table).await?);
+            bulk.set_loader(begin_filling(self.node.env(), &mut txn.txn, &mut txn.changes, table).await?);
         }
         let mut operator = executable.root.open(&inputs.meters);
         let mut count = 0;
@@ -62,21 +63,21 @@ impl Session {
             let mut row_id = self.node.new_row_ids(batch.len() as u64).await?;
             for i in 0..batch.len() {
                 let mut row = batch.row(i);
-                row.extend(writer.hidden.map(|_| Datum::Int8(row_id as i64)));
+                row.extend(writer.row_id_column.map(|_| Datum::Int8(row_id as i64)));
                 row_id += 1;
                 count += 1;
                 bulk.add(&writer, &mut state, &row, &eval, count)?;
             }
             if bulk.is_full() {
                 let txn = self.txn.as_deref_mut().expect("the caller opened one");
-                bulk.write(&mut txn.txn, &writer, &eval.text).await.map_err(|(_, error)| error)?;
+                bulk.flush(&mut txn.txn, &writer, &eval.text).await.map_err(|(_, error)| error)?;
             }
         }
         if !bulk.is_empty() {
             let txn = self.txn.as_deref_mut().expect("the caller opened one");
-            bulk.write(&mut txn.txn, &writer, &eval.text).await.map_err(|(_, error)| error)?;
+            bulk.flush(&mut txn.txn, &writer, &eval.text).await.map_err(|(_, error)| error)?;
         }
-        bulk.settle().await?;
+        bulk.wait_for_writes().await?;
         Ok(count)
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cairn_kv::seam::BoxFuture;
+use cairn_kv::env::BoxFuture;
 use cairn_txn::Txn;
 
 use super::Session;
@@ -10,14 +10,14 @@ use crate::Result;
 use crate::ddl::{DdlRoutineInvoker, SchemaChanges};
 use crate::exec::RoutineInvoker;
 use crate::exec::context::RoleMark;
-use crate::exec::spill::Buffer;
-use crate::exec::triggers::Firing;
-use crate::expr::Called;
+use crate::exec::spill::RowBuffer;
+use crate::exec::triggers::TriggerCall;
+use crate::expr::ResolvedRoutine;
 use crate::types::{Datum, Oid};
 
 impl RoutineInvoker for Session {
     fn exchange(&mut self, txn: &mut Txn) {
-        Session::exchange(self, txn);
+        Session::swap_txn(self, txn);
     }
 
     fn current_role(&mut self) -> Oid {
@@ -25,7 +25,7 @@ impl RoutineInvoker for Session {
     }
 
     fn push_role(&mut self, role: Oid) -> RoleMark {
-        let caller = self.act_as(role);
+        let caller = self.switch_role(role);
         self.saved_roles.push(caller);
         RoleMark(self.saved_roles.len() - 1)
     }
@@ -34,29 +34,33 @@ impl RoutineInvoker for Session {
         // Later entries remain only if a future was dropped before it restored its role.
         self.saved_roles.truncate(position + 1);
         let caller = self.saved_roles.pop().expect("push_role saved it");
-        self.act_again(caller);
+        self.restore_role(caller);
     }
 
-    fn call_function(&mut self, called: Arc<Called>, args: Vec<Datum>) -> BoxFuture<'_, Result<Datum>> {
+    fn call_function(
+        &mut self,
+        called: Arc<ResolvedRoutine>,
+        args: Vec<Datum>,
+    ) -> BoxFuture<'_, Result<Datum>> {
         Session::call_function(self, called, args)
     }
 
     fn call_for_rows(
         &mut self,
-        called: Arc<Called>,
+        called: Arc<ResolvedRoutine>,
         args: Vec<Datum>,
         expands: bool,
-    ) -> BoxFuture<'_, Result<Buffer>> {
+    ) -> BoxFuture<'_, Result<RowBuffer>> {
         Session::call_for_rows(self, called, args, expands)
     }
 
-    fn fire<'a>(&'a mut self, firing: Firing<'a>) -> BoxFuture<'a, Result<Datum>> {
-        Session::fire(self, firing)
+    fn fire<'a>(&'a mut self, firing: TriggerCall<'a>) -> BoxFuture<'a, Result<Datum>> {
+        Session::fire_trigger(self, firing)
     }
 }
 
 impl DdlRoutineInvoker for Session {
     fn exchange_with(&mut self, txn: &mut Txn, changes: &mut SchemaChanges) {
-        Session::exchange_with(self, txn, changes);
+        Session::swap_txn_and_changes(self, txn, changes);
     }
 }

@@ -1,4 +1,5 @@
-//! The sessions of a node that listen, and how they are told.
+//! A node's listening sessions, and the task that reads the notification queue and delivers to
+//! them. See the parent module for the protocol.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -6,127 +7,122 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use cairn_kv::Timestamp;
-use cairn_txn::Watch;
+use cairn_txn::CatalogVersion;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::Result;
-use crate::notify::Message;
-use crate::notify::queue::{self, KEPT_MICROS, Sender};
+use crate::notify::NotifyMessage;
+use crate::notify::queue::{self, NotifySender, RETENTION_MICROS};
 use crate::session::SqlNode;
 use crate::types::Oid;
 
-/// Bytes of notifications that may wait for the sessions of a node. The one for which most wait is ended then: it is in a
-/// transaction, or its client does not read.
-const MOST_BYTES: usize = 64 << 20;
+/// Limit on the total size of undelivered notifications on a node. Beyond it, the session with the
+/// largest backlog is terminated: it is stuck in a transaction, or its client is not reading.
+const MAX_PENDING_BYTES: usize = 64 << 20;
 
-/// What a notification takes beside its text.
-const FRAME_BYTES: usize = 64;
+/// Accounted overhead of a notification, in addition to its text.
+const OVERHEAD_BYTES: usize = 64;
 
-/// Between two attempts to read what the leaseholder says there is.
-const TRY_AGAIN: Duration = Duration::from_millis(100);
+/// Delay before retrying a failed read of the queue.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// What a session is told.
+/// A notification to deliver to a session.
 #[derive(Debug)]
 pub struct Notification {
-    /// What was announced.
-    pub message: Message,
-    /// By whom.
-    pub from: Sender,
+    pub message: NotifyMessage,
+    pub from: NotifySender,
 }
 
-/// What LISTEN and UNLISTEN change.
+/// A LISTEN or UNLISTEN command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Change {
-    /// To listen to a channel.
-    Begin(String),
-    /// Not to.
-    End(String),
-    /// To listen to none.
-    EndAll,
+pub enum ListenAction {
+    Listen(String),
+    Unlisten(String),
+    UnlistenAll,
 }
 
-/// What a session listens to, and what it has heard.
+/// A session's channels and pending notifications.
 pub struct Listener {
     database: Oid,
-    /// Tells its connection that something waits.
+    /// Wakes the connection when a notification is pending.
     wake: OnceLock<Arc<dyn Fn() + Send + Sync>>,
-    state: Mutex<State>,
+    state: Mutex<ListenerState>,
 }
 
 #[derive(Default)]
-struct State {
+struct ListenerState {
     channels: Vec<String>,
-    /// Those of a transaction that is about to commit.
-    expected: Vec<String>,
-    waiting: VecDeque<Arc<Notification>>,
+    /// Channels that a committing transaction is about to add.
+    pending_channels: Vec<String>,
+    queue: VecDeque<Arc<Notification>>,
     bytes: usize,
 }
 
 impl Listener {
-    /// Of a session in a database, which listens to nothing yet.
+    /// Creates the listener of a session in `database`, with no channels.
     pub fn new(database: Oid) -> Listener {
         Listener { database, wake: OnceLock::new(), state: Mutex::default() }
     }
 
-    /// What tells its connection.
+    /// Registers the callback that wakes the connection.
     pub fn on_notification(&self, wake: Arc<dyn Fn() + Send + Sync>) {
         let _ = self.wake.set(wake);
     }
 
-    /// The channels, in the order in which it began to listen to them.
+    /// Returns the channels in the order in which they were added.
     pub fn channels(&self) -> Vec<String> {
         self.state.lock().channels.clone()
     }
 
-    /// Whether there are any.
     pub fn is_listening(&self) -> bool {
         !self.state.lock().channels.is_empty()
     }
 
-    /// It listens from the commit on, which follows.
-    fn expect(&self, changes: &[Change]) {
-        let begun = changes.iter().filter_map(|change| match change {
-            Change::Begin(channel) => Some(channel.clone()),
-            Change::End(_) | Change::EndAll => None,
+    /// Starts collecting notifications for the channels that the upcoming commit adds.
+    fn prepare_listen(&self, actions: &[ListenAction]) {
+        let begun = actions.iter().filter_map(|change| match change {
+            ListenAction::Listen(channel) => Some(channel.clone()),
+            ListenAction::Unlisten(_) | ListenAction::UnlistenAll => None,
         });
-        self.state.lock().expected = begun.collect();
+        self.state.lock().pending_channels = begun.collect();
     }
 
-    /// What was expected has become true, or nothing of it.
-    pub fn settle(&self, changes: &[Change]) {
+    /// Applies the committed actions, which are empty after an abort, and clears the pending
+    /// channels.
+    pub fn apply_actions(&self, actions: &[ListenAction]) {
         let mut state = self.state.lock();
-        state.expected.clear();
-        for change in changes {
+        state.pending_channels.clear();
+        for change in actions {
             match change {
-                Change::Begin(channel) if !state.channels.contains(channel) => {
+                ListenAction::Listen(channel) if !state.channels.contains(channel) => {
                     state.channels.push(channel.clone());
                 }
-                Change::Begin(_) => {}
-                Change::End(channel) => state.channels.retain(|other| other != channel),
-                Change::EndAll => state.channels.clear(),
+                ListenAction::Listen(_) => {}
+                ListenAction::Unlisten(channel) => state.channels.retain(|other| other != channel),
+                ListenAction::UnlistenAll => state.channels.clear(),
             }
         }
     }
 
-    /// Takes what was heard, of channels that it still listens to.
+    /// Takes the pending notifications of the channels that the session still listens to.
     pub fn take(&self) -> Vec<Arc<Notification>> {
         let mut state = self.state.lock();
         state.bytes = 0;
-        let heard = std::mem::take(&mut state.waiting);
-        heard.into_iter().filter(|heard| state.channels.contains(&heard.message.channel)).collect()
+        let pending = std::mem::take(&mut state.queue);
+        pending.into_iter().filter(|pending| state.channels.contains(&pending.message.channel)).collect()
     }
 
     fn offer(&self, notification: &Arc<Notification>) {
-        let Notification { message: Message { channel, payload }, from } = &**notification;
+        let Notification { message: NotifyMessage { channel, payload }, from } = &**notification;
         {
             let mut state = self.state.lock();
-            let is_wanted = state.channels.contains(channel) || state.expected.contains(channel);
+            let is_wanted = state.channels.contains(channel) || state.pending_channels.contains(channel);
             if from.database != self.database || !is_wanted {
                 return;
             }
-            state.waiting.push_back(notification.clone());
-            state.bytes += channel.len() + payload.len() + FRAME_BYTES;
+            state.queue.push_back(notification.clone());
+            state.bytes += channel.len() + payload.len() + OVERHEAD_BYTES;
         }
         if let Some(wake) = self.wake.get() {
             wake();
@@ -138,147 +134,151 @@ impl Listener {
     }
 }
 
-/// The sessions of a node that listen.
+/// The listening sessions of a node.
 #[derive(Default)]
 pub struct Listeners {
     all: Mutex<BTreeMap<u32, Arc<Listener>>>,
-    /// Up to where the queue is read, for all of them. Held while it is read.
-    place: tokio::sync::Mutex<Timestamp>,
-    /// Readings are numbered: the last one that has begun.
-    begun: AtomicU64,
-    /// The last one that has come to its end.
-    ended: AtomicU64,
-    /// Somebody came.
+    /// The position up to which the queue has been read. Locked during a read.
+    position: tokio::sync::Mutex<Timestamp>,
+    /// Sequence number of the last read that started.
+    last_started: AtomicU64,
+    /// Sequence number of the last read that completed.
+    last_completed: AtomicU64,
+    /// Signaled when a listener is registered.
     changed: Arc<Notify>,
 }
 
 impl Listeners {
-    /// Whoever waits for sessions that listen.
+    /// Returns the signal for new listeners.
     pub fn changed(&self) -> Arc<Notify> {
         self.changed.clone()
     }
 
-    /// How much of the room for notifications those take that wait.
+    /// Returns the fraction of [`MAX_PENDING_BYTES`] that pending notifications use.
     pub fn usage(&self) -> f64 {
         let bytes: usize = self.all.lock().values().map(|listener| listener.bytes()).sum();
-        bytes as f64 / MOST_BYTES as f64
+        bytes as f64 / MAX_PENDING_BYTES as f64
     }
 
-    fn is_any(&self) -> bool {
+    fn has_listeners(&self) -> bool {
         !self.all.lock().is_empty()
     }
 
-    /// A session will have listened from now on, if its transaction commits.
-    pub async fn enter(
+    /// Registers a session that listens from now on, provided that its transaction commits.
+    pub async fn register(
         &self,
         node: &SqlNode,
         session: u32,
         listener: &Arc<Listener>,
-        changes: &[Change],
+        actions: &[ListenAction],
     ) -> Result<()> {
-        let _place = self.read_up_to_now(node).await?;
-        listener.expect(changes);
+        let _position = self.read_up_to_now(node).await?;
+        listener.prepare_listen(actions);
         self.all.lock().insert(session, listener.clone());
         self.changed.notify_one();
         Ok(())
     }
 
-    /// A session does not listen any more.
-    pub fn leave(&self, session: u32) {
+    pub fn unregister(&self, session: u32) {
         self.all.lock().remove(&session);
     }
 
-    /// Tells those who listen what was announced up to now.
-    pub async fn advance(&self, node: &SqlNode) -> Result<()> {
-        if !self.is_any() {
+    /// Delivers all notifications committed so far to the local listeners.
+    pub async fn deliver(&self, node: &SqlNode) -> Result<()> {
+        if !self.has_listeners() {
             return Ok(());
         }
         self.read_up_to_now(node).await.map(drop)
     }
 
-    /// Nobody reads on while what is returned is held. One reading does for all who have come before it began: else the last
-    /// session would wait for the round trips of each before it.
+    /// Reads the queue up to now. No other read can start while the returned guard is held. One
+    /// read serves all callers that arrived before it started; otherwise the last would wait for
+    /// the round trips of all earlier ones.
     async fn read_up_to_now(&self, node: &SqlNode) -> Result<tokio::sync::MutexGuard<'_, Timestamp>> {
-        let too_early = self.begun.load(Ordering::SeqCst);
-        let mut place = self.place.lock().await;
-        if self.ended.load(Ordering::SeqCst) <= too_early {
-            let number = self.begun.fetch_add(1, Ordering::SeqCst) + 1;
-            if self.is_any() {
-                self.read_on(node, &mut place).await?;
+        let already_started = self.last_started.load(Ordering::SeqCst);
+        let mut position = self.position.lock().await;
+        if self.last_completed.load(Ordering::SeqCst) <= already_started {
+            let number = self.last_started.fetch_add(1, Ordering::SeqCst) + 1;
+            if self.has_listeners() {
+                self.read_and_deliver(node, &mut position).await?;
             } else {
-                *place = queue::newest(node.db()).await?;
+                *position = queue::newest(node.db()).await?;
             }
-            self.ended.store(number, Ordering::SeqCst);
+            self.last_completed.store(number, Ordering::SeqCst);
         }
-        Ok(place)
+        Ok(position)
     }
 
-    async fn read_on(&self, node: &SqlNode, place: &mut Timestamp) -> Result<()> {
-        let (found, read_at) = queue::read(node.db(), *place).await?;
+    async fn read_and_deliver(&self, node: &SqlNode, position: &mut Timestamp) -> Result<()> {
+        let (found, read_at) = queue::read(node.db(), *position).await?;
         let first = found.first().map_or(Timestamp::ZERO, |(first, ..)| *first);
-        let has_missed = match place.is_zero() {
-            // Whatever comes first may have been the first.
-            true => !first.is_zero() && first.add_micros(KEPT_MICROS) < read_at,
-            false => first != *place,
+        let has_missed = match position.is_zero() {
+            // The queue was empty before. Rows can have been removed only if the first one is
+            // already expired.
+            true => !first.is_zero() && first.add_micros(RETENTION_MICROS) < read_at,
+            false => first != *position,
         };
         if has_missed {
             tracing::warn!(
-                "this node was without connection for so long that notifications are lost: sessions that listen end"
+                "terminated listening sessions: notifications expired while this node was disconnected"
             );
-            self.end(node, |_| true);
+            self.terminate(node, |_| true);
         }
-        let new = found.iter().filter(|(at, ..)| *at > *place);
+        let new = found.iter().filter(|(at, ..)| *at > *position);
         for (_, from, messages) in new {
             for message in messages {
                 let notification = Arc::new(Notification { message: message.clone(), from: *from });
                 self.all.lock().values().for_each(|listener| listener.offer(&notification));
             }
         }
-        *place = found.last().map_or(*place, |(last, ..)| *last);
+        *position = found.last().map_or(*position, |(last, ..)| *last);
         if self.usage() > 1.0 {
-            let most = self.all.lock().iter().max_by_key(|(_, listener)| listener.bytes()).map(|(id, _)| *id);
-            tracing::warn!(session = most, "too many notifications wait for a session: it ends");
-            self.end(node, |session| Some(session) == most);
+            let largest =
+                self.all.lock().iter().max_by_key(|(_, listener)| listener.bytes()).map(|(id, _)| *id);
+            tracing::warn!(session = largest, "terminated a session with too many pending notifications");
+            self.terminate(node, |session| Some(session) == largest);
         }
         Ok(())
     }
 
-    /// Ends some of the sessions.
-    fn end(&self, node: &SqlNode, is_meant: impl Fn(u32) -> bool) {
+    /// Terminates the listening sessions that match `filter`.
+    fn terminate(&self, node: &SqlNode, filter: impl Fn(u32) -> bool) {
         let mut all = self.all.lock();
-        let meant: Vec<u32> = all.keys().copied().filter(|session| is_meant(*session)).collect();
-        for session in meant {
+        let matching: Vec<u32> = all.keys().copied().filter(|session| filter(*session)).collect();
+        for session in matching {
             all.remove(&session);
             node.terminate_session(session);
         }
     }
 }
 
-/// The node's task, as long as the node lives: while there are sessions that listen, it reads on whenever there is more.
-pub async fn follow_for_ever(node: Weak<SqlNode>, changed: Arc<Notify>) {
-    let mut known = Watch::default();
+/// The node's delivery task. While there are listeners, it reads the queue whenever the leaseholder
+/// reports new commits. It ends when the node is dropped.
+pub async fn run_delivery_task(node: Weak<SqlNode>, changed: Arc<Notify>) {
+    let mut last_watch = CatalogVersion::default();
     while let Some(strong) = node.upgrade() {
-        if !strong.listeners().is_any() {
+        if !strong.listeners().has_listeners() {
             drop(strong);
             changed.notified().await;
             continue;
         }
         let db = strong.db().clone();
         drop(strong);
-        // To its end, whoever comes and goes meanwhile: a leaseholder elsewhere keeps each question for a long while.
-        let told = db.follow(known).await;
+        // Let the long poll finish even if the listeners change: a remote leaseholder keeps each
+        // request for a long time.
+        let response = db.wait_for_span_commit(last_watch).await;
         let Some(strong) = node.upgrade() else { return };
-        let read = match told {
+        let read = match response {
             Ok(now) => {
-                known = now;
-                strong.listeners().advance(&strong).await
+                last_watch = now;
+                strong.listeners().deliver(&strong).await
             }
             Err(error) => Err(error.into()),
         };
         if let Err(error) = read {
-            tracing::debug!(%error, "notifications cannot be read; it is tried again");
-            known = Watch::default();
-            db.store().env().runtime.sleep(TRY_AGAIN).await;
+            tracing::debug!(%error, "could not read notifications; will retry");
+            last_watch = CatalogVersion::default();
+            db.store().env().runtime.sleep(RETRY_DELAY).await;
         }
     }
 }

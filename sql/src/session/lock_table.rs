@@ -1,56 +1,63 @@
-//! LOCK TABLE, in PostgreSQL's modes: all that statements do with a table locks it in one of them, too.
+//! LOCK TABLE. It uses PostgreSQL's lock modes, which all other statements also use for their table
+//! locks.
 
 use std::time::Duration;
 
 use cairn_txn::LockStrength;
 
 use super::Session;
-use super::view::View;
+use super::context::SessionContext;
 use crate::ast::LockTable;
 use crate::catalog::cache::CatalogView;
 use crate::catalog::dependency::Part;
-use crate::catalog::privilege::Rights;
+use crate::catalog::privilege::Privileges;
 use crate::catalog::{CatalogReader, RelationKind, TableDesc};
-use crate::plan::needs::no_right;
+use crate::plan::privileges::missing_privilege;
 use crate::types::Oid;
 use crate::{Result, SqlError, SqlState};
 
-/// Rights of which one is enough to keep others from a table.
-const CHANGES: Rights = Rights::UPDATE.and(Rights::DELETE).and(Rights::TRUNCATE);
+/// Any one of these privileges allows all lock modes above ACCESS SHARE.
+const WRITE_PRIVILEGES: Privileges = Privileges::UPDATE.union(Privileges::DELETE).union(Privileges::TRUNCATE);
 
-/// How a relation is to be locked.
+/// The options of a LOCK TABLE for one relation.
 #[derive(Clone, Copy)]
-struct Mode {
+struct TableLockOptions {
     strength: LockStrength,
-    /// Rights of which one is needed.
-    enough: Rights,
-    /// Not NOWAIT.
+    /// The role needs at least one of these.
+    privileges: Privileges,
+    /// False for NOWAIT.
     waits: bool,
-    /// ONLY: not those that inherit from it.
+    /// ONLY: do not lock descendant tables.
     only: bool,
 }
 
-/// Whether LOCK TABLE takes a relation.
+/// Returns whether LOCK TABLE accepts this kind of relation.
 fn is_lockable(relation: &TableDesc) -> bool {
     matches!(relation.kind, RelationKind::Table | RelationKind::View)
 }
 
 impl Session {
-    /// Locks tables until the transaction ends; of a view, it and what its query reads.
-    pub(super) async fn lock_named(&mut self, lock: &LockTable) -> Result<()> {
-        let enough = match lock.strength {
-            LockStrength::AccessShare => Rights::SELECT,
-            LockStrength::RowExclusive => CHANGES.and(Rights::INSERT),
-            _ => CHANGES,
+    /// Executes LOCK TABLE. For a view, also locks the relations that its query reads.
+    pub(super) async fn run_lock_table(&mut self, lock: &LockTable) -> Result<()> {
+        let privileges = match lock.strength {
+            LockStrength::AccessShare => Privileges::SELECT,
+            LockStrength::RowExclusive => WRITE_PRIVILEGES.union(Privileges::INSERT),
+            _ => WRITE_PRIVILEGES,
         };
-        // No plan was made that would have missed what another node has just created or granted.
-        self.node.catch_up(&self.cancel).await?;
+        // LOCK has no plan whose failure would trigger a catalog refresh, so refresh now to see
+        // tables and grants from other nodes.
+        self.node.refresh_catalog(&self.cancel).await?;
         for name in &lock.tables {
-            let mode = Mode { strength: lock.strength, enough, waits: !lock.nowait, only: name.only };
+            let mode = TableLockOptions {
+                strength: lock.strength,
+                privileges,
+                waits: !lock.nowait,
+                only: name.only,
+            };
             self.derived().text.check_schema(name.schema.as_deref())?;
             let mut locked = None;
             loop {
-                let View { catalog, search_path, .. } = &*self.derived().view;
+                let SessionContext { catalog, search_path, .. } = &*self.derived().view;
                 let view = CatalogView { catalog: catalog.clone(), search_path: search_path.clone() };
                 if view.system_view(name.schema.as_deref(), &name.name).is_some() {
                     return Err(SqlError::unsupported(format!("LOCK of \"{name}\"")));
@@ -58,7 +65,8 @@ impl Session {
                 let found = view.table(name.schema.as_deref(), &name.name).ok_or_else(|| {
                     SqlError::new(SqlState::UNDEFINED_TABLE, format!("relation \"{name}\" does not exist"))
                 })?;
-                // While this one was waited for another may have got its name.
+                // Resolve the name again after locking: it may have passed to another relation
+                // during the wait.
                 if locked == Some(found.id) {
                     break;
                 }
@@ -70,12 +78,13 @@ impl Session {
         Ok(())
     }
 
-    /// Locks a relation for a role, and then what the query of a view reads, for whoever that is read as. `done`: those that are
-    /// locked, with the roles, as views may read one another.
+    /// Locks a relation on behalf of `role`. For a view, recursively locks the relations it reads,
+    /// as the view's owner or invoker. `done` holds the (relation, role) pairs already visited,
+    /// because views can reference each other.
     async fn lock_relation(
         &mut self,
         relation: &TableDesc,
-        mode: Mode,
+        mode: TableLockOptions,
         role: Oid,
         depth: usize,
         done: &mut Vec<(Oid, Oid)>,
@@ -84,19 +93,27 @@ impl Session {
             return Ok(());
         }
         done.push((relation.id, role));
-        // CREATE OR REPLACE can grow a chain of views from the bottom, beyond what a query may read.
+        // CREATE OR REPLACE can grow a chain of views from the bottom, beyond what a query may
+        // read.
         if depth > crate::parse::MAX_DEPTH {
             return Err(crate::types::json::too_deep());
         }
         if !is_lockable(relation) {
             let message = format!("cannot lock relation \"{}\"", relation.name);
             return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, message)
-                .detail(format!("This operation is not supported for {}s.", relation.kind.word())));
+                .detail(format!("This operation is not supported for {}s.", relation.kind.noun())));
         }
-        if self.present().rights(role, relation, Part::Whole).within(mode.enough).is_none() {
-            return Err(no_right(relation.word(), &relation.name));
+        if self
+            .current_catalog()
+            .privileges(role, relation, Part::Whole)
+            .intersection(mode.privileges)
+            .is_empty()
+        {
+            return Err(missing_privilege(relation.kind_noun(), &relation.name));
         }
-        // Statements that name a table have its lock, not those of what inherits from it. Weaker modes keep none of them out.
+        // A statement locks the table that it names, but not that table's descendants. To exclude
+        // statements on an ancestor, lock the ancestors too. Modes below SHARE exclude no such
+        // statement.
         let catalog = self.derived().view.catalog.clone();
         let mut all =
             if mode.strength >= LockStrength::Share { catalog.ancestors(relation) } else { Vec::new() };
@@ -104,17 +121,17 @@ impl Session {
         if !mode.only {
             all.extend(catalog.descendants(relation.id));
         }
-        let txn = self.txn.as_deref_mut().expect("it stands in a block");
-        if txn.past.is_some() && mode.strength == LockStrength::AccessShare {
-            // What is past stays as it is.
+        let txn = self.txn.as_deref_mut().expect("LOCK TABLE runs in a transaction block");
+        if txn.historical_catalog.is_some() && mode.strength == LockStrength::AccessShare {
+            // A historical read needs no lock, because its data cannot change.
             all.clear();
         }
-        let patience = match mode.waits {
+        let timeout = match mode.waits {
             true => txn.options.lock_timeout,
             false => Some(Duration::ZERO),
         };
-        txn.txn.set_lock_timeout(patience);
-        txn.has_asked_for_locks = true;
+        txn.txn.set_lock_timeout(timeout);
+        txn.has_explicit_locks = true;
         let mut locked = Ok(());
         for id in all {
             if locked.is_ok() {
@@ -127,11 +144,11 @@ impl Session {
             return Err(SqlError::new(SqlState::LOCK_NOT_AVAILABLE, message));
         }
         locked?;
-        self.node.catch_up_with(&txn.txn).await?;
+        self.node.refresh_catalog_for(&txn.txn).await?;
         let Some(view) = relation.view.as_ref().filter(|_| relation.is_view()) else { return Ok(()) };
         let role = if view.runs_as_invoker() { role } else { relation.owner };
-        for below in &view.relations {
-            let found = self.derived().view.catalog.get(below.id).cloned();
+        for base in &view.relations {
+            let found = self.derived().view.catalog.get(base.id).cloned();
             if let Some(found) = found.filter(|found| is_lockable(found)) {
                 Box::pin(self.lock_relation(&found, mode, role, depth + 1, done)).await?;
             }

@@ -1,57 +1,62 @@
-//! Sessions: what one connection holds, between the wire and the executor.
+//! SQL sessions: the state of one connection, between the wire protocol and the executor.
 //!
-//! The connection (`cairn-server`) decodes messages and calls the methods here in order; output
-//! goes through [`ResultSink`], which encodes straight into the connection's write buffer.
+//! The connection (`cairn-server`) decodes protocol messages and calls the matching [`Session`]
+//! method for each, in order. Output goes through [`ResultSink`], which encodes directly into the
+//! connection's write buffer. The closest counterpart in PostgreSQL is `tcop/postgres.c`.
+//!
+//! This file defines the session and its message handlers. The submodules add further
+//! `impl Session` blocks. Start with `portal` (extended protocol), `batch` (simple protocol),
+//! `compile` (planning), `run` (execution), `transaction` and `utility`.
 
 mod advisory;
 mod analyze;
-mod aside;
-mod batch;
-mod call;
+mod api;
+mod catalog_source;
+mod cluster_sessions;
 mod compile;
+mod concurrent_ddl;
 mod conflict;
 mod constraints;
-mod current_row;
+mod context;
+mod current_of;
 mod cursor;
 mod describe;
-mod drawn;
-mod elsewhere;
+mod event_trigger_data;
 mod execute;
 mod explain;
-pub mod figures;
 mod fill;
-mod inferred;
+mod function_call;
+mod historical_read;
+mod inferred_types;
 mod invoker;
 pub mod listeners;
 mod lock_table;
+mod maintenance;
 mod metrics;
 mod node;
 mod notice_queue;
 mod notify;
-mod outlast;
-mod past;
 mod plan_cache;
+mod plan_choice;
 mod portal;
+mod query_string;
 mod ranges;
-mod replay;
+mod retry;
 mod revalidate;
 mod role;
 mod routine;
 mod run;
 mod schema;
-mod seeded;
+mod seeded_rng;
 mod sequences;
-mod served;
 mod set;
-mod source;
+pub mod statement_stats;
 mod statements;
-mod suited;
 mod temporary;
-mod tend;
-mod told;
 mod transaction;
 mod utility;
-mod view;
+mod volatile_log;
+mod wait_for_lockers;
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -59,15 +64,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_kv::seam::BoxFuture;
-use cairn_txn::{CancelToken, Rest};
+use cairn_kv::env::BoxFuture;
+use cairn_txn::{CancelToken, PostCommit};
 use parking_lot::Mutex;
 
 use crate::ast::Statement;
 use crate::catalog::TableDesc;
 use crate::copy::{CopyIn, Format};
 use crate::ddl::SchemaChanges;
-use crate::exec::direct::Scratch;
+use crate::exec::point::PointBuffers;
 use crate::exec::spill::TempSpace;
 use crate::expr::ConnectionInfo;
 use crate::parse;
@@ -79,104 +84,106 @@ use crate::types::encoding::Encoding;
 use crate::types::{Datum, Oid, TextContext, Type};
 use crate::{Result, SqlError, SqlState};
 
-use advisory::Advisory;
-use batch::Batch;
-use conflict::Changes;
+use advisory::AdvisoryLocks;
+pub use cluster_sessions::SessionSignal;
+use conflict::RecentWrites;
+use context::{SessionContext, SessionEffects};
 use cursor::Cursors;
-pub use elsewhere::Signal;
 pub use metrics::SqlMetrics;
 pub use node::{SessionEntry, SqlNode};
 pub use notice_queue::NoticeObserver;
-use notify::{Announced, Settling};
+use notify::{NotifyCommit, QueuedNotifications};
 use plan_cache::{Compiled, PlanCache};
 use portal::Portal;
-use replay::Journal;
-use role::Caller;
+use query_string::QueryString;
+use retry::RetryJournal;
 pub use role::Credentials;
-use role::{acting, begin_with, check_identity};
-use routine::Routines;
-use statements::Statements;
-use temporary::Keeper;
+use role::SavedIdentity;
+use role::{apply_default_settings, check_identity, resolve_roles};
+use routine::RoutineState;
+use statements::PreparedStatements;
+use temporary::TempGuard;
 use transaction::Transaction;
-use view::{Effects, View};
 
 /// Severity of a notice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Severity {
-    /// NOTICE
     Notice,
-    /// WARNING
     Warning,
-    /// INFO
     Info,
 }
 
-/// Where a statement's output goes, in order. Implemented over the connection's write buffer.
+/// Receives a session's output in order. The server implements it over the connection's write
+/// buffer.
 pub trait ResultSink: Send {
-    /// What the text form of the rows that follow depends on. To be called before the first row of a
-    /// session (the default context is in force until then) and when settings have changed it.
-    fn text_context(&mut self, context: &Arc<TextContext>);
-    /// Columns of the rows that follow (simple protocol and Describe).
+    /// Sets the context used to format subsequent rows as text. Call it before the session's first
+    /// row, and again whenever a setting changes the context. The default context applies until the
+    /// first call.
+    fn set_text_context(&mut self, context: &Arc<TextContext>);
+    /// Sends RowDescription (simple protocol and Describe).
     fn row_description(&mut self, columns: &[OutputColumn], formats: &[Format]);
-    /// Describe of something without rows.
+    /// Sends NoData, the response to Describe for a statement that returns no rows.
     fn no_data(&mut self);
-    /// Types of a statement's parameters (Describe).
+    /// Sends ParameterDescription.
     fn parameter_description(&mut self, types: &[Type]);
-    /// One row. `formats` has one entry for each column, or none (all text).
+    /// Sends one row. `formats` has one entry per column, or is empty if all columns are text.
     fn row(&mut self, row: &[Datum], columns: &[OutputColumn], formats: &[Format]);
-    /// Fails where a row could not be sent, so that its statement does not commit.
+    /// Fails if an earlier row could not be sent, so that its statement does not commit.
     fn check_rows(&mut self) -> Result<()> {
         Ok(())
     }
-    /// What the client speaks from now on.
-    fn client_encoding(&mut self, _encoding: Encoding) {}
-    /// One of several statements of a query string begins, with this `statement_timeout`: those before may have changed it.
-    fn time_limit(&mut self, _timeout: Option<Duration>) {}
-    /// A statement is complete; the tag is `INSERT 0 1`, `SELECT 5` and so on.
+    /// Sets the client encoding for subsequent output.
+    fn set_client_encoding(&mut self, _encoding: Encoding) {}
+    /// Sets the `statement_timeout` for the next statement of a multi-statement query string. An
+    /// earlier statement in the string may have changed it.
+    fn set_statement_timeout(&mut self, _timeout: Option<Duration>) {}
+    /// Sends CommandComplete with a tag such as `INSERT 0 1` or `SELECT 5`.
     fn complete(&mut self, tag: &str);
-    /// An empty query string.
+    /// Sends EmptyQueryResponse.
     fn empty_query(&mut self);
-    /// Execute stopped at its row limit.
+    /// Sends PortalSuspended: Execute reached its row limit.
     fn suspended(&mut self);
-    /// A notice.
+    /// Sends NoticeResponse.
     fn notice(&mut self, severity: Severity, notice: &SqlError);
-    /// A reported setting changed.
+    /// Sends ParameterStatus for a reported setting that changed.
     fn parameter_status(&mut self, name: &str, value: &str);
-    /// A session, by its process id, has announced something to a channel ([`Session::notifications`]).
+    /// Sends NotificationResponse for a NOTIFY by the session `pid`. See
+    /// [`Session::send_notifications`].
     fn notification(&mut self, _pid: i32, _channel: &str, _payload: &str) {
-        unreachable!("a sink that nobody is notified through")
+        unreachable!("this sink does not support notifications")
     }
-    /// COPY … TO STDOUT begins.
+    /// Sends CopyOutResponse, which starts COPY … TO STDOUT.
     fn copy_out(&mut self, columns: usize, format: Format);
-    /// A chunk of COPY output.
+    /// Sends a chunk of COPY output.
     fn copy_data(&mut self, data: &[u8]);
-    /// COPY output ends.
+    /// Sends CopyDone.
     fn copy_done(&mut self);
-    /// COPY … FROM STDIN begins: the connection now feeds [`Session::copy_data`].
+    /// Sends CopyInResponse, which starts COPY … FROM STDIN. The connection then passes the data to
+    /// [`Session::copy_data`].
     fn copy_in(&mut self, columns: usize, format: Format);
-    /// A point to [`ResultSink::rewind`] to.
+    /// Returns the current output position, for use with [`ResultSink::rewind`].
     fn mark(&self) -> usize;
-    /// Forgets output since `mark`; false when some of it has been sent.
+    /// Discards the output written since `mark`. Returns false if some of it was already sent.
     fn rewind(&mut self, mark: usize) -> bool;
-    /// Takes away the output since `mark`, encoded; `None` when some of it has been sent, or where
-    /// output is not kept in that form.
-    fn cut(&mut self, _mark: usize) -> Option<Vec<u8>> {
+    /// Removes and returns the encoded output written since `mark`. Returns `None` if some of it
+    /// was already sent, or if this sink does not store encoded output.
+    fn take_since(&mut self, _mark: usize) -> Option<Vec<u8>> {
         None
     }
-    /// Puts back a piece of what was cut.
-    fn put(&mut self, _encoded: &[u8]) {
-        unreachable!("a sink that nothing is cut from")
+    /// Appends encoded output that [`ResultSink::take_since`] returned earlier.
+    fn put_encoded(&mut self, _encoded: &[u8]) {
+        unreachable!("this sink does not store encoded output")
     }
-    /// The output since `mark` in some form that tells any two answers apart; `None` when some of it has been sent, or
-    /// where there is none.
-    fn answered(&self, _mark: usize) -> Option<Cow<'_, [u8]>> {
+    /// Returns the output written since `mark`, in any form that differs for different responses.
+    /// Returns `None` if some of it was already sent, or if the sink has no such form.
+    fn output_since(&self, _mark: usize) -> Option<Cow<'_, [u8]>> {
         None
     }
-    /// While `holds` is in force nothing is sent: [`ResultSink::flush`] fails instead.
-    fn hold(&mut self, _holds: bool) {}
-    /// Whether so much is buffered that it should be sent before more is produced.
+    /// Blocks or unblocks sending. While it is blocked, [`ResultSink::flush`] fails.
+    fn set_flush_blocked(&mut self, _blocked: bool) {}
+    /// Returns whether the caller should flush before it produces more output.
     fn is_full(&self) -> bool;
-    /// Sends what is buffered.
+    /// Sends the buffered output.
     fn flush(&mut self) -> BoxFuture<'_, Result<()>>;
 }
 
@@ -191,133 +198,135 @@ pub enum TransactionStatus {
     Failed,
 }
 
-/// What [`Session::simple_query`] and [`Session::execute`] left to do.
+/// What the caller must do after [`Session::simple_query`] or [`Session::execute`] returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// All done.
+    /// The message is fully processed.
     Done,
-    /// COPY FROM STDIN has begun: call `copy_data` …, then `copy_done` or `copy_fail`.
+    /// COPY FROM STDIN has started. Call `copy_data` for each chunk, then `copy_done` or
+    /// `copy_fail`.
     CopyIn,
 }
 
 /// Identity of a client, from its startup message.
 #[derive(Clone, Debug, Default)]
 pub struct ClientInfo {
-    /// Role.
     pub user: String,
-    /// Database.
     pub database: String,
-    /// How it is connected.
     pub connection: Option<Arc<ConnectionInfo>>,
-    /// Run-time settings of the startup message, options included.
+    /// Run-time settings from the startup message, including those in `options`.
     pub settings: Vec<(String, String)>,
 }
 
-/// One session.
+/// The SQL state of one client connection.
 pub struct Session {
     node: Arc<SqlNode>,
     id: u32,
-    /// Who has logged in, as of then.
+    /// The authenticated role, as it was at login.
     login: Arc<Role>,
     database: Arc<TableDesc>,
     settings: Settings,
     cancel: CancelToken,
     txn: Option<Box<Transaction>>,
-    statements: Statements,
-    /// By names that lie somewhere also when they are empty, as most are: `memcmp` takes ten times as long for an empty `String`.
+    statements: PreparedStatements,
+    /// Keyed by `Arc<str>` because it points to allocated memory even for the empty name, which
+    /// most portals have. `memcmp` takes 10 times as long on the dangling pointer of an empty
+    /// `String`.
     portals: BTreeMap<Arc<str>, Box<Portal>>,
     cursors: Cursors,
-    /// Number of the portal bound last.
+    /// Sequence number of the most recently created portal or cursor.
     last_portal: u64,
-    /// What the open transaction consists of, to run it again.
-    journal: Journal,
-    /// When the running statement began, once it was asked for.
+    /// The statements of the open transaction, recorded for automatic retries.
+    journal: RetryJournal,
+    /// Start time of the running statement. Set on first use.
     statement_time: Option<i64>,
-    /// Its last statements that have changed tables.
-    changes: Arc<Changes>,
-    /// COPY FROM STDIN under way.
+    /// The session's most recent data-modifying statements, for conflict reports.
+    recent_writes: Arc<RecentWrites>,
+    /// The COPY FROM STDIN in progress.
     copy: Option<Box<CopyIn>>,
-    /// The query string under way.
-    batch: Batch,
-    /// What the client was last told of reported settings, and when it was.
+    /// The simple-protocol query string in progress.
+    batch: QueryString,
+    /// The values of reported settings last sent to the client. `reported_generation` is the
+    /// settings generation at that time.
     reported: Vec<(String, String)>,
     reported_generation: u64,
-    /// Settings generation and catalog version of `view` and what goes with it.
-    derived: Option<Derived>,
-    /// Plans by the catalog as only this session sees it.
-    own_plans: PlanCache,
-    effects: Arc<Mutex<Effects>>,
-    advisory: Arc<tokio::sync::Mutex<Advisory>>,
-    /// It may hold advisory locks.
+    /// Cached state that depends on the settings and the catalog.
+    derived: Option<DerivedState>,
+    /// Plans made against a catalog version that only this session sees.
+    private_plans: PlanCache,
+    effects: Arc<Mutex<SessionEffects>>,
+    advisory: Arc<tokio::sync::Mutex<AdvisoryLocks>>,
+    /// Whether the session may hold advisory locks.
     has_advisory: bool,
-    scratch: Scratch,
-    /// What it keeps for users' routines.
-    routines: Routines,
-    /// Its temporary files.
+    scratch: PointBuffers,
+    /// State for user-defined routines.
+    routines: RoutineState,
+    /// Tracks the session's temporary files.
     temp_space: Arc<TempSpace>,
-    /// With which a transaction begins: temporary relations.
-    resting: SchemaChanges,
-    /// The owner of the SECURITY DEFINER routine that runs: it acts as that one.
+    /// The session-local catalog changes that every transaction starts with: temporary relations.
+    session_changes: SchemaChanges,
+    /// Owner of the running SECURITY DEFINER routine. The session acts as this role.
     definer: Option<Oid>,
     /// The roles to restore after the executor has switched to another, innermost last.
-    saved_roles: Vec<Caller>,
-    /// Sees to it that their rows are not taken for garbage.
-    keeper: Option<Keeper>,
-    /// What it listens to.
+    saved_roles: Vec<SavedIdentity>,
+    /// Protects the rows of temporary tables from garbage collection.
+    temp_guard: Option<TempGuard>,
+    /// The session's LISTEN state.
     listener: Arc<Listener>,
-    announced: Announced,
-    /// What it listens to and announces by the commit under way.
-    settling: Option<Box<Settling>>,
-    /// Somebody calls [`Session::settle`] behind each answer.
-    settles: bool,
-    /// What the last commit has left to do.
-    rest: Option<Rest>,
+    sent_notifications: QueuedNotifications,
+    /// LISTEN and NOTIFY actions of the commit in progress.
+    notify_commit: Option<Box<NotifyCommit>>,
+    /// Whether the connection calls [`Session::run_post_commit`] after each response.
+    defers_post_commit: bool,
+    /// Remaining work of the last commit.
+    post_commit: Option<PostCommit>,
 }
 
-/// What is derived from settings and catalog, kept until either changes.
-struct Derived {
+/// State computed from the settings and the catalog. Cached until either changes.
+struct DerivedState {
     generation: u64,
     version: u64,
     /// Version of the node's catalog, which supplies roles and privileges also to historical reads.
     node_version: u64,
-    view: Arc<View>,
+    view: Arc<SessionContext>,
     text: Arc<TextContext>,
     /// Part of the plan cache's key.
     environment: Arc<str>,
-    /// See [`Session::detached`].
+    /// See [`Session::detached_partitions`].
     detached: Vec<Oid>,
 }
 
 impl Session {
-    /// Begins a session of a client who has shown to be `client.user` ([`SqlNode::credentials`]); `id` is the backend
-    /// process id shown to clients. Fails with 3D000 for an unknown database, 28000 for an unknown role.
+    /// Starts a session for a client that has authenticated as `client.user` (see
+    /// [`SqlNode::credentials`]). `id` is the backend process id shown to clients. Fails with 3D000
+    /// for an unknown database and 28000 for an unknown role.
     pub fn new(node: &Arc<SqlNode>, id: u32, client: ClientInfo) -> Result<Session> {
-        let login = node.admit(&client.user)?;
+        let login = node.check_login(&client.user)?;
         let database = if client.database.is_empty() { &client.user } else { &client.database };
-        let database = node.enter(database, &login)?;
-        let mut settings = Settings::of_cluster(&client.user, &node.catalog().roles);
-        if node.stopped().is_some() {
-            settings.fix("in_hot_standby", "on");
+        let database = node.check_connect(database, &login)?;
+        let mut settings = Settings::with_cluster_defaults(&client.user, &node.catalog().roles);
+        if node.offline_notice().is_some() {
+            settings.set_internal("in_hot_standby", "on");
         }
-        if let Some(most) = node.max_connections.get() {
-            settings.fix("max_connections", &most.to_string());
+        if let Some(max) = node.max_connections.get() {
+            settings.set_internal("max_connections", &max.to_string());
         }
         if let Some(reserved) = node.reserved_connections.get() {
-            settings.fix("superuser_reserved_connections", &reserved.to_string());
+            settings.set_internal("superuser_reserved_connections", &reserved.to_string());
         }
         let retention = node.db().history_retention().as_secs_f64();
-        settings.fix("cairn.history_retention", &format!("{retention}s"));
+        settings.set_internal("cairn.history_retention", &format!("{retention}s"));
         let catalog = node.catalog();
-        begin_with(&mut settings, &login, &database, &catalog.roles);
+        apply_default_settings(&mut settings, &login, &database, &catalog.roles);
         for (name, value) in &client.settings {
             check_identity(&settings, &login, &catalog.roles, name, Some(value))?;
-            Settings::check_right(name, || login.is_superuser)?;
+            Settings::check_privilege(name, || login.is_superuser)?;
             settings.set(name, Some(value), false)?;
         }
-        let acting = acting(&settings, &login, &catalog.roles);
-        settings.show_superuser(acting.current.is_superuser, false);
+        let acting = resolve_roles(&settings, &login, &catalog.roles);
+        settings.set_is_superuser(acting.current.is_superuser, false);
         settings.set_initial();
-        let (cancel, changes) = (CancelToken::default(), Arc::<Changes>::default());
+        let (cancel, recent_writes) = (CancelToken::default(), Arc::<RecentWrites>::default());
         let now = node.db().store().env().clock.wall_micros();
         node.register(
             id,
@@ -330,13 +339,13 @@ impl Session {
                 state: "idle",
                 cancel: cancel.clone(),
                 terminate: None,
-                changes: changes.clone(),
+                recent_writes: recent_writes.clone(),
                 started: now,
                 xact_start: 0,
                 query_start: 0,
                 state_change: now,
                 writes_since: None,
-                outlasts: None,
+                waits_for: None,
             },
         );
         let reported = settings.reported().map(|(n, v)| (n.to_owned(), v.to_owned())).collect();
@@ -350,72 +359,74 @@ impl Session {
             settings,
             cancel,
             txn: None,
-            statements: Statements::default(),
+            statements: PreparedStatements::default(),
             portals: BTreeMap::new(),
             cursors: Cursors::default(),
             last_portal: 0,
-            journal: Journal::default(),
+            journal: RetryJournal::default(),
             statement_time: None,
-            changes,
+            recent_writes,
             copy: None,
-            batch: Batch::default(),
+            batch: QueryString::default(),
             reported,
             reported_generation,
             derived: None,
-            own_plans: PlanCache::default(),
+            private_plans: PlanCache::default(),
             effects: Arc::default(),
             advisory: Arc::default(),
             has_advisory: false,
-            scratch: Scratch::default(),
-            routines: Routines::default(),
+            scratch: PointBuffers::default(),
+            routines: RoutineState::default(),
             temp_space: Arc::default(),
-            resting: SchemaChanges::default(),
+            session_changes: SchemaChanges::default(),
             definer: None,
             saved_roles: Vec::new(),
-            keeper: None,
+            temp_guard: None,
             listener,
-            announced: Announced::default(),
-            settling: None,
-            settles: false,
-            rest: None,
+            sent_notifications: QueuedNotifications::default(),
+            notify_commit: None,
+            defers_post_commit: false,
+            post_commit: None,
         })
     }
 
-    /// Settings reported at startup (ParameterStatus).
+    /// Returns the settings to report at startup with ParameterStatus.
     pub fn reported_settings(&self) -> Vec<(String, String)> {
         self.settings.reported().map(|(n, v)| (n.to_owned(), v.to_owned())).collect()
     }
 
-    /// What the client is told at the beginning.
-    pub fn notice(&self) -> Option<SqlError> {
-        self.node.stopped().cloned()
+    /// Returns the notice to send at startup, if any. Only a node that serves a stopped store has
+    /// one.
+    pub fn startup_notice(&self) -> Option<SqlError> {
+        self.node.offline_notice().cloned()
     }
 
-    /// Cancels the running statement from another task.
+    /// Returns a token with which another task can cancel the running statement.
     pub fn cancel_token(&self) -> CancelToken {
         self.cancel.clone()
     }
 
-    /// What ends the connection, as `pg_terminate_backend` does.
+    /// Registers the callback that closes the connection, for `pg_terminate_backend`.
     pub fn on_terminate(&self, terminate: Arc<dyn Fn() + Send + Sync>) {
         self.node.update_session(self.id, |entry| entry.terminate = Some(terminate));
     }
 
-    /// From now on [`Session::settle`] is called as soon as an answer is on its way: a commit need not have taken effect
-    /// before.
-    pub fn will_settle(&mut self) {
-        self.settles = true;
+    /// Declares that the caller will call [`Session::run_post_commit`] right after sending each
+    /// response. A commit can then be acknowledged before it is applied.
+    pub fn defer_post_commit(&mut self) {
+        self.defers_post_commit = true;
     }
 
-    /// Does what a commit has left to do. Others may wait for it, and so would whatever comes next here.
-    pub async fn settle(&mut self) {
-        if let Some(rest) = &mut self.rest {
+    /// Runs the remaining work of the last commit. Other transactions may be waiting for it, and
+    /// the next statement of this session would wait too.
+    pub async fn run_post_commit(&mut self) {
+        if let Some(rest) = &mut self.post_commit {
             rest.await;
-            self.rest = None;
+            self.post_commit = None;
         }
     }
 
-    /// For ReadyForQuery.
+    /// Returns the transaction status for ReadyForQuery.
     pub fn status(&self) -> TransactionStatus {
         match &self.txn {
             Some(txn) if txn.failed && txn.explicit => TransactionStatus::Failed,
@@ -424,7 +435,8 @@ impl Session {
         }
     }
 
-    /// `idle_session_timeout`, or `idle_in_transaction_session_timeout` within a transaction.
+    /// Returns `idle_session_timeout`, or `idle_in_transaction_session_timeout` inside a
+    /// transaction.
     pub fn idle_timeout(&self) -> Option<Duration> {
         match self.status() {
             TransactionStatus::Idle => self.settings.timeout("idle_session_timeout"),
@@ -432,49 +444,51 @@ impl Session {
         }
     }
 
-    /// Whether a transaction is open that might end with a lease, so that [`Session::heed_pause`] may have something to do.
-    pub fn heeds_pauses(&self) -> bool {
+    /// Returns whether a lease change could abort the open transaction, so that
+    /// [`Session::on_idle_in_transaction`] may have work to do.
+    pub fn needs_idle_callback(&self) -> bool {
         self.txn.is_some() && !self.node.db().store().is_alone()
     }
 
-    /// The client takes its time between two messages: its transaction is to outlive this node's leases, too ([`cairn_txn::Txn::make_lasting`]).
-    /// False: it is to be told again while the pause goes on.
-    pub async fn heed_pause(&mut self) -> bool {
+    /// Makes the open transaction resumable, so that it survives a lease transfer (see
+    /// [`cairn_txn::Txn::make_resumable`]). Returns false if the caller should try again while the
+    /// client remains idle.
+    pub async fn on_idle_in_transaction(&mut self) -> bool {
         let Some(open) = &mut self.txn else { return true };
-        let is_done = open.txn.make_lasting().await;
-        (!self.has_advisory || self.advisory.lock().await.make_lasting().await) && is_done
+        let is_done = open.txn.make_resumable().await;
+        (!self.has_advisory || self.advisory.lock().await.make_resumable().await) && is_done
     }
 
-    /// `statement_timeout`.
     pub fn statement_timeout(&self) -> Option<Duration> {
         self.settings.timeout("statement_timeout")
     }
 
     async fn on_query(&mut self, sql: &str, sink: &mut dyn ResultSink) -> Result<Outcome> {
-        self.settle().await;
+        self.run_post_commit().await;
         self.cancel.reset();
         self.portals.remove("");
-        let began = self.nanos();
-        let outcome = self.simple_string(sql, sink).await;
-        self.measure(began, outcome.is_err());
+        let started = self.monotonic_nanos();
+        let outcome = self.run_query_string(sql, sink).await;
+        self.record_metrics(started, outcome.is_err());
         if outcome.is_err() {
-            self.tell_notices(sink);
-            self.batch = Batch::default();
+            self.flush_notices(sink);
+            self.batch = QueryString::default();
         }
         let outcome = self.after_message(outcome).await;
         if !matches!(outcome, Ok(Outcome::CopyIn)) {
-            self.note_idle();
+            self.report_idle();
         }
-        self.journal.tell();
+        self.journal.mark_sent();
         self.report_settings(sink);
         outcome
     }
 
-    async fn simple_string(&mut self, sql: &str, sink: &mut dyn ResultSink) -> Result<Outcome> {
+    async fn run_query_string(&mut self, sql: &str, sink: &mut dyn ResultSink) -> Result<Outcome> {
         self.check_advisory().await?;
-        // An implicit transaction, of a pipeline that was not synced, ends with this string. A failed one refuses
-        // whatever it is; the past has a catalog of its own, whose plans are not kept.
-        let plain = |t: &Transaction| t.explicit && !t.failed && t.past.is_none();
+        // The fingerprint fast path is skipped in three cases. An implicit transaction left open by
+        // a pipeline without Sync must end with this string. A failed transaction must reject the
+        // statement. A historical read has its own catalog, whose plans are not cached.
+        let plain = |t: &Transaction| t.explicit && !t.failed && t.historical_catalog.is_none();
         if self.txn.as_deref().is_none_or(plain)
             && let Some(outcome) = self.run_fingerprint(sql, sink).await?
         {
@@ -488,13 +502,13 @@ impl Session {
             sink.empty_query();
             return Ok(Outcome::Done);
         }
-        self.batch = Batch::new(sql, parsed);
-        Box::pin(self.run_batch(sink)).await
+        self.batch = QueryString::new(sql, parsed);
+        Box::pin(self.run_pending_statements(sink)).await
     }
 
     async fn on_parse(&mut self, name: &str, sql: &str, parameter_types: &[u32]) -> Result<()> {
-        self.settle().await;
-        self.note_query(sql.into());
+        self.run_post_commit().await;
+        self.report_active(sql.into());
         let outcome = self.prepare(name, sql, parameter_types).await;
         self.after_message(outcome).await
     }
@@ -523,7 +537,7 @@ impl Session {
                 let (compiled, formats) = (portal.compiled.clone(), portal.formats.clone());
                 self.describe_columns(&compiled, &formats, sink).await
             }
-            // psycopg asks so for the columns of what it has declared.
+            // psycopg sends Describe Portal to get the columns of a cursor that it declared.
             None => match self.cursors.columns(name) {
                 Some((columns, formats)) => {
                     sink.row_description(columns, formats);
@@ -541,40 +555,40 @@ impl Session {
         max_rows: u32,
         sink: &mut dyn ResultSink,
     ) -> Result<Outcome> {
-        self.settle().await;
+        self.run_post_commit().await;
         self.cancel.reset();
-        let began = self.nanos();
+        let started = self.monotonic_nanos();
         if let Some(portal) = self.portals.get(portal) {
-            self.note_query(portal.prepared.text.clone());
+            self.report_active(portal.prepared.text.clone());
         }
         self.begin_execute(portal, max_rows);
         let start = sink.mark();
         let outcome = self.execute_portal(portal, max_rows, sink).await;
         let outcome = self.end_step(outcome, start, sink).await;
-        self.measure(began, outcome.is_err());
+        self.record_metrics(started, outcome.is_err());
         if let Some(txn) = &mut self.txn {
-            // What follows up to Sync belongs to it.
+            // All statements up to the next Sync share this transaction.
             txn.shared = true;
         }
         let outcome = self.after_message(outcome).await;
-        self.tell_encoding(sink);
+        self.sync_client_encoding(sink);
         outcome
     }
 
-    fn nanos(&self) -> u64 {
+    fn monotonic_nanos(&self) -> u64 {
         self.node.db().store().env().clock.monotonic_nanos()
     }
 
-    /// Something that began then has been executed.
-    fn measure(&self, began: u64, failed: bool) {
+    /// Records the latency and outcome of an execution that started at monotonic time `started`.
+    fn record_metrics(&self, started: u64, failed: bool) {
         let metrics = self.node.metrics();
-        metrics.execution.observe((self.nanos() - began) as f64 * 1e-9);
+        metrics.execution.observe((self.monotonic_nanos() - started) as f64 * 1e-9);
         if failed {
             metrics.errors.inc();
         }
     }
 
-    /// An error fails the transaction.
+    /// Fails the transaction if `outcome` is an error.
     async fn after_message<T>(&mut self, outcome: Result<T>) -> Result<T> {
         match outcome {
             Ok(done) => Ok(done),
@@ -582,18 +596,18 @@ impl Session {
         }
     }
 
-    /// Close of a statement.
+    /// Handles a Close message for a prepared statement.
     pub fn close_statement(&mut self, name: &str) {
         self.statements.remove(name);
-        self.journal.note_renamed(name);
+        self.journal.record_redefinition(name);
     }
 
-    /// Close of a portal.
+    /// Handles a Close message for a portal.
     pub fn close_portal(&mut self, name: &str) {
-        // A cursor is a portal, too. Where there is neither, nobody minds.
+        // A cursor is also a portal. Closing a name that does not exist is not an error.
         if self.portals.remove(name).is_none() && self.cursors.close(Some(name)).is_ok() {
-            // The function that has opened it would do so again.
-            self.journal.give_up();
+            // A retry would run the function that opened the cursor, and so reopen it.
+            self.journal.disable();
         }
     }
 
@@ -601,15 +615,18 @@ impl Session {
         let implicit = self.txn.as_ref().is_some_and(|t| !t.explicit);
         let outcome = match (implicit, failed) {
             (true, false) => {
-                // A reader's end is no work.
-                let began = self.txn.as_ref().filter(|t| t.txn.has_writes()).map(|_| self.nanos());
-                let outcome = match Box::pin(self.commit_and_answer()).await {
+                // Committing a read-only transaction does not count as an execution.
+                let started =
+                    self.txn.as_ref().filter(|t| t.txn.has_writes()).map(|_| self.monotonic_nanos());
+                let outcome = match Box::pin(self.commit_before_response()).await {
                     Ok(()) => Ok(()),
-                    Err(error) => Box::pin(self.run_again(error, sink.mark(), true, sink)).await.map(|_| ()),
+                    Err(error) => {
+                        Box::pin(self.retry_transaction(error, sink.mark(), true, sink)).await.map(|_| ())
+                    }
                 };
                 let outcome = self.after_message(outcome).await;
-                if let Some(began) = began {
-                    self.measure(began, outcome.is_err());
+                if let Some(started) = started {
+                    self.record_metrics(started, outcome.is_err());
                 }
                 outcome
             }
@@ -622,9 +639,9 @@ impl Session {
         if self.txn.is_none() {
             self.portals.clear();
         }
-        self.note_idle();
-        self.tell_notices(sink);
-        self.journal.tell();
+        self.report_idle();
+        self.flush_notices(sink);
+        self.journal.mark_sent();
         self.report_settings(sink);
         outcome
     }
@@ -633,7 +650,7 @@ impl Session {
         let outcome = self.copy_chunk(data).await;
         if outcome.is_err() {
             self.copy = None;
-            self.batch = Batch::default();
+            self.batch = QueryString::default();
         }
         self.after_message(outcome).await
     }
@@ -642,22 +659,22 @@ impl Session {
         let outcome = self.copy_finish(sink).await;
         self.copy = None;
         if outcome.is_err() {
-            self.batch = Batch::default();
+            self.batch = QueryString::default();
         }
-        self.tell_notices(sink);
+        self.flush_notices(sink);
         self.report_settings(sink);
         let outcome = self.after_message(outcome).await;
         if !matches!(outcome, Ok(Outcome::CopyIn)) {
-            self.note_idle();
+            self.report_idle();
         }
         outcome
     }
 
     async fn on_copy_fail(&mut self, message: &str) -> SqlError {
-        let context = self.copy.take().map(|copy| copy.position());
-        self.batch = Batch::default();
+        let context = self.copy.take().map(|copy| copy.error_context());
+        self.batch = QueryString::default();
         self.fail().await;
-        self.note_idle();
+        self.report_idle();
         let error = SqlError::new(SqlState::QUERY_CANCELED, format!("COPY from stdin failed: {message}"));
         match context {
             Some(context) => error.context(context),
@@ -666,19 +683,19 @@ impl Session {
     }
 
     async fn on_close(&mut self) {
-        self.settle().await;
+        self.run_post_commit().await;
         self.portals.clear();
         self.cursors.clear();
         self.copy = None;
         self.rollback().await;
-        // Its advisory locks go with what holds them.
-        *self.advisory.lock().await = Advisory::default();
-        self.node.listeners().leave(self.id);
+        // Dropping the transaction that holds the advisory locks releases them.
+        *self.advisory.lock().await = AdvisoryLocks::default();
+        self.node.listeners().unregister(self.id);
         self.node.unregister(self.id);
     }
 
-    /// Whether the client wants notices of a severity.
-    fn wants(&self, severity: Severity) -> bool {
+    /// Returns whether `client_min_messages` lets notices of this severity through.
+    fn wants_notice(&self, severity: Severity) -> bool {
         match severity {
             Severity::Info => true,
             Severity::Notice => !matches!(self.settings.text("client_min_messages"), "warning" | "error"),
@@ -686,12 +703,12 @@ impl Session {
         }
     }
 
-    /// Sends a notice, unless the client does not want it.
-    fn tell(&self, severity: Severity, notice: &SqlError, sink: &mut dyn ResultSink) {
-        if !self.wants(severity) {
+    /// Sends a notice, unless `client_min_messages` filters it out.
+    fn send_notice(&self, severity: Severity, notice: &SqlError, sink: &mut dyn ResultSink) {
+        if !self.wants_notice(severity) {
             return;
         }
-        if self.routines.is_inside() {
+        if self.routines.is_nested() {
             // The sink of a nested statement does not lead to the client.
             self.routines.notices.push(severity, notice.clone());
         } else {
@@ -700,15 +717,15 @@ impl Session {
     }
 }
 
-/// A statement to run, with what errors and statistics need.
+/// A statement to run, with its parameters and the text needed for errors and statistics.
 #[derive(Clone)]
-struct Work {
-    /// It came by the simple protocol: its columns are described before its rows.
+struct StatementToRun {
+    /// Whether it came through the simple protocol, where a RowDescription precedes the rows.
     is_simple: bool,
     statement: Arc<Statement>,
     text: Arc<str>,
     compiled: Option<Arc<Compiled>>,
     params: Arc<[Datum]>,
-    /// Formats of what it returns.
+    /// Formats of the result columns.
     formats: Arc<[Format]>,
 }

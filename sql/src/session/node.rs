@@ -9,14 +9,14 @@ use cairn_kv::Timestamp;
 use cairn_txn::{CancelToken, Db, Txn};
 use parking_lot::Mutex;
 
-use super::conflict::Changes;
-use super::elsewhere::Elsewhere;
-use super::figures::Figures;
-use super::listeners::{Listeners, follow_for_ever};
+use super::cluster_sessions::ClusterSessions;
+use super::conflict::RecentWrites;
+use super::listeners::{Listeners, run_delivery_task};
 use super::metrics::SqlMetrics;
-use super::outlast::Outlasted;
 use super::plan_cache::PlanCache;
-use crate::catalog::system::inspect::Inspected;
+use super::statement_stats::StatementStats;
+use super::wait_for_lockers::AwaitedTxns;
+use crate::catalog::system::inspect::InspectedStore;
 use crate::catalog::{Catalog, store};
 use crate::ddl::SchemaChanges;
 use crate::exec::ExecEnv;
@@ -28,21 +28,18 @@ use crate::{Result, SqlError};
 /// A node's SQL state, shared by its sessions: catalog cache, plan cache, registry of sessions.
 pub struct SqlNode {
     env: Arc<ExecEnv>,
-    /// Plans.
     pub plans: PlanCache,
     sessions: Mutex<BTreeMap<u32, SessionEntry>>,
-    /// Sessions that listen to notifications.
+    /// Sessions that have executed LISTEN.
     listeners: Listeners,
-    /// Sessions of other nodes.
-    pub(super) elsewhere: Elsewhere,
+    pub(super) cluster_sessions: ClusterSessions,
     metrics: SqlMetrics,
-    /// What statements have taken.
-    pub figures: Figures,
-    /// Of a stopped store, which is only read: what sessions are told of it.
-    stopped: Option<SqlError>,
-    /// Reads the configuration again.
+    pub statement_stats: StatementStats,
+    /// Set if the node serves a stopped store read-only: the notice that sessions send at startup.
+    offline_notice: Option<SqlError>,
+    /// Callback that reloads the configuration.
     reload: OnceLock<Box<dyn Fn() + Send + Sync>>,
-    /// How many clients the node serves at once, where somebody counts them.
+    /// The connection limit, if the server enforces one.
     pub max_connections: OnceLock<usize>,
     /// How many of those slots only superusers may take.
     pub reserved_connections: OnceLock<usize>,
@@ -59,43 +56,39 @@ impl Deref for SqlNode {
 /// A session in the registry.
 #[derive(Clone)]
 pub struct SessionEntry {
-    /// Role.
     pub user: String,
-    /// Database.
     pub database: String,
-    /// `application_name`.
     pub application: String,
-    /// How it is connected.
     pub connection: Option<Arc<ConnectionInfo>>,
-    /// The statement running or last run.
+    /// The running or most recent statement.
     pub query: Arc<str>,
     /// `active`, `idle`, `idle in transaction`, `idle in transaction (aborted)`.
     pub state: &'static str,
     /// For `pg_cancel_backend`.
     pub cancel: CancelToken,
-    /// Ends the connection, where there is one.
+    /// Closes the session's connection, if it has one.
     pub terminate: Option<Arc<dyn Fn() + Send + Sync>>,
-    /// When the session began, microseconds since the Unix epoch.
+    /// Session start in microseconds since the Unix epoch.
     pub started: u64,
-    /// Its last statements that have changed tables.
-    pub changes: Arc<Changes>,
-    /// When its transaction did, likewise; zero: there is none.
+    /// The session's most recent data-modifying statements.
+    pub recent_writes: Arc<RecentWrites>,
+    /// Transaction start in the same unit, or 0 outside a transaction.
     pub xact_start: u64,
-    /// When the statement began; zero: there was none.
+    /// Statement start, or 0 before the first statement.
     pub query_start: u64,
-    /// When its state changed.
+    /// Time of the last change of `state`.
     pub state_change: u64,
-    /// The start of its open transaction, where that is SERIALIZABLE, has read, and may write.
+    /// Start of the open transaction, if it is SERIALIZABLE, has read, and may write.
     pub(super) writes_since: Option<i64>,
-    /// Whom it waits for outside of the lock tables.
-    pub(super) outlasts: Option<Arc<Outlasted>>,
+    /// The transactions that the session is waiting for outside the lock tables.
+    pub(super) waits_for: Option<Arc<AwaitedTxns>>,
 }
 
 impl SqlNode {
     pub(super) async fn open_with(
         db: Arc<Db>,
-        inspected: Inspected,
-        stopped: Option<SqlError>,
+        inspected: InspectedStore,
+        offline_notice: Option<SqlError>,
     ) -> Result<Arc<SqlNode>> {
         crate::system::install();
         let env = ExecEnv::open(db, inspected).await?;
@@ -104,10 +97,10 @@ impl SqlNode {
             plans: PlanCache::default(),
             sessions: Mutex::default(),
             listeners: Listeners::default(),
-            elsewhere: Elsewhere::default(),
+            cluster_sessions: ClusterSessions::default(),
             metrics: SqlMetrics::default(),
-            figures: Figures::default(),
-            stopped,
+            statement_stats: StatementStats::default(),
+            offline_notice,
             reload: OnceLock::new(),
             max_connections: OnceLock::new(),
             reserved_connections: OnceLock::new(),
@@ -116,14 +109,14 @@ impl SqlNode {
         let runtime = node.db().store().env().runtime.clone();
         runtime.spawn(
             "sql garbage",
-            Box::pin(crate::ddl::garbage::collect_for_ever(collector, node.garbage_notify().clone())),
+            Box::pin(crate::ddl::garbage::run_collector(collector, node.garbage_notify().clone())),
         );
-        let follower = follow_for_ever(Arc::downgrade(&node), node.listeners.changed());
+        let follower = run_delivery_task(Arc::downgrade(&node), node.listeners.changed());
         runtime.spawn("notifications", Box::pin(follower));
         node.wake_collector();
         let asked = Arc::downgrade(&node);
-        node.db().on_question(Box::new(move |question| {
-            asked.upgrade().map_or_else(Bytes::new, |node| node.tell_of_sessions(question))
+        node.db().set_broadcast_handler(Box::new(move |request| {
+            asked.upgrade().map_or_else(Bytes::new, |node| node.handle_sessions_request(request))
         }));
         Ok(node)
     }
@@ -135,47 +128,46 @@ impl SqlNode {
 
     /// Commits a transaction that made schema changes, and applies them to the cached catalog.
     pub async fn commit_changes(&self, txn: &mut Txn, changes: &SchemaChanges) -> Result<Timestamp> {
-        let apply = |catalog: &mut Catalog, ts| changes.bring(catalog, Some(ts));
-        self.env.commit_and_publish(txn, &changes.leaving, apply).await
+        let apply = |catalog: &mut Catalog, ts| changes.apply_to(catalog, Some(ts));
+        self.env.commit_and_publish(txn, &changes.suspended_sequences, apply).await
     }
 
-    /// The keys whose changes the leaseholder is to count.
-    pub fn watched() -> (Bytes, Bytes) {
-        store::cached()
+    /// Returns the key span whose commits the leaseholder counts for the catalog version check.
+    pub fn catalog_span() -> (Bytes, Bytes) {
+        store::cached_span()
     }
 
-    /// The first key that stands for an object in the lock table.
-    pub fn objects() -> Bytes {
+    /// Returns the first lock table key used for object locks.
+    pub fn object_lock_start() -> Bytes {
         Bytes::from_static(&[OBJECT_LOCK])
     }
 
-    /// The keys that stand for objects of the catalog there.
-    pub fn catalog_locks() -> (Bytes, Bytes) {
-        (SqlNode::objects(), Bytes::from_static(&[OBJECT_LOCK + 1]))
+    /// Returns the span of lock table keys used for catalog objects.
+    pub fn object_lock_span() -> (Bytes, Bytes) {
+        (SqlNode::object_lock_start(), Bytes::from_static(&[OBJECT_LOCK + 1]))
     }
 
-    /// The keys of which gateways are told when something was committed there.
-    pub fn followed() -> (Bytes, Bytes) {
+    /// Returns the key span of the notification queue. Gateways subscribe to commits in it.
+    pub fn notification_span() -> (Bytes, Bytes) {
         let (start, end) = (index_prefix(ids::NOTIFICATIONS), index_end(ids::NOTIFICATIONS));
         (Bytes::copy_from_slice(&start), Bytes::copy_from_slice(&end))
     }
 
-    /// The sessions that listen to notifications.
     pub fn listeners(&self) -> &Listeners {
         &self.listeners
     }
 
-    /// What is measured of the sessions.
     pub fn metrics(&self) -> &SqlMetrics {
         &self.metrics
     }
 
-    /// Of a stopped store, which is only read: what sessions are told of it.
-    pub fn stopped(&self) -> Option<&SqlError> {
-        self.stopped.as_ref()
+    /// Returns the startup notice if the node serves a stopped store read-only, and `None` on a
+    /// normal node.
+    pub fn offline_notice(&self) -> Option<&SqlError> {
+        self.offline_notice.as_ref()
     }
 
-    /// Enters a session into the registry.
+    /// Adds a session to the registry.
     pub fn register(&self, id: u32, entry: SessionEntry) {
         self.sessions.lock().insert(id, entry);
     }
@@ -185,39 +177,37 @@ impl SqlNode {
         self.sessions.lock().remove(&id);
     }
 
-    /// Changes a session's entry.
     pub fn update_session(&self, id: u32, change: impl FnOnce(&mut SessionEntry)) {
         if let Some(entry) = self.sessions.lock().get_mut(&id) {
             change(entry);
         }
     }
 
-    /// Says what reads the configuration again.
+    /// Registers the callback that reloads the configuration.
     pub fn on_reload(&self, reload: Box<dyn Fn() + Send + Sync>) {
         let _ = self.reload.set(reload);
     }
 
-    /// `pg_reload_conf`
+    /// Implements `pg_reload_conf`.
     pub fn reload_configuration(&self) {
         self.reload.get().iter().for_each(|reload| reload());
     }
 
-    /// How a session's client is connected.
     pub fn connection_of(&self, id: u32) -> Option<Arc<ConnectionInfo>> {
         self.sessions.lock().get(&id)?.connection.clone()
     }
 
-    /// A session, by its backend id.
+    /// Returns the local session with this process id.
     pub fn session(&self, id: u32) -> Option<SessionEntry> {
         self.sessions.lock().get(&id).cloned()
     }
 
-    /// All sessions by backend id.
+    /// Returns all local sessions by process id.
     pub fn sessions(&self) -> BTreeMap<u32, SessionEntry> {
         self.sessions.lock().clone()
     }
 
-    /// Ends a session's connection.
+    /// Closes a session's connection.
     pub fn terminate_session(&self, id: u32) {
         let terminate = self.sessions.lock().get(&id).and_then(|session| session.terminate.clone());
         if let Some(terminate) = terminate {
@@ -225,7 +215,7 @@ impl SqlNode {
         }
     }
 
-    /// How many sessions a role has.
+    /// Returns the number of local sessions of a role.
     pub(super) fn count_sessions(&self, user: &str) -> usize {
         self.sessions.lock().values().filter(|session| session.user == user).count()
     }

@@ -24,7 +24,6 @@ pub struct NoticeQueue {
 }
 
 impl NoticeQueue {
-    /// Whether no notice is queued.
     pub fn is_empty(&self) -> bool {
         self.notices.lock().is_empty()
     }

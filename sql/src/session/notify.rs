@@ -1,136 +1,144 @@
-//! LISTEN, UNLISTEN and NOTIFY of a session: noted in its transaction, so that savepoints take them back, and done when that
-//! commits. See [`crate::notify`].
+//! The session side of LISTEN, UNLISTEN and NOTIFY. The actions are queued in the transaction, so
+//! that a rollback to a savepoint discards them, and are executed at commit. See [`crate::notify`]
+//! for delivery.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use super::run::read_only;
+use super::run::read_only_error;
 use super::{ResultSink, Session};
-use crate::notify::Message;
-use crate::notify::queue::{self, Sender};
-use crate::session::listeners::{Change, Notification};
+use crate::notify::NotifyMessage;
+use crate::notify::queue::{self, NotifySender};
+use crate::session::listeners::{ListenAction, Notification};
 use crate::{Result, SqlError, SqlState};
 
-/// How long who has announced something waits until this node's sessions are told: mostly that takes no time. The others
-/// wait for nobody.
-const PATIENCE: Duration = Duration::from_millis(100);
+/// How long a notifying session waits for delivery to this node's listeners, which is usually
+/// immediate. It does not wait for other nodes.
+const LOCAL_DELIVERY_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// What a transaction does when it commits.
-enum Noted {
-    Announce(Arc<Message>),
-    Listen(Change),
+/// An action queued until commit.
+enum NotifyAction {
+    Notify(Arc<NotifyMessage>),
+    Listen(ListenAction),
 }
 
-/// What the open transaction has announced: PostgreSQL tells of equal messages once. What a savepoint has taken back is gone
-/// from the transaction's notes, and so from here.
+/// The notifications queued by the open transaction, used to drop duplicates as PostgreSQL does.
+/// The references are weak, so an entry expires when a rollback to a savepoint removes its action
+/// from the transaction.
 #[derive(Default)]
-pub struct Announced(BTreeMap<Arc<Message>, Weak<Noted>>);
+pub struct QueuedNotifications(BTreeMap<Arc<NotifyMessage>, Weak<NotifyAction>>);
 
-/// What is done with the commit under way.
-pub struct Settling {
-    changes: Vec<Change>,
-    announces: bool,
+/// The LISTEN and NOTIFY state of the commit in progress.
+pub struct NotifyCommit {
+    changes: Vec<ListenAction>,
+    has_notifications: bool,
 }
 
 impl Session {
-    /// What tells the connection that notifications wait ([`Session::notifications`]).
+    /// Registers the callback that wakes the connection when notifications are pending. See
+    /// [`Session::send_notifications`].
     pub fn on_notification(&self, wake: Arc<dyn Fn() + Send + Sync>) {
         self.listener.on_notification(wake);
     }
 
-    /// Tells the client what it listens to and was announced. To be called between transactions.
-    pub fn notifications(&mut self, sink: &mut dyn ResultSink) {
+    /// Sends the pending notifications to the client. Call it only between transactions.
+    pub fn send_notifications(&mut self, sink: &mut dyn ResultSink) {
         for notification in self.listener.take() {
             let Notification { message, from } = &*notification;
             sink.notification(from.session as i32, &message.channel, &message.payload);
         }
     }
 
-    /// LISTEN and UNLISTEN.
-    pub(super) fn change_listening(&mut self, change: Change) -> Result<()> {
+    /// Queues a LISTEN or UNLISTEN.
+    pub(super) fn queue_listen(&mut self, change: ListenAction) -> Result<()> {
         self.ensure_transaction();
-        if self.node.stopped().is_some() && matches!(change, Change::Begin(_)) {
+        if self.node.offline_notice().is_some() && matches!(change, ListenAction::Listen(_)) {
             return Err(in_recovery("LISTEN"));
         }
-        self.note(Arc::new(Noted::Listen(change)));
+        self.queue_notify_action(Arc::new(NotifyAction::Listen(change)));
         Ok(())
     }
 
-    /// NOTIFY.
-    pub(super) fn announce(&mut self, message: Message) -> Result<()> {
+    /// Queues a NOTIFY.
+    pub(super) fn queue_notify(&mut self, message: NotifyMessage) -> Result<()> {
         self.ensure_transaction();
-        if self.node.stopped().is_some() {
+        if self.node.offline_notice().is_some() {
             return Err(in_recovery("NOTIFY"));
         }
-        if self.txn.as_ref().is_some_and(|txn| txn.past.is_some()) {
-            return Err(read_only("NOTIFY"));
+        if self.txn.as_ref().is_some_and(|txn| txn.historical_catalog.is_some()) {
+            return Err(read_only_error("NOTIFY"));
         }
-        if self.announced.0.get(&message).is_some_and(|noted| noted.strong_count() > 0) {
+        if self.sent_notifications.0.get(&message).is_some_and(|action| action.strong_count() > 0) {
             return Ok(());
         }
         let message = Arc::new(message);
-        let noted = Arc::new(Noted::Announce(message.clone()));
-        self.announced.0.insert(message, Arc::downgrade(&noted));
-        self.note(noted);
+        let action = Arc::new(NotifyAction::Notify(message.clone()));
+        self.sent_notifications.0.insert(message, Arc::downgrade(&action));
+        self.queue_notify_action(action);
         Ok(())
     }
 
-    fn note(&mut self, noted: Arc<Noted>) {
+    fn queue_notify_action(&mut self, action: Arc<NotifyAction>) {
         let txn = self.txn.as_deref_mut().expect("statements run in transactions");
-        txn.txn.note(noted);
-        // A statement that begins the transaction anew would lose it.
+        txn.txn.defer(action);
+        // Count this as a statement. Otherwise a later statement could restart the transaction and
+        // lose the action.
         txn.statements += 1;
     }
 
-    /// What functions have announced is noted, too.
-    pub(super) fn note_announced(&mut self, announced: Vec<Message>) -> Result<()> {
-        announced.into_iter().try_for_each(|message| self.announce(message))
+    /// Queues the notifications that functions have sent.
+    pub(super) fn queue_notifications(&mut self, messages: Vec<NotifyMessage>) -> Result<()> {
+        messages.into_iter().try_for_each(|message| self.queue_notify(message))
     }
 
-    /// Behind all else that comes before the commit: begins to listen, and writes what is announced.
-    pub(super) async fn begin_notifying(&mut self) -> Result<()> {
-        let txn = self.txn.as_deref_mut().expect("it commits");
+    /// Registers new listeners and writes the notifications to the queue. Must be the last step
+    /// before the commit.
+    pub(super) async fn pre_commit_notify(&mut self) -> Result<()> {
+        let txn = self.txn.as_deref_mut().expect("a transaction is committing");
         let (mut messages, mut changes) = (Vec::new(), Vec::new());
-        for noted in txn.txn.notes().filter_map(|note| note.downcast_ref::<Noted>()) {
-            match noted {
-                Noted::Announce(message) => messages.push(message.clone()),
-                Noted::Listen(change) => changes.push(change.clone()),
+        for action in txn.txn.deferred_items().filter_map(|note| note.downcast_ref::<NotifyAction>()) {
+            match action {
+                NotifyAction::Notify(message) => messages.push(message.clone()),
+                NotifyAction::Listen(change) => changes.push(change.clone()),
             }
         }
-        let begins = changes.iter().any(|change| matches!(change, Change::Begin(_)));
-        self.settling = Some(Box::new(Settling { changes, announces: !messages.is_empty() }));
+        let begins = changes.iter().any(|change| matches!(change, ListenAction::Listen(_)));
+        self.notify_commit =
+            Some(Box::new(NotifyCommit { changes, has_notifications: !messages.is_empty() }));
         if begins {
-            let changes = &self.settling.as_ref().expect("just put there").changes;
-            self.node.listeners().enter(&self.node, self.id, &self.listener, changes).await?;
+            let changes = &self.notify_commit.as_ref().expect("just put there").changes;
+            self.node.listeners().register(&self.node, self.id, &self.listener, changes).await?;
         }
         if !messages.is_empty() {
-            let from = Sender { session: self.id, database: self.database.id };
-            // That is no change of the database.
+            let from = NotifySender { session: self.id, database: self.database.id };
+            // NOTIFY is allowed in a read-only transaction: it does not change user data.
             txn.txn.set_read_only(false);
             queue::write(&mut txn.txn, self.node.db(), from, &messages).await?;
         }
         Ok(())
     }
 
-    /// The transaction has committed, or has not.
-    pub(super) async fn end_notifying(&mut self, has_committed: bool) {
-        let Some(settling) = self.settling.take() else { return };
-        self.listener.settle(if has_committed { &settling.changes[..] } else { &[] });
+    /// Applies or discards the LISTEN changes after the commit attempt, and delivers notifications
+    /// locally.
+    pub(super) async fn post_commit_notify(&mut self, has_committed: bool) {
+        let Some(settling) = self.notify_commit.take() else { return };
+        self.listener.apply_actions(if has_committed { &settling.changes[..] } else { &[] });
         if !self.listener.is_listening() {
-            self.node.listeners().leave(self.id);
+            self.node.listeners().unregister(self.id);
         }
-        if has_committed && settling.announces {
-            // Before the answer, so that a client is told with it what it has announced itself.
+        if has_committed && settling.has_notifications {
+            // Deliver before responding, so that the client receives its own notifications with the
+            // response.
             let runtime = self.node.db().store().env().runtime.clone();
             tokio::select! {
                 biased;
-                told = self.node.listeners().advance(&self.node) => {
-                    if let Err(error) = told {
-                        tracing::debug!(%error, "notifications are told later");
+                delivered = self.node.listeners().deliver(&self.node) => {
+                    if let Err(error) = delivered {
+                        tracing::debug!(%error, "deferred local delivery of notifications");
                     }
                 }
-                () = runtime.sleep(PATIENCE) => {}
+                () = runtime.sleep(LOCAL_DELIVERY_TIMEOUT) => {}
             }
         }
     }

@@ -1,4 +1,8 @@
-//! Plans shared by the node's sessions, and those of a session that sees a catalog of its own.
+//! Compiled plans and the plan cache.
+//!
+//! A node has one cache shared by its sessions. A session with uncommitted schema changes or
+//! temporary relations uses a private one. A cache holds plans for one catalog version and is
+//! emptied when a plan for a newer version arrives.
 
 use std::sync::{Arc, OnceLock};
 
@@ -7,60 +11,59 @@ use cairn_txn::LockStrength;
 use hashbrown::HashMap;
 use parking_lot::Mutex;
 
-use super::figures::Figure;
-use super::suited::{Sizes, Trials};
+use super::plan_choice::{PlanChoice, PlannedSizes};
+use super::statement_stats::StatementStatsEntry;
 use crate::Result;
 use crate::catalog::system::Rows;
 use crate::catalog::{Catalog, TableDesc};
-use crate::exec::direct::DirectPlan;
+use crate::exec::point::PointPlan;
 use crate::exec::{PlanRef, compile};
 use crate::expr::Scalar;
-use crate::plan::physical::{Assignment, Node, Op, OverWindow, RowSource};
-use crate::plan::{Planned, QueryPlan, Utility};
+use crate::plan::physical::{Assignment, Node, Op, RowSource, WindowCallee};
+use crate::plan::{PlannedStatement, QueryPlan, Utility};
 use crate::storage::key::index_prefix;
 use crate::types::{Oid, Type};
 
-/// How many plans are kept; when there are more, all go (they are quickly made again), as they do when the catalog has changed.
+/// Maximum number of cached plans. A full cache is emptied completely, because plans are cheap to
+/// rebuild.
 const CAPACITY: usize = 4096;
 
-/// What a plan depends on besides the catalog.
+/// Everything that a plan depends on, other than the catalog.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct PlanKey {
-    /// Text or fingerprint.
+    /// The statement text or its fingerprint.
     pub text: Arc<str>,
-    /// Parameter types given (0: none).
+    /// OIDs of the declared parameter types; 0 means unspecified.
     pub types: Vec<u32>,
-    /// Search path, role and settings that the planner reads, as one text.
+    /// The search path, roles and planner settings, encoded as one string.
     pub environment: Arc<str>,
 }
 
-/// A statement planned and compiled.
+/// A planned and compiled statement.
 pub struct Compiled {
-    /// What the planner made of it.
-    pub planned: Planned,
-    /// A query's executable form.
+    pub planned: PlannedStatement,
+    /// The executable form of a query; `None` for a utility statement.
     pub query: Option<Executable>,
-    /// Catalog version it was planned at.
+    /// The catalog version used for planning.
     pub version: u64,
-    /// Whether it suits the values of parameters.
-    pub trials: Trials,
-    /// Whether it suits the size of its tables.
-    pub sizes: Sizes,
-    /// Under what its runs are counted, once there was one.
-    pub figure: OnceLock<Arc<Figure>>,
+    /// State of the choice between this generic plan and custom plans.
+    pub plan_choice: PlanChoice,
+    /// Detects when the tables have outgrown the plan.
+    pub size_check: PlannedSizes,
+    /// The statement statistics entry. Set on first execution.
+    pub stats_entry: OnceLock<Arc<StatementStatsEntry>>,
 }
 
-/// A compiled query or change of rows.
+/// A compiled query or data-modifying statement.
 pub struct Executable {
-    /// The plan.
     pub plan: Arc<QueryPlan>,
-    /// Operators.
+    /// Root of the operator tree.
     pub root: PlanRef,
-    /// The direct path, where it takes that.
-    pub direct: Option<DirectPlan>,
-    /// Tables and views it uses.
+    /// The point fast path, if the statement qualifies.
+    pub direct: Option<PointPlan>,
+    /// The tables and views that it uses.
     pub tables: Vec<Arc<TableDesc>>,
-    /// How each of them is locked.
+    /// The lock strength for each entry of `tables`.
     strengths: Vec<LockStrength>,
     /// Whether it writes or locks rows.
     pub writes: bool,
@@ -68,87 +71,94 @@ pub struct Executable {
     pub reads_catalog: bool,
     /// Whether it reads `cairn_internal`.
     pub reads_store: bool,
-    /// Whether it may rest on the catalog or on roles, and on no table's rows, with which it would hear of other nodes' changes.
-    pub is_unconfirmed: bool,
-    /// Whether it calls users' routines.
-    pub calls: bool,
+    /// Whether it may depend on the catalog or on roles but reads no table, so that executing it
+    /// would not detect schema changes on other nodes.
+    pub needs_catalog_check: bool,
+    /// Whether it calls user-defined routines.
+    pub calls_routines: bool,
 }
 
 impl Executable {
-    /// Compiles a plan.
     pub fn new(plan: &Arc<QueryPlan>) -> Result<Executable> {
-        let (mut tables, mut reads_catalog) = (Tables::default(), false);
+        let (mut tables, mut reads_catalog) = (RelationLocks::default(), false);
         collect_tables(&plan.root, &mut tables, &mut reads_catalog);
-        let of_policies = || plan.rules.policies.iter().flat_map(|check| &check.subqueries);
-        for subquery in of_policies() {
+        let policy_subqueries = || plan.constraints.policies.iter().flat_map(|check| &check.subqueries);
+        for subquery in policy_subqueries() {
             collect_tables(&subquery.subplan, &mut tables, &mut reads_catalog);
         }
-        plan.rules.tables.values().for_each(|rules| tables.add(&rules.table, LockStrength::RowExclusive));
-        plan.rules.used().for_each(|table| tables.add(table, LockStrength::RowShare));
+        plan.constraints
+            .tables
+            .values()
+            .for_each(|rules| tables.add(&rules.table, LockStrength::RowExclusive));
+        plan.constraints.used_tables().for_each(|table| tables.add(table, LockStrength::RowShare));
         plan.views.iter().for_each(|view| tables.add(view, LockStrength::AccessShare));
-        plan.families.iter().for_each(|family| tables.add(&family.table, LockStrength::AccessShare));
-        // Who changes a table has the locks of those that it inherits from: one of theirs stands for its own.
-        let above = |table: &TableDesc| {
-            let (id, families) = (table.id, plan.families.iter());
-            families.filter(move |family| family.table.id != id && family.place_of(id).is_some())
+        plan.inheritance_trees.iter().for_each(|family| tables.add(&family.table, LockStrength::AccessShare));
+        // DDL on a table also locks its ancestors, so a lock on an ancestor covers the table.
+        let ancestors = |table: &TableDesc| {
+            let (id, families) = (table.id, plan.inheritance_trees.iter());
+            families.filter(move |family| family.table.id != id && family.member_index(id).is_some())
         };
         for (table, strength) in tables.0.clone() {
-            above(&table).for_each(|family| tables.add(&family.table, strength));
+            ancestors(&table).for_each(|family| tables.add(&family.table, strength));
         }
-        tables.0.retain(|(table, _)| above(table).next().is_none());
+        tables.0.retain(|(table, _)| ancestors(table).next().is_none());
         let (tables, strengths): (Vec<Arc<TableDesc>>, Vec<LockStrength>) = tables.0.into_iter().unzip();
-        let has_objects = !tables.is_empty() || !plan.sequences.is_empty() || plan.needs.has_routines();
-        let reads_store = shows_store(&plan.root);
-        let is_local = !has_objects && (plan.is_plain || reads_store);
-        let is_unconfirmed = !is_local && tables.iter().all(|table| table.is_view());
-        let calls = plan.rules.call_routines()
+        let has_objects =
+            !tables.is_empty() || !plan.sequences.is_empty() || plan.required_privileges.has_routines();
+        let reads_store = reads_local_store(&plan.root);
+        let is_local = !has_objects && (plan.is_catalog_independent || reads_store);
+        let needs_catalog_check = !is_local && tables.iter().all(|table| table.is_view());
+        let calls = plan.constraints.calls_routines()
             || calls_routines(&plan.root)
-            || of_policies().any(|subquery| calls_routines(&subquery.subplan));
+            || policy_subqueries().any(|subquery| calls_routines(&subquery.subplan));
         Ok(Executable {
-            root: compile(&plan.root, &plan.rules)?,
-            direct: if calls || of_policies().next().is_some() { None } else { DirectPlan::new(plan)? },
-            calls,
+            root: compile(&plan.root, &plan.constraints)?,
+            direct: if calls || policy_subqueries().next().is_some() { None } else { PointPlan::new(plan)? },
+            calls_routines: calls,
             tables,
             strengths,
             reads_catalog,
             reads_store,
-            is_unconfirmed,
+            needs_catalog_check,
             writes: plan.changes_rows || plan.locks_rows,
             plan: plan.clone(),
         })
     }
 
-    /// What it locks, and how. `goes_on`: its transaction does, which keeps the sequences that it has drawn from as they are.
-    pub fn locks(&self, goes_on: bool) -> impl Iterator<Item = (Oid, LockStrength)> + '_ {
+    /// Returns the relation locks to take. If the transaction continues after the statement, the
+    /// sequences used are locked too, so that they cannot be altered.
+    pub fn locks(&self, txn_continues: bool) -> impl Iterator<Item = (Oid, LockStrength)> + '_ {
         let tables = self.tables.iter().map(|table| table.id).zip(self.strengths.iter().copied());
-        let sequences: &[Oid] = if goes_on { &self.plan.sequences } else { &[] };
+        let sequences: &[Oid] = if txn_continues { &self.plan.sequences } else { &[] };
         tables.chain(sequences.iter().copied().zip(std::iter::repeat(LockStrength::RowExclusive)))
     }
 
     /// Returns whether running the plan can reveal data even if its result is discarded.
     pub fn may_leak(&self) -> bool {
-        self.calls || self.plan.reads_with_side_effects
+        self.calls_routines || self.plan.reads_with_side_effects
     }
 
-    /// Whether the first thing that it does to its tables, if there is any, is to lock a row.
+    /// Returns whether its first access to a table, if any, is a row lock.
     pub fn locks_first(&self) -> bool {
-        self.direct.as_ref().is_some_and(|direct| !matches!(direct, DirectPlan::Read(_)))
+        self.direct.as_ref().is_some_and(|direct| !matches!(direct, PointPlan::Read(_)))
     }
 
-    /// A key at the end of its first table that has rows: that is led apart if any of it is, and rows without a key go there.
+    /// Returns a key at the end of the first table that stores rows. If any part of the table has
+    /// its own shard, the end does. Rows without a primary key are also inserted there.
     pub fn last_key(&self) -> Option<Bytes> {
         let primary = self.tables.iter().find_map(|table| table.indexes.first())?;
         Some([&index_prefix(primary.id)[..], &[u8::MAX]].concat().into())
     }
 
-    /// Whether all tables are still as planned in a catalog, and roles where they matter.
+    /// Returns whether the tables, and the roles if the plan depends on them, are unchanged in
+    /// `catalog`.
     pub fn is_current(&self, catalog: &Catalog) -> bool {
-        let has_roles = self.plan.roles.as_ref().is_none_or(|roles| roles.are(&catalog.roles));
+        let has_roles = self.plan.roles.as_ref().is_none_or(|roles| roles.same_as(&catalog.roles));
         has_roles && self.tables.iter().all(|t| catalog.get(t.id).is_some_and(|now| now.version == t.version))
     }
 }
 
-/// Whether a plan calls users' routines.
+/// Returns whether a plan calls user-defined routines.
 fn calls_routines(node: &Node) -> bool {
     let calls = |scalars: &[Scalar]| scalars.iter().any(Scalar::calls_routines);
     let assigns = |assignments: &[Assignment]| assignments.iter().any(|a| a.value.calls_routines());
@@ -157,8 +167,7 @@ fn calls_routines(node: &Node) -> bool {
         Op::Conditional { value, .. } => value.calls_routines(),
         Op::Aggregate { calls, .. } => calls.iter().any(|call| call.function.calls_routines()),
         Op::Window { calls, .. } => {
-            let is_one =
-                |function: &OverWindow| matches!(function, OverWindow::Defined(one) if one.calls_routines());
+            let is_one = |function: &WindowCallee| matches!(function, WindowCallee::UserAggregate(one) if one.calls_routines());
             calls.iter().any(|call| is_one(&call.function))
         }
         Op::Values { rows } => rows.iter().any(|row| calls(row)),
@@ -181,26 +190,27 @@ fn calls_routines(node: &Node) -> bool {
     own || crate::plan::physical::children(node).into_iter().any(calls_routines)
 }
 
-/// Relations that a plan uses, with the strongest lock that it needs of each: PostgreSQL's modes.
+/// The relations that a plan uses, each with the strongest lock needed on it.
 #[derive(Default)]
-struct Tables(Vec<(Arc<TableDesc>, LockStrength)>);
+struct RelationLocks(Vec<(Arc<TableDesc>, LockStrength)>);
 
-impl Tables {
+impl RelationLocks {
     fn add(&mut self, table: &Arc<TableDesc>, strength: LockStrength) {
-        match self.0.iter_mut().find(|(known, _)| known.id == table.id) {
-            Some((_, known)) => *known = strength.max(*known),
+        match self.0.iter_mut().find(|(existing, _)| existing.id == table.id) {
+            Some((_, existing)) => *existing = strength.max(*existing),
             None => self.0.push((table.clone(), strength)),
         }
     }
 }
 
-/// Whether a plan reads what lies in the store, which is shown whatever the leaseholder knows, and also when none is reached.
-fn shows_store(node: &Node) -> bool {
+/// Returns whether a plan reads the local store through `cairn_internal`. Such views do not depend
+/// on the leaseholder and work even if it is unreachable.
+fn reads_local_store(node: &Node) -> bool {
     matches!(&node.op, Op::SystemScan { view, .. } if matches!(view.rows, Rows::Store(_)))
-        || crate::plan::physical::children(node).into_iter().any(shows_store)
+        || crate::plan::physical::children(node).into_iter().any(reads_local_store)
 }
 
-fn collect_tables(node: &Node, out: &mut Tables, reads_catalog: &mut bool) {
+fn collect_tables(node: &Node, out: &mut RelationLocks, reads_catalog: &mut bool) {
     *reads_catalog |=
         matches!(&node.op, Op::SystemScan { view, .. } if matches!(view.rows, Rows::Catalog(_)));
     match &node.op {
@@ -220,21 +230,27 @@ fn collect_tables(node: &Node, out: &mut Tables, reads_catalog: &mut bool) {
 }
 
 impl Compiled {
-    /// Compiles what was planned at a version of the catalog.
-    pub fn new(planned: Planned, version: u64) -> Result<Compiled> {
+    /// Compiles a statement that was planned at catalog version `version`.
+    pub fn new(planned: PlannedStatement, version: u64) -> Result<Compiled> {
         let query = match &planned {
-            Planned::Query(plan) => Some(Executable::new(plan)?),
-            Planned::Utility(_) => None,
+            PlannedStatement::Query(plan) => Some(Executable::new(plan)?),
+            PlannedStatement::Utility(_) => None,
         };
-        let sizes = query.as_ref().map_or_else(Sizes::default, Sizes::of);
-        Ok(Compiled { planned, query, version, trials: Trials::default(), sizes, figure: OnceLock::new() })
+        let size_check = query.as_ref().map_or_else(PlannedSizes::default, PlannedSizes::new);
+        Ok(Compiled {
+            planned,
+            query,
+            version,
+            plan_choice: PlanChoice::default(),
+            size_check,
+            stats_entry: OnceLock::new(),
+        })
     }
 
-    /// Types of the parameters.
     pub fn parameter_types(&self) -> &[Type] {
         match &self.planned {
-            Planned::Query(plan) => &plan.parameter_types,
-            Planned::Utility(utility) => match &**utility {
+            PlannedStatement::Query(plan) => &plan.parameter_types,
+            PlannedStatement::Utility(utility) => match &**utility {
                 Utility::Explain { .. } | Utility::Declare { .. } | Utility::CreateTable(_) => {
                     self.planned.query().map_or(&[][..], |plan| &plan.parameter_types[..])
                 }
@@ -245,15 +261,14 @@ impl Compiled {
     }
 }
 
-/// The cache.
 #[derive(Default)]
 pub struct PlanCache {
-    plans: Mutex<Plans>,
+    plans: Mutex<CachedPlans>,
 }
 
-/// Plans that were made at one version of the catalog.
+/// The cached plans, all for one catalog version.
 #[derive(Default)]
-struct Plans {
+struct CachedPlans {
     version: u64,
     by_key: HashMap<PlanKey, Arc<Compiled>>,
     /// Memory of the plans that were added since the cache was last emptied.
@@ -261,14 +276,14 @@ struct Plans {
 }
 
 impl PlanCache {
-    /// A plan made at this version of the catalog.
+    /// Returns the cached plan for `key` at this catalog version.
     pub fn get(&self, key: &PlanKey, version: u64) -> Option<Arc<Compiled>> {
         let plans = self.plans.lock();
         if plans.version == version { plans.by_key.get(key).cloned() } else { None }
     }
 
-    /// Keeps a plan that occupies `bytes`. Plans may hold large constants and outlive their session, so
-    /// the cache is limited to an eighth of the memory budget.
+    /// Keeps a plan that occupies `bytes`. Plans may hold large constants and outlive their
+    /// session, so the cache is limited to an eighth of the memory budget.
     pub fn put(&self, key: PlanKey, compiled: Arc<Compiled>, bytes: usize) {
         let (bytes, max_bytes) =
             (bytes + key.text.len() + key.environment.len(), crate::memory::budget() / 8);
@@ -276,19 +291,19 @@ impl PlanCache {
         if compiled.version < plans.version || bytes > max_bytes {
             return;
         }
-        let mut gone = HashMap::new();
+        let mut evicted = HashMap::new();
         if compiled.version > plans.version
             || plans.by_key.len() >= CAPACITY
             || plans.bytes + bytes > max_bytes
         {
             plans.bytes = 0;
-            gone = std::mem::take(&mut plans.by_key);
+            evicted = std::mem::take(&mut plans.by_key);
             plans.version = compiled.version;
         }
         plans.by_key.insert(key, compiled);
         plans.bytes += bytes;
-        // Nobody has to wait until they are dropped.
+        // Release the lock before dropping the evicted plans.
         drop(plans);
-        drop(gone);
+        drop(evicted);
     }
 }

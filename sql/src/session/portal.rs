@@ -1,144 +1,138 @@
-//! Prepared statements and portals.
+//! Prepared statements and portals: the Parse, Bind and Execute messages of the extended query
+//! protocol.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_txn::{Savepoint, View};
+use cairn_txn::{ReadView, Savepoint};
 
-use super::inferred::Inferred;
+use super::inferred_types::InferredTypes;
 use super::plan_cache::{Compiled, PlanKey};
-use super::run::Fetch;
-use super::statements::Origin;
-use super::{ResultSink, Session, Work};
-use crate::ast::{self, Movement, Statement};
+use super::run::FetchOptions;
+use super::statements::PreparedInfo;
+use super::{ResultSink, Session, StatementToRun};
+use crate::ast::{self, CursorDirection, Statement};
 use crate::batch::Batch;
 use crate::copy::Format;
-use crate::exec::{Memory, Operator};
+use crate::exec::{MemoryAccount, Operator};
 use crate::expr::EvalContext;
 use crate::interrupt;
 use crate::parse;
-use crate::plan::plain::is_plain_type;
-use crate::plan::{OutputColumn, Planned, Utility};
-use crate::types::encoding::Way;
+use crate::plan::catalog_independent::is_independent_type;
+use crate::plan::{OutputColumn, PlannedStatement, Utility};
+use crate::types::encoding::ConversionDirection;
 use crate::types::{Datum, TextContext, Type, parse_text, read_binary};
 use crate::{Result, SqlError, SqlState};
 
-/// The routine of errors that drivers answer by preparing the statement again.
+/// The `routine` error field by which drivers recognize that they must prepare a statement again.
 pub(super) const REVALIDATE: &str = "RevalidateCachedQuery";
 
 /// A prepared statement.
 pub struct Prepared {
-    /// The statement; `None`: an empty string.
+    /// `None` for an empty query string.
     pub statement: Option<Arc<Statement>>,
-    /// Its text.
     pub text: Arc<str>,
-    /// Where that is a fingerprint: the query with its constants.
-    pub written: Option<Arc<str>>,
-    /// Parameter types given.
-    pub given: Vec<Option<Type>>,
-    /// Parameter types determined.
+    /// If `text` is a fingerprint, the original query with its constants.
+    pub original_text: Option<Arc<str>>,
+    /// The parameter types that the client declared.
+    pub declared_types: Vec<Option<Type>>,
+    /// The resolved parameter types.
     pub types: Vec<Type>,
-    /// How sure those are that were not given.
-    pub inferred: Inferred,
-    /// Columns of its rows: they must not change while the client may rely on them.
+    /// The status of the types that were inferred.
+    pub inferred: InferredTypes,
+    /// The result columns. They must not change while the client may rely on them.
     pub columns: Option<Vec<OutputColumn>>,
-    /// The plan made last.
+    /// The most recent plan, and the environment that it was made in.
     pub compiled: parking_lot::Mutex<Option<(Arc<str>, Arc<Compiled>)>>,
-    /// Of one that is kept under a name.
-    pub origin: Option<Origin>,
+    /// Set for a named statement.
+    pub origin: Option<PreparedInfo>,
 }
 
-/// A bound statement.
+/// A prepared statement with bound parameters.
 pub struct Portal {
-    /// The statement.
     pub prepared: Arc<Prepared>,
-    /// Its plan as described; `None`: empty.
+    /// The plan that Describe reports on; `None` for an empty statement.
     pub compiled: Option<Arc<Compiled>>,
-    /// Parameters.
     pub params: Arc<[Datum]>,
-    /// The same as they came, where they may have to be read as other types.
-    pub sent: Option<Box<[Option<Bytes>]>>,
+    /// The parameters as received, kept if they may have to be parsed again as other types.
+    pub raw_params: Option<Box<[Option<Bytes>]>>,
     /// Result formats.
     pub formats: Arc<[Format]>,
-    /// Tells it from other portals of the session, past ones too.
+    /// Sequence number, never reused within the session.
     pub number: u64,
-    /// Size of its statement and parameters.
-    pub weight: usize,
-    /// Where it was bound: its query does not see what the transaction writes later (R13). `None`: it
-    /// was bound in an earlier transaction.
-    pub seen: Option<Savepoint>,
-    /// Statements of the transaction before it was bound.
-    pub executes: usize,
-    /// Execution.
+    /// Size of the statement and parameters in bytes.
+    pub size_bytes: usize,
+    /// The transaction's write position at Bind. The query does not see later writes (invariant
+    /// `write-sequence-numbers`). `None` if the portal was bound in an earlier transaction.
+    pub bound_at: Option<Savepoint>,
+    /// Number of statements in the retry journal at Bind.
+    pub steps_at_bind: usize,
     pub state: PortalState,
 }
 
-/// How far a portal has come.
 pub enum PortalState {
-    /// Not begun.
+    /// Not started.
     Fresh,
     /// Suspended.
-    Running(Box<Running>),
-    /// All rows returned.
+    Running(Box<RunningQuery>),
+    /// All rows were returned.
     Done,
 }
 
-/// A plan being executed.
-pub struct Running {
-    /// What is executed.
+/// The execution state of a query.
+pub struct RunningQuery {
     pub compiled: Arc<Compiled>,
-    /// Operators.
+    /// Root of the operator tree.
     pub operator: Box<dyn Operator>,
-    /// Context of its expressions.
     pub eval: EvalContext,
-    /// Its memory.
-    pub memory: Memory,
-    /// Rows made but not yet returned, and where the first of them goes on.
+    pub memory: MemoryAccount,
+    /// Batches produced but not yet returned.
     pub ready: VecDeque<Batch>,
-    /// Row of the first ready batch to return next.
+    /// Index of the next row to return in the first ready batch.
     pub next_row: usize,
-    /// Rows returned by this Execute.
+    /// Number of rows returned by the current Execute.
     pub returned: u64,
-    /// They are counted, and not returned: MOVE.
+    /// Count rows without returning them, for MOVE.
     pub skips: bool,
-    /// The operators are at their end.
+    /// Whether the operators are exhausted.
     pub done: bool,
-    /// Where they read when they are called again; absent at first.
-    pub view: Option<View>,
+    /// The read view to restore when execution resumes. `None` initially.
+    pub view: Option<ReadView>,
 }
 
 impl Prepared {
-    /// Fails when a new plan returns other columns than the client was told.
+    /// Fails if a new plan's result columns differ from those reported to the client.
     pub(super) fn check_columns(&self, compiled: &Compiled) -> Result<()> {
-        let (Some(before), Planned::Query(plan)) = (&self.columns, &compiled.planned) else { return Ok(()) };
+        let (Some(before), PlannedStatement::Query(plan)) = (&self.columns, &compiled.planned) else {
+            return Ok(());
+        };
         let same = |(a, b): (&OutputColumn, &OutputColumn)| a.name == b.name && a.ty == b.ty;
         if before.len() == plan.columns.len() && before.iter().zip(&plan.columns).all(same) {
             return Ok(());
         }
-        Err(prepare_again())
+        Err(cached_plan_changed())
     }
 
-    /// Whether a new plan takes the parameters as what they were when the statement was prepared.
-    pub(super) fn takes_same(&self, compiled: &Compiled) -> bool {
+    /// Returns whether a new plan has the parameter types that the statement was prepared with.
+    pub(super) fn has_same_param_types(&self, compiled: &Compiled) -> bool {
         self.types.iter().zip(compiled.parameter_types()).all(|(before, now)| before.kind == now.kind)
     }
 }
 
 impl Portal {
-    /// Whether it has not begun.
+    /// Returns whether execution has not started.
     pub fn is_fresh(&self) -> bool {
         matches!(self.state, PortalState::Fresh)
     }
 
-    /// Whether it is suspended, and locks the rows that it returns.
-    pub fn locks_ahead(&self) -> bool {
+    /// Returns whether the portal is suspended and locks the rows that it returns.
+    pub fn is_locking_rows(&self) -> bool {
         let query = self.compiled.as_ref().and_then(|compiled| compiled.query.as_ref());
         matches!(self.state, PortalState::Running(_)) && query.is_some_and(|query| query.plan.locks_rows)
     }
 }
 
-/// The error for a portal that does not exist.
 pub fn no_portal(name: &str) -> SqlError {
     SqlError::new(SqlState::INVALID_CURSOR_NAME, format!("portal \"{name}\" does not exist"))
 }
@@ -154,21 +148,23 @@ pub(super) fn no_statement(name: &str) -> SqlError {
     }
 }
 
-/// Drivers that see this prepare the statement again: some know it by its routine, others by its words.
-pub(super) fn prepare_again() -> SqlError {
+/// Builds the error that makes drivers prepare the statement again. Some match its routine field,
+/// others its message.
+pub(super) fn cached_plan_changed() -> SqlError {
     let message = "cached plan must not change result type";
     SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message).routine(REVALIDATE)
 }
 
-/// The value of a parameter that has come as text, by now in the server's encoding.
-pub(super) fn read_text(bytes: &[u8], ty: Type, text: &TextContext) -> Result<Datum> {
+/// Parses a text-format parameter that is already in the server encoding.
+pub(super) fn parse_text_param(bytes: &[u8], ty: Type, text: &TextContext) -> Result<Datum> {
     let input = std::str::from_utf8(bytes).map_err(|_| {
         SqlError::new(SqlState::CHARACTER_NOT_IN_REPERTOIRE, "invalid byte sequence for encoding \"UTF8\"")
     })?;
     interrupt::catch(|| parse_text(input, ty, text))
 }
 
-/// The format of item `i`: none given means text, one stands for all.
+/// Returns the format of item `i`. An empty list means text, and a single entry applies to all
+/// items.
 pub(super) fn format_at(formats: &[Format], i: usize) -> Format {
     match formats {
         [] => Format::Text,
@@ -178,9 +174,9 @@ pub(super) fn format_at(formats: &[Format], i: usize) -> Format {
 }
 
 impl Session {
-    /// Parse.
+    /// Handles a Parse message.
     pub(super) async fn prepare(&mut self, name: &str, sql: &str, types: &[u32]) -> Result<()> {
-        if !name.is_empty() && self.statements.has(name) {
+        if !name.is_empty() && self.statements.contains(name) {
             return Err(SqlError::new(
                 SqlState::DUPLICATE_STATEMENT,
                 format!("prepared statement \"{name}\" already exists"),
@@ -188,7 +184,7 @@ impl Session {
         }
         let parsed = parse::parse_one_in(&self.database.name, sql)?;
         let text = self.derived().text.clone();
-        let given = types
+        let declared = types
             .iter()
             .map(|oid| match oid {
                 0 => Ok(None),
@@ -198,10 +194,11 @@ impl Session {
             })
             .collect::<Result<Vec<_>>>()?;
         let text: Arc<str> = sql.into();
-        let origin = (!name.is_empty()).then(|| Origin::new(text.clone(), false, self.now()));
-        let prepared = self.make_prepared(parsed.map(|p| Arc::new(p.statement)), text, given, origin).await?;
+        let origin = (!name.is_empty()).then(|| PreparedInfo::new(text.clone(), false, self.now()));
+        let prepared =
+            self.make_prepared(parsed.map(|p| Arc::new(p.statement)), text, declared, origin).await?;
         self.statements.put(name.to_owned(), prepared);
-        self.journal.note_renamed(name);
+        self.journal.record_redefinition(name);
         Ok(())
     }
 
@@ -209,14 +206,14 @@ impl Session {
         &mut self,
         statement: Option<Arc<Statement>>,
         text: Arc<str>,
-        given: Vec<Option<Type>>,
-        origin: Option<Origin>,
+        declared_types: Vec<Option<Type>>,
+        origin: Option<PreparedInfo>,
     ) -> Result<Arc<Prepared>> {
         let mut prepared = Prepared {
             statement,
             text,
-            written: None,
-            given,
+            original_text: None,
+            declared_types,
             types: Vec::new(),
             inferred: Default::default(),
             columns: None,
@@ -227,18 +224,19 @@ impl Session {
             self.check_not_failed(statement)?;
             let compiled = self.compile_prepared(&prepared).await?.expect("not empty");
             prepared.types = compiled.parameter_types().to_vec();
-            prepared.note_inferred();
-            if let Planned::Query(plan) = &compiled.planned {
+            prepared.init_inferred();
+            if let PlannedStatement::Query(plan) = &compiled.planned {
                 prepared.columns = Some(plan.columns.clone());
             }
         }
         Ok(Arc::new(prepared))
     }
 
-    /// The plan of a prepared statement at the present catalog and settings.
+    /// Returns the plan of a prepared statement for the current catalog and settings, or `None` for
+    /// an empty statement.
     pub(super) async fn compile_prepared(&mut self, prepared: &Prepared) -> Result<Option<Arc<Compiled>>> {
         let Some(statement) = &prepared.statement else { return Ok(None) };
-        if let Some(compiled) = self.compile_in_past(prepared).await? {
+        if let Some(compiled) = self.compile_historical(prepared).await? {
             return Ok(Some(compiled));
         }
         let derived = self.derived();
@@ -246,41 +244,46 @@ impl Session {
         if let Some((made_in, compiled)) = &*prepared.compiled.lock()
             && compiled.version == version
             && Arc::ptr_eq(made_in, &environment)
-            && self.is_of_size(compiled)
+            && self.has_current_estimates(compiled)
         {
             return Ok(Some(compiled.clone()));
         }
         let key = PlanKey {
             text: prepared.text.clone(),
-            types: prepared.given.iter().map(|t| t.map_or(0, Type::oid)).collect(),
+            types: prepared.declared_types.iter().map(|t| t.map_or(0, Type::oid)).collect(),
             environment: environment.clone(),
         };
-        let mut compiled = self.compile_statement(statement, &prepared.given, Some(key)).await?;
-        if !prepared.takes_same(&compiled) {
+        let mut compiled = self.compile_statement(statement, &prepared.declared_types, Some(key)).await?;
+        if !prepared.has_same_param_types(&compiled) {
             self.check_inferred(prepared, &compiled)?;
-            compiled = Box::pin(self.compile_as_told(statement, &prepared.types)).await?;
+            compiled = Box::pin(self.compile_with_types(statement, &prepared.types)).await?;
         }
         prepared.check_columns(&compiled)?;
         *prepared.compiled.lock() = Some((environment, compiled.clone()));
         Ok(Some(compiled))
     }
 
-    /// The same for who is about to read values of its parameters. Names and labels among them are looked up before the
-    /// query runs: one that asks the leaseholder then, does so now as well.
-    pub(super) async fn compile_for_values(&mut self, prepared: &Prepared) -> Result<Option<Arc<Compiled>>> {
+    /// Like [`Session::compile_prepared`], for a caller that is about to parse parameter values.
+    /// Object names and enum labels in the values are resolved before the query runs. If the query
+    /// would refresh the catalog when it runs, refresh it now as well.
+    pub(super) async fn compile_for_bind(&mut self, prepared: &Prepared) -> Result<Option<Arc<Compiled>>> {
         let Some(compiled) = self.compile_prepared(prepared).await? else { return Ok(None) };
-        let asks = compiled.query.as_ref().is_some_and(|query| query.reads_catalog || query.is_unconfirmed);
+        let needs_refresh =
+            compiled.query.as_ref().is_some_and(|query| query.reads_catalog || query.needs_catalog_check);
         // A stale name in a `regclass` or similar value would resolve to the wrong object.
-        let asks =
-            asks || prepared.types.iter().any(|ty| ty.kind.element().unwrap_or(ty.kind).names_objects());
-        if asks && self.is_of_present(&compiled) && prepared.types.iter().any(|ty| !is_plain_type(ty.kind)) {
-            Box::pin(self.node.catch_up(&self.cancel)).await?;
+        let needs_refresh = needs_refresh
+            || prepared.types.iter().any(|ty| ty.kind.element().unwrap_or(ty.kind).is_oid_alias());
+        if needs_refresh
+            && self.is_top_level_current(&compiled)
+            && prepared.types.iter().any(|ty| !is_independent_type(ty.kind))
+        {
+            Box::pin(self.node.refresh_catalog(&self.cancel)).await?;
             return Box::pin(self.compile_prepared(prepared)).await;
         }
         Ok(Some(compiled))
     }
 
-    /// Bind.
+    /// Handles a Bind message.
     pub(super) async fn bind_portal(
         &mut self,
         name: &str,
@@ -299,10 +302,10 @@ impl Session {
         if let Some(statement) = &prepared.statement {
             self.check_not_failed(statement)?;
         }
-        let compiled = self.compile_for_values(&prepared).await;
+        let compiled = self.compile_for_bind(&prepared).await;
         let compiled = match compiled {
-            Err(error) if prepared.may_read_again(parameter_formats, parameters) => {
-                Box::pin(self.infer_anew(&mut prepared, error)).await?
+            Err(error) if prepared.can_reparse(parameter_formats, parameters) => {
+                Box::pin(self.reinfer_types(&mut prepared, error)).await?
             }
             compiled => compiled?,
         };
@@ -329,26 +332,26 @@ impl Session {
         }
         let params = match self.read_parameters(types, parameter_formats, parameters) {
             // Another node may just have added the enum label.
-            Err(_) if types.iter().any(|ty| !is_plain_type(ty.kind)) => {
-                Box::pin(self.node.catch_up(&self.cancel)).await?;
+            Err(_) if types.iter().any(|ty| !is_independent_type(ty.kind)) => {
+                Box::pin(self.node.refresh_catalog(&self.cancel)).await?;
                 self.read_parameters(types, parameter_formats, parameters)?
             }
             params => params?,
         };
         self.last_portal += 1;
         let size = parameters.iter().flatten().map(Bytes::len).sum::<usize>();
-        let weight = size_of::<Portal>() + prepared.text.len() + size;
-        let sent = prepared.may_read_again(parameter_formats, parameters).then(|| Box::from(parameters));
+        let size_bytes = size_of::<Portal>() + prepared.text.len() + size;
+        let raw_params = prepared.can_reparse(parameter_formats, parameters).then(|| Box::from(parameters));
         let portal = Box::new(Portal {
             prepared,
             compiled,
             params: params.into(),
-            sent,
+            raw_params,
             formats: result_formats.into(),
             number: self.last_portal,
-            weight,
-            seen: Some(self.here()),
-            executes: self.recorded_steps(),
+            size_bytes,
+            bound_at: Some(self.current_write_point()),
+            steps_at_bind: self.recorded_steps(),
             state: PortalState::Fresh,
         });
         self.portals.insert(name.into(), portal);
@@ -369,15 +372,23 @@ impl Session {
             params.push(match (value, format_at(parameter_formats, i)) {
                 (None, _) => Datum::Null,
                 (Some(bytes), Format::Binary) => interrupt::catch(|| {
-                    read_binary(&encoding.binary(bytes, ty.kind, Way::In, &text)?, ty, &text)
+                    read_binary(
+                        &encoding.convert_binary(bytes, ty.kind, ConversionDirection::FromClient, &text)?,
+                        ty,
+                        &text,
+                    )
                 })?,
-                (Some(bytes), Format::Text) => read_text(&encoding.text(bytes, Way::In)?, ty, &text)?,
+                (Some(bytes), Format::Text) => parse_text_param(
+                    &encoding.convert_text(bytes, ConversionDirection::FromClient)?,
+                    ty,
+                    &text,
+                )?,
             });
         }
         Ok(params)
     }
 
-    /// Execute.
+    /// Handles an Execute message.
     pub(super) async fn execute_portal(
         &mut self,
         name: &str,
@@ -387,13 +398,14 @@ impl Session {
         self.check_advisory().await?;
         let Some(portal) = self.portals.get(name) else { return Err(no_portal(name)) };
         if let Some(statement) = &portal.prepared.statement {
-            // It is there still once the transaction goes on from a savepoint.
+            // Check before removing the portal: it must survive for use after ROLLBACK TO
+            // SAVEPOINT.
             self.check_not_failed(statement)?;
         }
         let (name, mut portal) = self.portals.remove_entry(name).expect("just seen");
         let outcome = self.run_portal(&mut portal, max_rows, sink).await;
         let outcome = match outcome {
-            Err(error) => Box::pin(self.run_inferred_anew(&mut portal, error, max_rows, sink)).await,
+            Err(error) => Box::pin(self.retry_with_new_types(&mut portal, error, max_rows, sink)).await,
             done => done,
         };
         if outcome.is_ok() && (self.txn.is_some() || portal.is_fresh()) {
@@ -420,14 +432,14 @@ impl Session {
             }
             PortalState::Running(running) => {
                 let columns = match portal.compiled.as_ref().map(|c| &c.planned) {
-                    Some(Planned::Query(plan)) => plan.clone(),
-                    _ => return Err(SqlError::new(SqlState::INTERNAL, "a suspended portal without a query")),
+                    Some(PlannedStatement::Query(plan)) => plan.clone(),
+                    _ => return Err(SqlError::new(SqlState::INTERNAL, "suspended portal has no query")),
                 };
                 let resumed = self.resume(running, &columns, &portal.formats, max_rows, sink);
                 let finished = Box::pin(resumed).await?;
                 Box::pin(self.apply_effects()).await?;
                 if finished {
-                    let tag = super::run::tag(columns.kind, running.returned);
+                    let tag = super::run::command_tag(columns.kind, running.returned);
                     portal.state = PortalState::Done;
                     sink.complete(&tag);
                 } else {
@@ -438,15 +450,16 @@ impl Session {
             PortalState::Fresh => {}
         }
         let query = match portal.compiled.as_ref().map(|c| &c.planned) {
-            Some(Planned::Query(_)) => {
+            Some(PlannedStatement::Query(_)) => {
                 let compiled = self.compile_prepared(&portal.prepared).await?.expect("it has a statement");
-                let only_reads = matches!(&compiled.planned, Planned::Query(plan) if !plan.changes_rows);
-                let seen = portal.seen.filter(|_| only_reads);
-                Some((portal.prepared.clone(), compiled, portal.params.clone(), seen))
+                let only_reads =
+                    matches!(&compiled.planned, PlannedStatement::Query(plan) if !plan.changes_rows);
+                let read_point = portal.bound_at.filter(|_| only_reads);
+                Some((portal.prepared.clone(), compiled, portal.params.clone(), read_point))
             }
-            Some(Planned::Utility(utility)) => match &**utility {
+            Some(PlannedStatement::Utility(utility)) => match &**utility {
                 Utility::Execute(execute) => {
-                    let (prepared, compiled) = Box::pin(self.executed(execute)).await?;
+                    let (prepared, compiled) = Box::pin(self.resolve_execute(execute)).await?;
                     let params =
                         Box::pin(self.execute_arguments(execute, &compiled, &prepared.types)).await?;
                     Some((prepared, compiled, params, None))
@@ -455,8 +468,9 @@ impl Session {
             },
             None => None,
         };
-        if let Some((prepared, compiled, params, seen)) = query {
-            let fetch = Fetch { formats: &portal.formats, max_rows, seen, ..Fetch::PLAIN };
+        if let Some((prepared, compiled, params, read_point)) = query {
+            let fetch =
+                FetchOptions { formats: &portal.formats, max_rows, read_point, ..FetchOptions::PLAIN };
             let (tag, state) = self.run_query(&compiled, &prepared, params, fetch, sink).await?;
             portal.compiled = Some(compiled);
             portal.state = state;
@@ -467,46 +481,47 @@ impl Session {
             return Ok(super::Outcome::Done);
         }
         portal.state = PortalState::Done;
-        self.enter_named_past(&statement).await?;
+        self.apply_statement_as_of(&statement).await?;
         let version = self.derived().version;
         let compiled = match portal.compiled.clone() {
-            // The values have been read as these types.
+            // The values were already parsed as these types.
             Some(old) if old.version != version && !portal.params.is_empty() => {
-                Some(Box::pin(self.compile_as_told(&statement, old.parameter_types())).await?)
+                Some(Box::pin(self.compile_with_types(&statement, old.parameter_types())).await?)
             }
             compiled => compiled.filter(|c| c.version == version),
         };
         let (params, formats) = (portal.params.clone(), portal.formats.clone());
         let text = portal.prepared.text.clone();
-        let work = Work { is_simple: false, statement, text, compiled, params, formats };
+        let work = StatementToRun { is_simple: false, statement, text, compiled, params, formats };
         self.run_utility(work, sink, false).await
     }
 
-    /// MOVE of a portal that Bind has made, by which drivers pass over rows; returns how many there were.
+    /// Executes MOVE on a protocol-level portal, which drivers use to skip rows. Returns the row
+    /// count.
     pub(super) async fn move_portal(&mut self, fetch: &ast::Fetch, sink: &mut dyn ResultSink) -> Result<u64> {
-        let refused =
-            || SqlError::unsupported("anything but MOVE FORWARD in a query's portal of the protocol");
-        let count = match fetch.movement {
-            Movement::Forward(None) => Some(0),
-            Movement::Forward(Some(count)) => u32::try_from(count).ok().filter(|count| *count > 0),
+        let unsupported =
+            || SqlError::unsupported("a cursor command other than MOVE FORWARD on a protocol-level portal");
+        let count = match fetch.direction {
+            CursorDirection::Forward(None) => Some(0),
+            CursorDirection::Forward(Some(count)) => u32::try_from(count).ok().filter(|count| *count > 0),
             _ => None,
         };
-        let count = count.filter(|_| fetch.skip).ok_or_else(refused)?;
+        let count = count.filter(|_| fetch.is_move).ok_or_else(unsupported)?;
         let name = &fetch.cursor.name;
         let (name, mut portal) = self.portals.remove_entry(name.as_str()).ok_or_else(|| no_portal(name))?;
-        // The journal knows of portals by their Executes only.
-        self.journal.give_up();
+        // The retry journal records only Execute messages for a portal, so it cannot repeat this.
+        self.journal.disable();
         if portal.is_fresh() {
-            let reads = |compiled: &Arc<Compiled>| matches!(&compiled.planned, Planned::Query(plan) if !plan.changes_rows);
+            let reads = |compiled: &Arc<Compiled>| matches!(&compiled.planned, PlannedStatement::Query(plan) if !plan.changes_rows);
             let compiled =
-                self.compile_prepared(&portal.prepared).await?.filter(reads).ok_or_else(refused)?;
-            let opens = Fetch { seen: portal.seen, opens: true, ..Fetch::PLAIN };
+                self.compile_prepared(&portal.prepared).await?.filter(reads).ok_or_else(unsupported)?;
+            let opens = FetchOptions { read_point: portal.bound_at, open_only: true, ..FetchOptions::PLAIN };
             let (_, state) =
                 self.run_query(&compiled, &portal.prepared, portal.params.clone(), opens, sink).await?;
             (portal.compiled, portal.state) = (Some(compiled), state);
         }
         let (mut moved, compiled) = (0, portal.compiled.clone());
-        if let (PortalState::Running(running), Some(Planned::Query(plan))) =
+        if let (PortalState::Running(running), Some(PlannedStatement::Query(plan))) =
             (&mut portal.state, compiled.as_ref().map(|compiled| &compiled.planned))
         {
             running.skips = true;
@@ -517,8 +532,8 @@ impl Session {
         Ok(moved)
     }
 
-    /// In a failed transaction only its end is accepted.
-    /// Also fails with 53200 if the session has exhausted the memory budget.
+    /// Fails if the transaction has failed, unless the statement is COMMIT or ROLLBACK. Also fails
+    /// with 53200 if the session has exhausted the memory budget.
     pub(super) fn check_not_failed(&self, statement: &Statement) -> Result<()> {
         let ends = matches!(
             statement,
@@ -537,10 +552,10 @@ impl Session {
     }
 }
 
-/// The utility of a compiled statement.
+/// Returns the utility statement, or `None` for a query.
 pub(super) fn utility_of(compiled: &Compiled) -> Option<&Utility> {
     match &compiled.planned {
-        Planned::Utility(utility) => Some(utility),
-        Planned::Query(_) => None,
+        PlannedStatement::Utility(utility) => Some(utility),
+        PlannedStatement::Query(_) => None,
     }
 }

@@ -1,36 +1,37 @@
-//! Which ranges a table's keys lie in: ALTER … SPLIT AT and MERGE AT, and SHOW RANGES; and who leads them: ALTER RANGE.
+//! Range administration statements: ALTER TABLE and ALTER INDEX … SPLIT AT and MERGE AT, SHOW
+//! RANGES, and ALTER RANGE … RELOCATE LEASE.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_kv::seam::NodeId;
+use cairn_kv::env::NodeId;
 use cairn_raft::command::ReplicaRole;
 use cairn_raft::store::FIRST_RANGE;
-use cairn_raft::{Boundary, RangeId};
+use cairn_raft::{RangeId, SplitReason};
 use cairn_txn::{Db, LockStrength, Txn, TxnError, TxnOptions};
 
+use super::context::SessionContext;
 use super::describe::text_column;
 use super::plan_cache::Executable;
-use super::view::View;
 use super::{ResultSink, Session, SqlNode};
-use crate::ast::{Execute, Ident, KeysOf, RelocateLease, SplitAt};
+use crate::ast::{Execute, Ident, RelocateLease, SplitAt, TableOrIndex};
 use crate::catalog::dependency::Part;
-use crate::catalog::policy::Hold;
-use crate::catalog::privilege::Rights;
+use crate::catalog::policy::RlsStatus;
+use crate::catalog::privilege::Privileges;
 use crate::catalog::{IndexColumn, TableDesc, oids};
 use crate::copy::Format;
-use crate::inspect::objects::Objects;
+use crate::inspect::objects::StoreObjects;
 use crate::plan::OutputColumn;
-use crate::plan::needs::Needs;
-use crate::role::denied;
-use crate::storage::entry::TableLayout;
+use crate::plan::privileges::RequiredPrivileges;
+use crate::role::permission_denied;
+use crate::storage::layout::TableLayout;
 use crate::storage::object_lock;
 use crate::storage::{key, size};
 use crate::types::{Datum, Oid, Type, TypeKind};
 use crate::{Result, SqlError, SqlState};
 
-/// The columns of SHOW RANGES. A bound that lies outside of what was asked for is NULL.
+/// Returns the columns of SHOW RANGES. A bound outside the requested table or index is NULL.
 pub(super) fn columns() -> Vec<OutputColumn> {
     let number = |name| OutputColumn { ty: Type::new(TypeKind::Int8), ..text_column(name) };
     let (start, end) = (text_column("start_key"), text_column("end_key"));
@@ -38,7 +39,7 @@ pub(super) fn columns() -> Vec<OutputColumn> {
         start,
         end,
         number("range_id"),
-        number("crew"),
+        number("shard"),
         number("lease_holder"),
         text_column("replicas"),
         number("size_mb"),
@@ -46,41 +47,44 @@ pub(super) fn columns() -> Vec<OutputColumn> {
     ]
 }
 
-/// Why a range begins where it does, in a word.
-fn reason(boundary: Boundary) -> &'static str {
+/// Returns the `split_reason` shown for a range's start key.
+fn split_reason(boundary: SplitReason) -> &'static str {
     match boundary {
-        Boundary::Asked => "asked",
-        Boundary::Size => "size",
-        Boundary::Load => "load",
-        Boundary::Dropped => "dropped",
+        SplitReason::Manual => "asked",
+        SplitReason::Size => "size",
+        SplitReason::Load => "load",
+        SplitReason::Dropped => "dropped",
     }
 }
 
-/// Whether rows can be loaded into a table from here: all of it goes by the lease that the catalog has, too, as new tables do. Where
-/// it `has_keys` that may be taken, this node must have that lease.
-pub(super) fn can_load(db: &Db, table: &TableDesc, has_keys: bool) -> bool {
+/// Returns whether this node can bulk load the table. All of the table must be in the catalog's
+/// shard, as new tables are. If it has keys that could collide with existing ones (`has_keys`),
+/// this node must hold that lease.
+pub(super) fn can_bulk_load(db: &Db, table: &TableDesc, has_keys: bool) -> bool {
     table.indexes.iter().all(|index| {
         let (start, end) = (key::index_prefix(index.id), key::index_end(index.id));
-        db.has_lease_of(&start, &end) || !has_keys && db.is_of_first_crew(&start, &end)
+        db.has_lease_of(&start, &end) || !has_keys && db.is_in_first_shard(&start, &end)
     })
 }
 
-/// Whether what a plan reads may lie in several crews.
-pub(super) fn may_lie_apart(db: &Db, executable: &Executable) -> bool {
-    let known = db.store().known();
-    if known.captains().len() <= 1 {
+/// Returns whether the plan may read from more than one shard.
+pub(super) fn may_span_shards(db: &Db, executable: &Executable) -> bool {
+    let range_cache = db.store().cached_ranges();
+    if range_cache.lease_ranges().len() <= 1 {
         return false;
     }
-    let mut captain = None;
+    let mut lease_range = None;
     for index in executable.tables.iter().flat_map(|table| &table.indexes) {
-        for range in known.over(&key::index_prefix(index.id), &key::index_end(index.id)).unwrap_or_default() {
-            if *captain.get_or_insert(range.captain()) != range.captain() {
+        for range in
+            range_cache.covering(&key::index_prefix(index.id), &key::index_end(index.id)).unwrap_or_default()
+        {
+            if *lease_range.get_or_insert(range.lease_range()) != range.lease_range() {
                 return true;
             }
         }
     }
-    // Partitions are not among its tables.
-    !executable.plan.families.is_empty()
+    // Partitions are not listed in `tables`, so assume that they may be in other shards.
+    !executable.plan.inheritance_trees.is_empty()
 }
 
 /// Waits for the transactions that have locked a relation against writers, and returns a
@@ -88,11 +92,11 @@ pub(super) fn may_lie_apart(db: &Db, executable: &Executable) -> bool {
 ///
 /// These locks are held at every shard that existed when they were taken, so a change of the set of
 /// shards voids them, whichever relation they are on. Honours `lock_timeout` and cancellation.
-async fn lock_for_shard_change(view: &View, table: Oid) -> Result<Txn> {
+async fn lock_for_shard_change(view: &SessionContext, table: Oid) -> Result<Txn> {
     let db = view.node.db();
-    let (first, end) = SqlNode::catalog_locks();
+    let (first, end) = SqlNode::object_lock_span();
     loop {
-        let mut txn = db.begin(TxnOptions { is_lasting: true, ..view.beside() });
+        let mut txn = db.begin(TxnOptions { is_resumable: true, ..view.beside() });
         let locked = async {
             for lock in db.all_locks(&view.cancel).await? {
                 if lock.strength >= LockStrength::Share && first <= lock.key && lock.key < end {
@@ -106,7 +110,7 @@ async fn lock_for_shard_change(view: &View, table: Oid) -> Result<Txn> {
         .await;
         match locked {
             Ok(()) => return Ok(txn),
-            // A lease has moved.
+            // A lease moved; try again.
             Err(TxnError::Retry { .. }) => db.store().env().runtime.sleep(Duration::from_millis(10)).await,
             Err(error) => return Err(error.into()),
         }
@@ -114,15 +118,16 @@ async fn lock_for_shard_change(view: &View, table: Oid) -> Result<Txn> {
 }
 
 impl Session {
-    /// The index whose keys are meant, by its place in its table's descriptor.
-    pub(super) fn index_of(&mut self, of: &KeysOf) -> Result<(Arc<TableDesc>, usize)> {
+    /// Resolves the target table or index. Returns the table and the position of the index in its
+    /// descriptor.
+    pub(super) fn resolve_target_index(&mut self, of: &TableOrIndex) -> Result<(Arc<TableDesc>, usize)> {
         let derived = self.derived();
         let (catalog, names) = (derived.view.catalog.clone(), derived.text.names.clone());
         let oid = names.and_then(|names| names.relation_oid(of.name.schema.as_deref(), &of.name.name));
         let missing =
             || SqlError::new(SqlState::UNDEFINED_TABLE, format!("relation \"{}\" does not exist", of.name));
         let oid = oid.ok_or_else(missing)?;
-        let found = if of.index {
+        let found = if of.is_index {
             let with = |table: &Arc<TableDesc>| {
                 let position = table.indexes.iter().position(|index| index.id == oid)?;
                 Some((table.clone(), position))
@@ -132,13 +137,13 @@ impl Session {
             catalog.get(oid).filter(|table| !table.indexes.is_empty()).map(|table| (table.clone(), 0))
         };
         let (table, position) = found.ok_or_else(|| {
-            let what = if of.index { "an index" } else { "a table" };
+            let what = if of.is_index { "an index" } else { "a table" };
             let message = format!("\"{}\" is not {what}", of.name.name);
             SqlError::new(SqlState::WRONG_OBJECT_TYPE, message)
         })?;
-        // No key ever lies in its own indexes.
+        // A partitioned table stores no keys in its own indexes.
         if table.is_partitioned() {
-            let what = if of.index { "index" } else { "table" };
+            let what = if of.is_index { "index" } else { "table" };
             let message = format!("\"{}\" is a partitioned {what}", of.name.name);
             let hint = "Ranges are those of its partitions: name one of these.";
             return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, message).hint(hint));
@@ -147,11 +152,11 @@ impl Session {
     }
 
     pub(super) async fn split_at(&mut self, split: &SplitAt) -> Result<String> {
-        let tag = if split.of.index { "ALTER INDEX" } else { "ALTER TABLE" };
-        let clause = if split.merges { "MERGE AT" } else { "SPLIT AT" };
-        self.check_alone(&format!("{tag} {clause}"))?;
-        self.node.catch_up(&self.cancel).await?;
-        let (table, position) = self.index_of(&split.of)?;
+        let tag = if split.target.is_index { "ALTER INDEX" } else { "ALTER TABLE" };
+        let clause = if split.is_merge { "MERGE AT" } else { "SPLIT AT" };
+        self.check_not_in_block(&format!("{tag} {clause}"))?;
+        self.node.refresh_catalog(&self.cancel).await?;
+        let (table, position) = self.resolve_target_index(&split.target)?;
         self.check_manages_ranges(clause)?;
         let view = Arc::clone(&self.derived().view);
         if table.indexes[position].is_inverted() {
@@ -170,7 +175,7 @@ impl Session {
             }
             let columns = &index.columns[..row.len()];
             let types: Vec<Type> = elements.iter().take(row.len()).map(|column| column.ty(&table)).collect();
-            let name = Ident { name: split.of.name.name.clone(), position: 0 };
+            let name = Ident { name: split.target.name.name.clone(), position: 0 };
             let values = self.evaluate_arguments(&Execute { name, args: row.clone() }, &types).await?;
             let mut key = index.prefix.to_vec();
             for (value, column) in values.iter().zip(columns) {
@@ -178,19 +183,22 @@ impl Session {
             }
             keys.push(Bytes::from(key));
         }
-        // A crew has keys of one index only: whatever lies behind, as all tables that are still to come, stays with the catalog.
+        // A new shard holds keys of one index only. Everything after the index, including all
+        // future tables, stays in the catalog's shard.
         let end = Bytes::copy_from_slice(&key::index_end(table.indexes[position].id));
-        if split.apart {
-            // From behind, so that each range changes its crew once.
+        if split.new_shard {
+            // Split in descending key order, so that each range changes its shard only once.
             keys.sort_unstable_by(|a, b| b.cmp(a));
         }
-        // No rollback undoes what follows: a commit behind it would call canceled what is done.
+        // Commit first. What follows cannot be rolled back, and a later commit could report a
+        // completed split as canceled.
         self.commit().await?;
-        let known = self.node.db().store().known();
+        let range_cache = self.node.db().store().cached_ranges();
         let is_shard_bound = |key: &Bytes| {
-            known.before(key).map(|range| range.captain()) != known.find(key).map(|range| range.captain())
+            range_cache.ending_at(key).map(|range| range.lease_range())
+                != range_cache.find(key).map(|range| range.lease_range())
         };
-        let changes_shards = split.apart || split.merges && keys.iter().any(is_shard_bound);
+        let changes_shards = split.new_shard || split.is_merge && keys.iter().any(is_shard_bound);
         for key in &keys {
             let _table_lock = match changes_shards {
                 true => Some(Box::pin(lock_for_shard_change(&view, table.id)).await?),
@@ -199,43 +207,45 @@ impl Session {
             if self.cancel.is_canceled() {
                 return Err(TxnError::Canceled.into());
             }
-            if split.merges {
-                self.node.db().merge_until(key, &self.cancel).await?;
-            } else if split.apart {
-                self.node.db().lead_apart(key, &end, &self.cancel).await?;
+            if split.is_merge {
+                self.node.db().merge_cancelable(key, &self.cancel).await?;
+            } else if split.new_shard {
+                self.node.db().create_shard(key, &end, &self.cancel).await?;
             } else {
                 self.node.db().split(key).await?;
             }
         }
-        // The next statement goes by what is known here: SHOW RANGES, or how far APART reaches.
-        Box::pin(self.node.db().hear_of_bounds(&keys, !split.merges, &self.cancel)).await;
+        // Wait for the local range cache to learn the new bounds. The next statement, such as SHOW
+        // RANGES or another split into a new shard, relies on it.
+        Box::pin(self.node.db().wait_for_boundaries(&keys, !split.is_merge, &self.cancel)).await;
         Ok(tag.into())
     }
 
     pub(super) async fn relocate_lease(&mut self, relocate: RelocateLease) -> Result<String> {
         const TAG: &str = "ALTER RANGE";
-        self.check_alone(TAG)?;
-        self.node.catch_up(&self.cancel).await?;
+        self.check_not_in_block(TAG)?;
+        self.node.refresh_catalog(&self.cancel).await?;
         self.check_manages_ranges("RELOCATE LEASE")?;
-        Box::pin(self.node.db().survey()).await;
-        let (captain, to) = self.check_relocation(relocate)?;
+        Box::pin(self.node.db().refresh_range_cache()).await;
+        let (lease_range, to) = self.check_relocation(relocate)?;
         if Box::pin(self.node.db().is_drained(to)).await {
-            let hint = "It takes leases again when it has been restarted.";
+            let hint = "The node accepts leases again after a restart.";
             return Err(
                 SqlError::new(SqlState::OBJECT_NOT_IN_STATE, format!("node {to} is drained")).hint(hint)
             );
         }
-        self.node.db().relocate(captain, to, &self.cancel).await?;
+        self.node.db().relocate_lease(lease_range, to, &self.cancel).await?;
         Ok(TAG.into())
     }
 
-    /// The captain whose lease is meant, and the node, if that node can hold it.
+    /// Returns the lease range of `range` and the target node. Fails unless the node is a voter of
+    /// the range.
     fn check_relocation(
         &mut self,
         RelocateLease { range, node }: RelocateLease,
     ) -> Result<(RangeId, NodeId)> {
-        let known = self.node.db().store().known();
-        let found = u64::try_from(range).ok().and_then(|range| known.get(range));
+        let range_cache = self.node.db().store().cached_ranges();
+        let found = u64::try_from(range).ok().and_then(|range| range_cache.get(range));
         let found = found.ok_or_else(|| {
             SqlError::new(SqlState::UNDEFINED_OBJECT, format!("range {range} does not exist"))
         })?;
@@ -246,44 +256,46 @@ impl Session {
             let hint = "cairn_internal.replicas shows the voters.";
             return Err(SqlError::new(SqlState::OBJECT_NOT_IN_STATE, message).hint(hint));
         };
-        Ok((found.captain(), to))
+        Ok((found.lease_range(), to))
     }
 
     /// Fails unless the current role may change placement. Owning the table is not enough: these
     /// statements end leases, which can abort other roles' transactions and sessions.
     fn check_manages_ranges(&mut self, clause: &str) -> Result<()> {
-        if self.present().acts_for(self.current_role(), oids::MANAGE_RANGES) {
+        if self.current_catalog().has_privs_of_role(self.current_role(), oids::MANAGE_RANGES) {
             return Ok(());
         }
-        Err(denied(format!("must be superuser or have privileges of pg_manage_ranges to use {clause}")))
+        Err(permission_denied(format!(
+            "must be superuser or have privileges of pg_manage_ranges to use {clause}"
+        )))
     }
 
     /// Fails unless the current role may list the ranges of an index. Returns whether it may also
     /// see their boundary keys, which contain column values.
     fn check_show_ranges(&mut self, table: &TableDesc, position: usize) -> Result<bool> {
-        let (role, catalog) = (self.current_role(), self.present());
+        let (role, catalog) = (self.current_role(), self.current_catalog());
         // A historical transaction passes an old descriptor.
         let index_id = table.indexes[position].id;
         let Some(table) = catalog.get(table.id) else { return Ok(false) };
-        let has_policies = catalog.hold_of_policies(role, table) == Hold::Held;
-        let mut needs = Needs::default();
-        needs.add_schema(0, table.schema, None);
-        needs.add(0, table.id, Rights::SELECT);
-        let access = needs.check(&catalog, role);
-        if (access.is_err() || has_policies) && catalog.acts_for(role, oids::MANAGE_RANGES) {
+        let has_policies = catalog.rls_status(role, table) == RlsStatus::Enforced;
+        let mut required = RequiredPrivileges::default();
+        required.add_schema(0, table.schema, None);
+        required.add(0, table.id, Privileges::SELECT);
+        let access = required.check(&catalog, role);
+        if (access.is_err() || has_policies) && catalog.has_privs_of_role(role, oids::MANAGE_RANGES) {
             return Ok(false);
         }
         access?;
         if has_policies {
             let message = format!("permission denied for ranges of table {}", table.name);
-            return Err(
-                denied(message).detail("They begin with keys of rows that row-level security may hide.")
-            );
+            return Err(permission_denied(message)
+                .detail("They begin with keys of rows that row-level security may hide."));
         }
         let Some(index) = table.indexes.iter().find(|index| index.id == index_id) else { return Ok(false) };
-        let may_select = |part| !catalog.rights(role, table, part).within(Rights::SELECT).is_none();
+        let may_select =
+            |part| !catalog.privileges(role, table, part).intersection(Privileges::SELECT).is_empty();
         let may_select_column = |key: &IndexColumn| {
-            let column = key.column().map(|at| &table.columns[at]);
+            let column = key.column().map(|pos| &table.columns[pos]);
             column.is_some_and(|column| column.hidden || may_select(Part::Column(column.attnum)))
         };
         // Keys of a secondary index end with the primary key.
@@ -293,23 +305,23 @@ impl Session {
 
     pub(super) fn show_ranges(
         &mut self,
-        of: &KeysOf,
+        of: &TableOrIndex,
         sink: &mut dyn ResultSink,
         describe: bool,
         formats: &[Format],
     ) -> Result<()> {
-        let (table, position) = self.index_of(of)?;
+        let (table, position) = self.resolve_target_index(of)?;
         let shows_keys = self.check_show_ranges(&table, position)?;
-        // The store that serves it is founded anew, with one range.
-        if self.node.stopped().is_some() {
-            let hint = "cairn_internal.ranges shows what the store has.";
+        // A stopped store is served through a newly bootstrapped store with a single range.
+        if self.node.offline_notice().is_some() {
+            let hint = "Query cairn_internal.ranges to list the ranges of the store.";
             return Err(SqlError::unsupported("SHOW RANGES on a stopped node").hint(hint));
         }
         let id = table.indexes[position].id;
-        let (first, behind) = (key::index_prefix(id), key::index_end(id));
+        let (first, index_end) = (key::index_prefix(id), key::index_end(id));
         let store = self.node.db().store();
-        let (ranges, objects) = (store.known(), Objects::read(&**store.engine())?);
-        // The names of keys are read there.
+        let (ranges, objects) = (store.cached_ranges(), StoreObjects::read(&**store.engine())?);
+        // Formatting the keys requires a local replica of the catalog.
         if store.descriptor(FIRST_RANGE).is_none() {
             return Err(SqlError::unsupported("SHOW RANGES on a node that has no replica of the catalog"));
         }
@@ -318,33 +330,38 @@ impl Session {
             sink.row_description(&columns, &[]);
         }
         let bound = |key: &[u8]| {
-            if key <= &first[..] || key >= &behind[..] {
+            if key <= &first[..] || key >= &index_end[..] {
                 Datum::Null
             } else if shows_keys {
-                Datum::text(objects.name(key).key)
+                Datum::text(objects.describe_key(key).key)
             } else {
                 Datum::text("<insufficient privilege>")
             }
         };
         for range in ranges.iter() {
-            if range.start[..] >= behind[..] || !range.end.is_empty() && range.end[..] <= first[..] {
+            if range.start[..] >= index_end[..] || !range.end.is_empty() && range.end[..] <= first[..] {
                 continue;
             }
-            let holder = store.leaseholder_hint(range.captain());
-            // Of what was asked for, as are the bounds.
-            let end = if range.end.is_empty() { &behind[..] } else { (&range.end[..]).min(&behind[..]) };
-            let bytes = size::of_span(self.node.db(), (&range.start[..]).max(&first[..]), end);
+            let holder = store.leaseholder_hint(range.lease_range());
+            // Like the bounds, the size covers only the requested table or index.
+            let end =
+                if range.end.is_empty() { &index_end[..] } else { (&range.end[..]).min(&index_end[..]) };
+            let bytes = size::span_size(self.node.db(), (&range.start[..]).max(&first[..]), end);
             let bytes = bytes.map_err(cairn_txn::TxnError::from)?;
             let stores: Vec<String> = range.members().keys().map(NodeId::to_string).collect();
             let row = [
                 bound(&range.start),
                 bound(&range.end),
                 Datum::Int8(range.range as i64),
-                Datum::Int8(range.captain() as i64),
+                Datum::Int8(range.lease_range() as i64),
                 holder.map_or(Datum::Null, |node| Datum::Int8(node as i64)),
                 Datum::text(format!("{{{}}}", stores.join(","))),
                 Datum::Int8((bytes >> 20) as i64),
-                if range.start[..] > first[..] { Datum::text(reason(range.boundary())) } else { Datum::Null },
+                if range.start[..] > first[..] {
+                    Datum::text(split_reason(range.split_reason()))
+                } else {
+                    Datum::Null
+                },
             ];
             sink.row(&row, &columns, formats);
         }

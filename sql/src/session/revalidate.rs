@@ -15,18 +15,19 @@ use std::sync::Arc;
 use cairn_txn::{Isolation, TxnError};
 
 use super::Session;
+use super::context::SessionContext;
 use super::plan_cache::Executable;
-use super::view::View;
 use crate::catalog::{Catalog, TableDesc, oids};
 use crate::expr::SessionView;
 use crate::types::Oid;
 use crate::{Result, SqlError, SqlState};
 
 impl Session {
-    /// Schedules [`Session::revalidate`] if locking the plan's tables did not yield the catalog version.
+    /// Schedules [`Session::revalidate`] if locking the plan's tables did not yield the catalog
+    /// version.
     pub(super) fn schedule_revalidation(&mut self, executable: &Executable) {
         let is_checked = self.txn.as_ref().is_none_or(|txn| txn.is_plan_checked);
-        if is_checked || executable.tables.is_empty() || self.routines.is_inside() {
+        if is_checked || executable.tables.is_empty() || self.routines.is_nested() {
             return;
         }
         // `derived()` would switch to a catalog that is newer than the plan.
@@ -39,7 +40,7 @@ impl Session {
 
     /// Takes the scheduled revalidation, if any. `error` is the statement's error so far; one that
     /// reveals nothing about the data needs no revalidation.
-    pub(super) fn take_revalidation(&mut self, error: Option<&SqlError>) -> Option<Arc<View>> {
+    pub(super) fn take_revalidation(&mut self, error: Option<&SqlError>) -> Option<Arc<SessionContext>> {
         let planned_with = self.txn.as_deref_mut()?.unvalidated.take()?;
         let is_opaque = |error: &SqlError| {
             [SqlState::QUERY_CANCELED, SqlState::CANNOT_CONNECT_NOW].contains(&error.state())
@@ -50,19 +51,23 @@ impl Session {
     /// Checks the running plan against the latest catalog. Fails with 42501 if a privilege was
     /// revoked, and with a retryable error if the statement must be planned again. Unrelated
     /// changes, such as new statistics, are ignored.
-    pub(super) async fn revalidate(&mut self, executable: &Executable, planned_with: &View) -> Result<()> {
+    pub(super) async fn revalidate(
+        &mut self,
+        executable: &Executable,
+        planned_with: &SessionContext,
+    ) -> Result<()> {
         let txn = self.txn.as_deref().expect("statements run in transactions");
         let sees_new_rows = txn.options.isolation == Isolation::ReadCommitted;
-        if txn.txn.has_fresh_watch() {
-            self.node.catch_up_with(&txn.txn).await?;
+        if txn.txn.has_fresh_catalog_version() {
+            self.node.refresh_catalog_for(&txn.txn).await?;
         } else {
-            Box::pin(self.node.catch_up(&self.cancel)).await?;
+            Box::pin(self.node.refresh_catalog(&self.cancel)).await?;
         }
         if self.derived().version == planned_with.catalog.version {
             return Ok(());
         }
         let (plan, view) = (&executable.plan, self.derived().view.clone());
-        self.check_rights(&plan.needs)?;
+        self.check_privileges(&plan.required_privileges)?;
         for sequence in &plan.checked_sequences {
             // Without the privilege at the start, the call has either failed or not been evaluated.
             if planned_with.check_nextval_privilege(*sequence).is_ok() {
@@ -77,30 +82,31 @@ impl Session {
             (old, _) => old.is_none(),
         };
         let is_valid = view.environment == planned_with.environment
-            && plan.needs.check_policies(new, old, view.acting.current.id).is_ok()
-            && plan.needs.objects().all(is_usable)
+            && plan.required_privileges.check_policies(new, old, view.acting.current.id).is_ok()
+            && plan.required_privileges.objects().all(is_usable)
             && plan.sequences.iter().copied().all(is_unchanged)
             // Policies and views may call pg_has_role; new rows may hold new enum labels.
-            && (!sees_new_rows || old.roles.are(&new.roles) && old.types().all(|ty| is_unchanged(ty.id)));
+            && (!sees_new_rows || old.roles.same_as(&new.roles) && old.types().all(|ty| is_unchanged(ty.id)));
         if is_valid {
             return Ok(());
         }
-        // A table may have changed because the transaction lost its lock. A new plan would hide that.
+        // A table may have changed because the transaction lost its lock. A new plan would hide
+        // that.
         let txn = self.txn.as_deref_mut().expect("statements run in transactions");
         txn.txn.verify_locks().await?;
-        Err(TxnError::Stale.into())
+        Err(TxnError::StaleCatalog.into())
     }
 
-    /// Fetches current privileges for a statement that this node could answer from local data alone.
-    /// The bootstrap superuser cannot lose privileges, so its statements skip the request and keep
-    /// working on a node that cannot reach the leaseholder.
+    /// Fetches current privileges for a statement that this node could answer from local data
+    /// alone. The bootstrap superuser cannot lose privileges, so its statements skip the request
+    /// and keep working on a node that cannot reach the leaseholder.
     pub(super) async fn refresh_privileges(&mut self) -> Result<()> {
         let current = self.derived().view.acting.current.clone();
         let is_bootstrap = self.login.id == oids::POSTGRES_ROLE && current.id == self.login.id;
-        if is_bootstrap && current.is_superuser || self.routines.is_inside() {
+        if is_bootstrap && current.is_superuser || self.routines.is_nested() {
             return Ok(());
         }
-        Box::pin(self.node.catch_up(&self.cancel)).await
+        Box::pin(self.node.refresh_catalog(&self.cancel)).await
     }
 }
 

@@ -1,25 +1,31 @@
-//! Who a session is: logging in, SET ROLE, SET SESSION AUTHORIZATION.
+//! Session identity: login checks, SET ROLE and SET SESSION AUTHORIZATION.
+//!
+//! As in PostgreSQL, a session has three roles: the authenticated (login) role, the session user,
+//! and the current user, whose privileges apply. The last two are stored by name in the settings
+//! `session_authorization` and `role`, so they follow the transactional rules of settings.
 
 use std::sync::Arc;
 
 use cairn_txn::CancelToken;
 
-use super::{Derived, Session, SqlNode};
+use super::{DerivedState, Session, SqlNode};
 use crate::catalog::dependency::Part;
-use crate::catalog::privilege::Rights;
+use crate::catalog::privilege::Privileges;
 use crate::catalog::{Catalog, TableDesc};
-use crate::role::{Acting, Role, Roles, Verifier, denied};
+use crate::role::{Role, Roles, SessionRoles, Verifier, permission_denied};
 use crate::settings::Settings;
-use crate::settings::is_identity;
+use crate::settings::is_identity_setting;
 use crate::types::Oid;
 use crate::{Result, SqlError, SqlState};
 
-/// What somebody must know to log in as a role.
+/// The information needed to authenticate a role.
 #[derive(Clone, Debug)]
 pub struct Credentials {
-    /// The role has a password; or there is no such role, which is kept secret as soon as any role has a password.
+    /// Whether the role has a password. For an unknown role it is true if any role has a password,
+    /// to hide that the role does not exist.
     pub has_password: bool,
-    /// What the password is held against. Where there is none, nothing passes it.
+    /// The password verifier. If the role has no valid password, this is a mock that no password
+    /// matches.
     pub verifier: Verifier,
     /// Whether the role may take a reserved connection slot once it has authenticated.
     pub is_superuser: bool,
@@ -27,7 +33,7 @@ pub struct Credentials {
 
 impl SqlNode {
     pub(super) async fn find_credentials(&self, user: &str) -> Result<Credentials> {
-        self.catch_up(&CancelToken::default()).await?;
+        self.refresh_catalog(&CancelToken::default()).await?;
         let catalog = self.catalog();
         let role = catalog.roles.find(user);
         let password = role.and_then(|role| role.password.clone());
@@ -35,7 +41,7 @@ impl SqlNode {
             Some(role) => role.password.is_some(),
             None => catalog.roles.iter().any(|role| role.password.is_some()),
         };
-        // Made in any case, so that it takes the same time.
+        // Always compute the mock, so that timing does not reveal whether it is used.
         let mock = Verifier::mock(self.secret(), user);
         let now = self.db().store().env().clock.wall_micros();
         let has_expired = role.is_some_and(|role| role.has_expired(now));
@@ -47,14 +53,14 @@ impl SqlNode {
         })
     }
 
-    /// The role of somebody who has logged in, if it may begin a session.
-    pub(super) fn admit(&self, user: &str) -> Result<Arc<Role>> {
-        let refused = |message: String| SqlError::new(SqlState::INVALID_AUTHORIZATION, message);
+    /// Returns the role of an authenticated user. Fails if the role may not start a session.
+    pub(super) fn check_login(&self, user: &str) -> Result<Arc<Role>> {
+        let auth_error = |message: String| SqlError::new(SqlState::INVALID_AUTHORIZATION, message);
         let catalog = self.catalog();
         let role = catalog.roles.find(user);
-        let role = role.ok_or_else(|| refused(format!("role \"{user}\" does not exist")))?;
+        let role = role.ok_or_else(|| auth_error(format!("role \"{user}\" does not exist")))?;
         if !role.can_login {
-            return Err(refused(format!("role \"{user}\" is not permitted to log in")));
+            return Err(auth_error(format!("role \"{user}\" is not permitted to log in")));
         }
         if let Ok(limit) = usize::try_from(role.connection_limit)
             && !role.is_superuser
@@ -66,26 +72,26 @@ impl SqlNode {
         Ok(role.clone())
     }
 
-    /// The database in which a session of a role begins.
-    pub(super) fn enter(&self, name: &str, login: &Role) -> Result<Arc<TableDesc>> {
+    /// Returns the database for a new session. Fails if the role may not connect to it.
+    pub(super) fn check_connect(&self, name: &str, login: &Role) -> Result<Arc<TableDesc>> {
         let catalog = self.catalog();
         let Some(database) = catalog.database_named(name) else {
             let message = format!("database \"{name}\" does not exist");
             return Err(SqlError::new(SqlState::INVALID_CATALOG_NAME, message));
         };
-        let described = database.database.clone().unwrap_or_default();
-        if !described.allows_connections {
+        let db_desc = database.database.clone().unwrap_or_default();
+        if !db_desc.allows_connections {
             let message = format!("database \"{name}\" is not currently accepting connections");
             return Err(SqlError::new(SqlState::OBJECT_NOT_IN_STATE, message));
         }
-        if catalog.rights(login.id, database, Part::Whole).within(Rights::CONNECT).is_none() {
-            return Err(denied(format!("permission denied for database \"{name}\""))
+        if catalog.privileges(login.id, database, Part::Whole).intersection(Privileges::CONNECT).is_empty() {
+            return Err(permission_denied(format!("permission denied for database \"{name}\""))
                 .detail("User does not have CONNECT privilege."));
         }
-        let present = || self.sessions().values().filter(|session| session.database == name).count();
-        if let Ok(limit) = usize::try_from(described.connection_limit)
+        let session_count = || self.sessions().values().filter(|session| session.database == name).count();
+        if let Ok(limit) = usize::try_from(db_desc.connection_limit)
             && !login.is_superuser
-            && present() >= limit
+            && session_count() >= limit
         {
             let message = format!("too many connections for database \"{name}\"");
             return Err(SqlError::new(SqlState::TOO_MANY_CONNECTIONS, message));
@@ -94,57 +100,67 @@ impl SqlNode {
     }
 }
 
-/// The settings with which sessions of a role in a database begin. The more they are meant for just these, the later they come.
-pub(super) fn begin_with(settings: &mut Settings, login: &Role, database: &TableDesc, roles: &Roles) {
-    let of_database = database.database.iter().flat_map(|described| &described.settings);
+/// Applies the default settings of the database and the role. More specific defaults are applied
+/// later and so take precedence.
+pub(super) fn apply_default_settings(
+    settings: &mut Settings,
+    login: &Role,
+    database: &TableDesc,
+    roles: &Roles,
+) {
+    let of_database = database.database.iter().flat_map(|db_desc| &db_desc.settings);
     let all = of_database.clone().filter(|(role, ..)| *role == 0);
     let own = of_database.filter(|(role, ..)| *role == login.id);
     for (_, name, value) in all.chain(&login.settings).chain(own) {
-        // A later version may refuse what an earlier one has taken: that must not keep anybody out. Nor may a role choose so
-        // who it appears as.
-        let may = check_identity(settings, login, roles, name, Some(value));
-        if let Err(error) = may.and_then(|()| settings.set(name, Some(value), false)) {
-            tracing::warn!(setting = name, %error, "a default of a role or database is ignored");
+        // A newer version may reject a value that an older one stored; that must not block the
+        // login. A role also must not use its defaults to assume another identity.
+        let allowed = check_identity(settings, login, roles, name, Some(value));
+        if let Err(error) = allowed.and_then(|()| settings.set(name, Some(value), false)) {
+            tracing::warn!(setting = name, %error, "ignored an invalid default setting of a role or database");
         }
     }
 }
 
-/// Whose rights count where `login` has logged in, by the settings.
-pub(super) fn acting(settings: &Settings, login: &Role, roles: &Roles) -> Acting {
-    // By name, but for who has logged in: that one may have been renamed, or be another's name by now.
+/// Resolves the session user and current user from the settings of a session authenticated as
+/// `login`.
+pub(super) fn resolve_roles(settings: &Settings, login: &Role, roles: &Roles) -> SessionRoles {
+    // Look roles up by name, except the login role: it may have been renamed, and its name reused.
     let named = |name: &str| match roles.find(name) {
         _ if name == login.name => {
-            let gone = || Arc::new(Role::new(login.id, name));
-            roles.get(login.id).cloned().unwrap_or_else(gone)
+            let dropped_role = || Arc::new(Role::new(login.id, name));
+            roles.get(login.id).cloned().unwrap_or_else(dropped_role)
         }
         Some(role) => role.clone(),
         None => Arc::new(Role::new(0, name)),
     };
-    // The name may have become that of a role with more rights since it was set: then it gives none.
-    let only_if = |may: bool, role: Arc<Role>| if may { role } else { Arc::new(Role::new(0, &role.name)) };
+    // Since it was set, the name may have passed to a more privileged role. In that case it grants
+    // no privileges.
+    let only_if =
+        |allowed: bool, role: Arc<Role>| if allowed { role } else { Arc::new(Role::new(0, &role.name)) };
     let session = named(settings.text("session_authorization"));
-    let session = only_if(may_appear_as(login, session.id, roles), session);
+    let session = only_if(can_set_session_user(login, session.id, roles), session);
     let current = match settings.text("role") {
         "none" => session.clone(),
         name => {
             let role = named(name);
-            only_if(may_take(&session, role.id, roles), role)
+            only_if(can_set_role(&session, role.id, roles), role)
         }
     };
-    Acting { session, current }
+    SessionRoles { session, current }
 }
 
-/// Whether who has logged in as `login` may SET SESSION AUTHORIZATION to a role.
-fn may_appear_as(login: &Role, role: Oid, roles: &Roles) -> bool {
+/// Returns whether `login` may SET SESSION AUTHORIZATION to `role`.
+fn can_set_session_user(login: &Role, role: Oid, roles: &Roles) -> bool {
     role == login.id || roles.get(login.id).is_some_and(|login| login.is_superuser)
 }
 
-/// Whether a session of `session` may SET ROLE to a role.
-fn may_take(session: &Role, role: Oid, roles: &Roles) -> bool {
+/// Returns whether the session user `session` may SET ROLE to `role`.
+fn can_set_role(session: &Role, role: Oid, roles: &Roles) -> bool {
     session.is_superuser || roles.is_member(session.id, role)
 }
 
-/// Whether who has logged in as `login` may change a setting so, where it says who the session is.
+/// Fails if the setting is `role` or `session_authorization` and the session may not set it to
+/// `value`.
 pub(super) fn check_identity(
     settings: &Settings,
     login: &Role,
@@ -152,7 +168,7 @@ pub(super) fn check_identity(
     name: &str,
     value: Option<&str>,
 ) -> Result<()> {
-    let Some(value) = value.filter(|_| is_identity(name)) else { return Ok(()) };
+    let Some(value) = value.filter(|_| is_identity_setting(name)) else { return Ok(()) };
     let is_role = Settings::canonical_name(name) == "role";
     if is_role && value == "none" {
         return Ok(());
@@ -161,56 +177,62 @@ pub(super) fn check_identity(
         let message = format!("role \"{value}\" does not exist");
         return Err(SqlError::new(SqlState::INVALID_PARAMETER_VALUE, message));
     };
-    let may = match is_role {
-        true => may_take(&acting(settings, login, roles).session, role.id, roles),
-        false => may_appear_as(login, role.id, roles),
+    let allowed = match is_role {
+        true => can_set_role(&resolve_roles(settings, login, roles).session, role.id, roles),
+        false => can_set_session_user(login, role.id, roles),
     };
     let what = if is_role { "role" } else { "session authorization" };
-    if may { Ok(()) } else { Err(denied(format!("permission denied to set {what} \"{value}\""))) }
+    if allowed {
+        Ok(())
+    } else {
+        Err(permission_denied(format!("permission denied to set {what} \"{value}\"")))
+    }
 }
 
-/// Who a session has acted as before it acts as an owner, with what was derived for that one.
-pub(crate) struct Caller(Option<Oid>, Option<Derived>);
+/// The identity and derived state that [`Session::switch_role`] replaced.
+pub(crate) struct SavedIdentity(Option<Oid>, Option<DerivedState>);
 
 impl Session {
-    /// The role whose rights count.
+    /// Returns the role whose privileges apply.
     pub(crate) fn current_role(&mut self) -> Oid {
         self.derived().view.acting.current.id
     }
 
-    /// The rights of the owner of something count from now on, and nobody can take another role.
-    pub(crate) fn act_as(&mut self, owner: Oid) -> Caller {
-        Caller(self.definer.replace(owner), self.derived.take())
+    /// Switches to the privileges of `owner`, and forbids role changes until
+    /// [`Session::restore_role`] is called.
+    pub(crate) fn switch_role(&mut self, owner: Oid) -> SavedIdentity {
+        SavedIdentity(self.definer.replace(owner), self.derived.take())
     }
 
-    /// Those of who has called count again.
-    pub(crate) fn act_again(&mut self, Caller(definer, derived): Caller) {
+    /// Restores the role that [`Session::switch_role`] replaced.
+    pub(crate) fn restore_role(&mut self, SavedIdentity(definer, derived): SavedIdentity) {
         (self.definer, self.derived) = (definer, derived);
     }
 
-    /// Changes who the session is.
+    /// Executes SET ROLE or SET SESSION AUTHORIZATION.
     pub(super) async fn set_identity(&mut self, name: &str, value: Option<&str>, local: bool) -> Result<()> {
         if self.definer.is_some() {
             let what = format!("set parameter \"{}\"", Settings::canonical_name(name));
             self.effects.lock().check_unrestricted(&what)?;
-            return Err(denied(format!("cannot {what} within security-definer function")));
+            return Err(permission_denied(format!("cannot {what} within security-definer function")));
         }
-        self.node.catch_up(&self.cancel).await?;
-        let catalog = self.present();
+        self.node.refresh_catalog(&self.cancel).await?;
+        let catalog = self.current_catalog();
         check_identity(&self.settings, &self.login, &catalog.roles, name, value)?;
         self.settings.set(name, value, local)?;
         if Settings::canonical_name(name) == "session_authorization" {
             self.settings.set("role", Some("none"), local)?;
         }
-        let acting = acting(&self.settings, &self.login, &catalog.roles);
-        self.settings.show_superuser(acting.current.is_superuser, local);
+        let acting = resolve_roles(&self.settings, &self.login, &catalog.roles);
+        self.settings.set_is_superuser(acting.current.is_superuser, local);
         Ok(())
     }
 
-    /// The newest catalog, with what the transaction has changed.
-    pub(super) fn present(&self) -> Arc<Catalog> {
+    /// Returns the latest cached catalog with the session's local changes applied. It is never
+    /// historical.
+    pub(super) fn current_catalog(&self) -> Arc<Catalog> {
         let newest = self.node.catalog_of(self.database.id);
-        self.present_changes().apply(&newest)
+        self.local_changes().apply(&newest)
     }
 }
 
@@ -220,7 +242,7 @@ mod tests {
     use crate::role::Membership;
 
     #[test]
-    fn another_role_of_the_same_name_gives_no_rights() {
+    fn reused_role_name_grants_nothing() {
         let mut roles = Roles::default();
         let mut mallory = Role::new(100, "mallory");
         mallory.member_of.insert(101, Membership { grantor: 100, is_admin: true });
@@ -228,20 +250,20 @@ mod tests {
         roles.put(Arc::new(Role { creates_roles: true, ..Role::new(101, "dba") }));
         let mut settings = Settings::new("mallory");
         settings.set("role", Some("dba"), false).unwrap();
-        assert!(acting(&settings, &mallory, &roles).current.creates_roles);
+        assert!(resolve_roles(&settings, &mallory, &roles).current.creates_roles);
         roles.remove(101);
         roles.put(Arc::new(Role { is_superuser: true, ..Role::new(102, "dba") }));
-        let current = acting(&settings, &mallory, &roles).current;
+        let current = resolve_roles(&settings, &mallory, &roles).current;
         assert_eq!((current.name.as_str(), current.is_superuser), ("dba", false));
     }
 
     #[test]
-    fn no_role_chooses_by_its_defaults_who_it_appears_as() {
+    fn role_defaults_cannot_change_identity() {
         let mut mallory = Role::new(100, "mallory");
         mallory.settings.push((0, "session_authorization".into(), "postgres".into()));
         mallory.settings.push((0, "work_mem".into(), "1MB".into()));
         let mut settings = Settings::new("mallory");
-        begin_with(&mut settings, &mallory, &TableDesc::default(), &Roles::default());
+        apply_default_settings(&mut settings, &mallory, &TableDesc::default(), &Roles::default());
         assert_eq!((settings.text("session_authorization"), settings.text("work_mem")), ("mallory", "1MB"));
     }
 }

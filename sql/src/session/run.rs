@@ -1,5 +1,8 @@
-//! Running statements: transactions around statements, and running again inside the server what lost a
-//! conflict before its output was sent.
+//! Query execution: runs a compiled plan in the session's transaction and sends its rows.
+//!
+//! Each attempt locks the plan's tables, checks that the plan is still valid and executes it. If
+//! the statement loses a conflict before any of its output is sent, it is retried on its own. If
+//! that is not possible, [`super::retry`] may retry the whole transaction.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,49 +11,49 @@ use cairn_txn::{Savepoint, TxnError, TxnOptions};
 use parking_lot::Mutex;
 
 use super::plan_cache::{Compiled, Executable, PlanKey};
-use super::portal::{PortalState, Prepared, Running};
-use super::replay::{Act, Query};
+use super::portal::{PortalState, Prepared, RunningQuery};
+use super::retry::{RecordedQuery, RetryAction};
 use super::{Outcome, ResultSink, Session, Severity};
 use crate::batch::Batch;
 use crate::catalog::sequence::set_position;
 use crate::copy::Format;
-use crate::exec::{Context, Memory, Meters, Operator};
+use crate::exec::{Context, ExecState, MemoryAccount, Operator};
 use crate::expr::{EvalContext, SessionView};
 use crate::interrupt;
 use crate::parse;
-use crate::plan::{Planned, QueryKind, QueryPlan};
+use crate::plan::{PlannedStatement, QueryKind, QueryPlan};
 use crate::types::{Datum, TextContext, Type, TypeKind, parse_text};
 use crate::{Result, SqlError, SqlState};
 
-/// How often a statement is tried.
-pub(super) const TRIES: u32 = 40;
+/// Maximum number of retries of a statement or transaction.
+pub(super) const MAX_RETRIES: u32 = 40;
 
-/// How a query's rows are wanted.
+/// Options for fetching a query's rows.
 #[derive(Clone, Copy)]
-pub struct Fetch<'a> {
+pub struct FetchOptions<'a> {
     /// Result formats.
     pub formats: &'a [Format],
-    /// Rows at a time; 0: all.
+    /// Maximum number of rows to return; 0 means all.
     pub max_rows: u32,
-    /// Up to where it sees the transaction's own writes; `None`: all of them.
-    pub seen: Option<Savepoint>,
-    /// Their columns are described first: those of the plan that is run in the end.
-    pub described: bool,
-    /// None are wanted yet: a cursor opens.
-    pub opens: bool,
+    /// The query sees the transaction's own writes up to this point. `None` means all of them.
+    pub read_point: Option<Savepoint>,
+    /// Send a RowDescription first, for the plan that finally runs.
+    pub describe: bool,
+    /// Only open the query and return no rows, for a cursor.
+    pub open_only: bool,
 }
 
-impl Fetch<'_> {
-    /// All rows, as text.
-    pub const PLAIN: Fetch<'static> = Fetch { described: false, ..Fetch::ALL };
+impl FetchOptions<'_> {
+    /// All rows as text, without a RowDescription.
+    pub const PLAIN: FetchOptions<'static> = FetchOptions { describe: false, ..FetchOptions::ALL };
 
-    /// All rows, described and as text.
-    pub const ALL: Fetch<'static> =
-        Fetch { formats: &[], max_rows: 0, seen: None, described: true, opens: false };
+    /// All rows as text, with a RowDescription.
+    pub const ALL: FetchOptions<'static> =
+        FetchOptions { formats: &[], max_rows: 0, read_point: None, describe: true, open_only: false };
 }
 
-/// What a query is called in errors.
-pub fn verb(plan: &QueryPlan) -> &'static str {
+/// Returns the command name of a query, for error messages.
+pub fn query_command_name(plan: &QueryPlan) -> &'static str {
     match plan.kind {
         QueryKind::Select if plan.locks_rows => "SELECT FOR UPDATE",
         QueryKind::Select => "SELECT",
@@ -61,14 +64,13 @@ pub fn verb(plan: &QueryPlan) -> &'static str {
     }
 }
 
-/// The error for a statement that a read-only transaction does not allow.
-pub fn read_only(what: &str) -> SqlError {
+/// Builds the error for a statement that a read-only transaction does not allow.
+pub fn read_only_error(what: &str) -> SqlError {
     let message = format!("cannot execute {what} in a read-only transaction");
     SqlError::new(SqlState::READ_ONLY_TRANSACTION, message)
 }
 
-/// The command tag of a query.
-pub fn tag(kind: QueryKind, rows: u64) -> String {
+pub fn command_tag(kind: QueryKind, rows: u64) -> String {
     match kind {
         QueryKind::Select => format!("SELECT {rows}"),
         QueryKind::Insert => format!("INSERT 0 {rows}"),
@@ -79,23 +81,23 @@ pub fn tag(kind: QueryKind, rows: u64) -> String {
 }
 
 impl Session {
-    /// The context of a statement's expressions.
+    /// Builds the evaluation context for a statement's expressions.
     pub(super) fn eval_context(&mut self, params: Arc<[Datum]>, slots: usize) -> EvalContext {
         let now = self.statement_time.unwrap_or_else(|| self.now());
         self.statement_time = Some(now);
-        let text = self.present_text();
+        let text = self.current_text_context();
         EvalContext {
             params,
             outer: vec![Datum::Null; slots],
             statement_time: now,
             text,
             session: self.derived.as_ref().expect("just derived").view.clone(),
-            course: None,
+            memo: None,
         }
     }
 
-    /// How values are read and written in this transaction, or in one that began now.
-    pub(super) fn present_text(&mut self) -> Arc<TextContext> {
+    /// Returns the text context for the open transaction, or for one that would start now.
+    pub(super) fn current_text_context(&mut self) -> Arc<TextContext> {
         let start = self.txn.as_ref().map(|txn| txn.start).or(self.statement_time);
         let start = start.unwrap_or_else(|| self.now());
         self.derived();
@@ -106,45 +108,47 @@ impl Session {
         text.clone()
     }
 
-    /// Runs a simple query by its fingerprint, if it is one statement with constants that can be
-    /// taken out and planned so. `None`: it must go the long way.
+    /// Runs a simple query through the plan cached for its fingerprint, with its constants as
+    /// parameters. Returns `None` if the query does not qualify and must be parsed and planned as
+    /// written.
     pub(super) async fn run_fingerprint(
         &mut self,
         sql: &str,
         sink: &mut dyn ResultSink,
     ) -> Result<Option<Outcome>> {
-        let Some(print) = parse::fingerprint(sql) else { return Ok(None) };
-        let given: Vec<Option<Type>> = print
+        let Some(fingerprinted) = parse::fingerprint(sql) else { return Ok(None) };
+        let declared_types: Vec<Option<Type>> = fingerprinted
             .constants
             .iter()
             .map(|(kind, _)| (*kind != TypeKind::Unknown).then(|| Type::new(*kind)))
             .collect();
-        let fingerprint: Arc<str> = print.text.into();
+        let fingerprint: Arc<str> = fingerprinted.text.into();
         let key = PlanKey {
             text: fingerprint.clone(),
-            types: given.iter().map(|t| t.map_or(0, Type::oid)).collect(),
+            types: declared_types.iter().map(|t| t.map_or(0, Type::oid)).collect(),
             environment: self.derived().environment.clone(),
         };
         let version = self.derived().version;
-        let (compiled, statement) = match self.cached(&key, version) {
+        let (compiled, statement) = match self.cached_plan(&key, version) {
             Some(compiled) => (compiled, None),
             None => {
-                // An error would point into the fingerprint: let the original make it.
+                // An error position would refer to the fingerprint. Let the original text produce
+                // the error.
                 let parsed = parse::parse_one_in(&self.database.name, &fingerprint);
                 let Ok(Some(parsed)) = parsed else { return Ok(None) };
-                match Box::pin(self.compile_statement(&parsed.statement, &given, Some(key))).await {
+                match Box::pin(self.compile_statement(&parsed.statement, &declared_types, Some(key))).await {
                     Ok(compiled) => (compiled, Some(parsed.statement)),
                     Err(_) => return Ok(None),
                 }
             }
         };
-        let Planned::Query(plan) = &compiled.planned else { return Ok(None) };
-        if plan.as_of.is_some() || plan.parameter_types.len() != print.constants.len() {
+        let PlannedStatement::Query(plan) = &compiled.planned else { return Ok(None) };
+        if plan.as_of.is_some() || plan.parameter_types.len() != fingerprinted.constants.len() {
             return Ok(None);
         }
         let text = self.derived().text.clone();
-        let mut params = Vec::with_capacity(print.constants.len());
-        for ((kind, value), ty) in print.constants.into_iter().zip(&plan.parameter_types) {
+        let mut params = Vec::with_capacity(fingerprinted.constants.len());
+        for ((kind, value), ty) in fingerprinted.constants.into_iter().zip(&plan.parameter_types) {
             params.push(match (kind, &value) {
                 (TypeKind::Unknown | TypeKind::Numeric, Datum::Text(input)) => {
                     match interrupt::catch(|| parse_text(input, Type::new(ty.kind), &text)) {
@@ -155,13 +159,13 @@ impl Session {
                 _ => value,
             });
         }
-        let written: Arc<str> = sql.into();
-        self.note_query(written.clone());
+        let original_text: Arc<str> = sql.into();
+        self.report_active(original_text.clone());
         let prepared = Prepared {
             statement: statement.map(Arc::new),
             text: fingerprint,
-            written: Some(written),
-            given,
+            original_text: Some(original_text),
+            declared_types,
             types: plan.parameter_types.clone(),
             inferred: Default::default(),
             columns: None,
@@ -173,18 +177,19 @@ impl Session {
         let start = sink.mark();
         let outcome = self.run_planned(&compiled, &prepared, &params, sink).await;
         if outcome.is_err() || self.txn.is_some() {
-            let (prepared, weight) = (Arc::new(prepared), sql.len());
-            self.journal.running = Some(Act::Query(Query { compiled, prepared, params, weight }));
+            let (prepared, size_bytes) = (Arc::new(prepared), sql.len());
+            self.journal.running =
+                Some(RetryAction::Query(RecordedQuery { compiled, prepared, params, size_bytes }));
         }
         let outcome = self.end_step(outcome, start, sink).await;
         outcome.map(Some).map_err(|mut error| {
-            // Positions are the fingerprint's.
+            // The position refers to the fingerprint, not to the client's text.
             error.fields_mut().position = None;
             error
         })
     }
 
-    /// Runs a simple query, as a transaction of its own unless one is open.
+    /// Runs a planned simple query, and commits unless an explicit transaction is open.
     pub(super) async fn run_planned(
         &mut self,
         compiled: &Arc<Compiled>,
@@ -192,24 +197,25 @@ impl Session {
         params: &Arc<[Datum]>,
         sink: &mut dyn ResultSink,
     ) -> Result<Outcome> {
-        let (tag, _) = self.run_query(compiled, prepared, params.clone(), Fetch::ALL, sink).await?;
+        let (tag, _) = self.run_query(compiled, prepared, params.clone(), FetchOptions::ALL, sink).await?;
         if self.txn.as_ref().is_some_and(|txn| !txn.explicit) {
-            self.commit_and_answer().await?;
+            self.commit_before_response().await?;
         }
-        self.tell_notices(sink);
+        self.flush_notices(sink);
         sink.complete(&tag.unwrap_or_default());
         Ok(Outcome::Done)
     }
 
-    pub(super) async fn pause(&mut self, tries: u32) {
+    /// Sleeps for a random time that grows exponentially with `tries`, up to about 64 ms.
+    pub(super) async fn backoff(&mut self, tries: u32) {
         let env = self.node.db().store().env().clone();
-        let most = (1u64 << tries.min(7)) * 500;
-        let micros = env.rng.next_u64() % most + 100;
+        let max_micros = (1u64 << tries.min(7)) * 500;
+        let micros = env.rng.next_u64() % max_micros + 100;
         env.runtime.sleep(Duration::from_micros(micros)).await;
     }
 
-    /// Tells `pg_stat_activity` what is being run.
-    pub(super) fn note_query(&self, text: Arc<str>) {
+    /// Reports the running statement to `pg_stat_activity`.
+    pub(super) fn report_active(&self, text: Arc<str>) {
         let now = self.node.db().store().env().clock.wall_micros();
         self.node.update_session(self.id, |entry| {
             entry.query = text;
@@ -221,15 +227,16 @@ impl Session {
         });
     }
 
-    /// Tells it that the client has its answer, an error as well.
-    pub(super) fn note_idle(&self) {
+    /// Reports to `pg_stat_activity` that the statement has finished or failed.
+    pub(super) fn report_idle(&self) {
         let state = match self.status() {
             super::TransactionStatus::Idle => "idle",
             super::TransactionStatus::Active => "idle in transaction",
             super::TransactionStatus::Failed => "idle in transaction (aborted)",
         };
         let now = self.node.db().store().env().clock.wall_micros();
-        let writes_since = self.txn.as_deref().filter(|txn| txn.may_be_overtaken()).map(|txn| txn.start);
+        let writes_since =
+            self.txn.as_deref().filter(|txn| txn.is_serializable_writer()).map(|txn| txn.start);
         self.node.update_session(self.id, |entry| {
             (entry.state, entry.state_change, entry.writes_since) = (state, now, writes_since);
             if state != "idle in transaction" {
@@ -238,30 +245,31 @@ impl Session {
         });
     }
 
-    /// Runs a query in the open transaction, or in a new implicit one; again after conflicts where
-    /// that can help. The tag is absent when it stopped at the limit of `fetch`.
+    /// Runs a query in the open transaction or a new implicit one, and retries it after conflicts
+    /// if possible. The command tag is `None` if the query was suspended.
     pub(super) async fn run_query(
         &mut self,
         compiled: &Arc<Compiled>,
         prepared: &Prepared,
         params: Arc<[Datum]>,
-        fetch: Fetch<'_>,
+        fetch: FetchOptions<'_>,
         sink: &mut dyn ResultSink,
     ) -> Result<(Option<String>, PortalState)> {
-        let mut compiled = self.suited(compiled, prepared, &params);
+        let mut compiled = self.choose_plan(compiled, prepared, &params);
         self.begin_outermost().await;
         let mark = sink.mark();
         let mut tries = 0;
         if let Some(txn) = self.txn.as_deref_mut() {
-            txn.txn.expire_watch();
+            txn.txn.expire_catalog_version();
         }
         if compiled.query.as_ref().is_some_and(|query| query.reads_store) {
             Box::pin(self.refresh_privileges()).await?;
         }
         loop {
             self.ensure_transaction();
-            // A cursor cannot run again, and beside steady writers a query would fail at a further crew each time.
-            if fetch.opens || tries > 0 {
+            // Fix the snapshot up front in two cases. A cursor cannot be retried. A retried query
+            // could fail at every new shard again if writers are active there.
+            if fetch.open_only || tries > 0 {
                 self.fix_first_snapshot(compiled.query.as_ref().expect("a query"));
             }
             let mut has_begun = false;
@@ -270,25 +278,28 @@ impl Session {
                 Ok(done) => {
                     prepared.inferred.confirm();
                     self.apply_effects().await?;
-                    self.tell_notices(sink);
+                    self.flush_notices(sink);
                     if let Some(txn) = &mut self.txn {
                         txn.statements += 1;
                     }
-                    if matches!(&compiled.planned, Planned::Query(plan) if plan.changes_rows) {
-                        self.changes.note(&prepared.text, &compiled);
+                    if matches!(&compiled.planned, PlannedStatement::Query(plan) if plan.changes_rows) {
+                        self.recent_writes.record(&prepared.text, &compiled);
                     }
                     return Ok(done);
                 }
                 Err(error) => error,
             };
-            if !self.may_begin_anew(&error, tries) || self.shows_conflict(&error) || !sink.rewind(mark) {
-                Box::pin(self.drop_effects()).await;
+            if !self.can_retry_statement(&error, tries)
+                || self.must_report_conflict(&error)
+                || !sink.rewind(mark)
+            {
+                Box::pin(self.discard_effects()).await;
                 return Err(match (&compiled.planned, error.state()) {
-                    // Else it is a function that may not run, and has said so.
-                    (Planned::Query(plan), SqlState::READ_ONLY_TRANSACTION)
+                    // Otherwise the error came from a function, and already names it.
+                    (PlannedStatement::Query(plan), SqlState::READ_ONLY_TRANSACTION)
                         if plan.changes_rows || plan.locks_rows =>
                     {
-                        read_only(verb(plan))
+                        read_only_error(query_command_name(plan))
                     }
                     _ => error,
                 });
@@ -299,9 +310,10 @@ impl Session {
             if first {
                 Box::pin(self.restart_transaction()).await;
             } else {
-                let txn = self.txn.as_deref_mut().expect("the statement ran in it");
+                let txn = self.txn.as_deref_mut().expect("the statement ran in a transaction");
                 if !has_begun {
-                    // Else the one before it would be taken back, with what it has read and written.
+                    // Otherwise the restart would undo the reads and writes of the previous
+                    // statement.
                     txn.txn.begin_statement().await?;
                 }
                 if Box::pin(txn.txn.restart_statement()).await.is_err() {
@@ -309,70 +321,75 @@ impl Session {
                 }
             }
             if tries > 1 {
-                Box::pin(self.pause(tries)).await;
+                Box::pin(self.backoff(tries)).await;
             }
         }
     }
 
-    /// Whether a statement that has run again so often may get past an error by itself. One inside of another never does.
-    pub(super) fn may_begin_anew(&self, error: &SqlError, tries: u32) -> bool {
-        let is_possible = !self.routines.is_inside() && !self.routines.is_final();
-        error.fields().retryable && is_possible && tries < TRIES && !self.cancel.is_canceled()
+    /// Returns whether the statement can be retried on its own after `error` and `tries` earlier
+    /// retries. A nested statement never can.
+    pub(super) fn can_retry_statement(&self, error: &SqlError, tries: u32) -> bool {
+        let is_possible = !self.routines.is_nested() && !self.routines.is_unrepeatable();
+        error.fields().retryable && is_possible && tries < MAX_RETRIES && !self.cancel.is_canceled()
     }
 
-    /// It begins anew, for the `tries`th time: the session is as it found it. Its reads and writes are for the caller to take back.
+    /// Resets the session state for retry number `tries` of a statement. The caller must undo the
+    /// statement's reads and writes.
     pub(super) async fn undo_statement(&mut self, error: &SqlError, tries: u32) -> Result<()> {
-        self.node.metrics().reruns.inc();
+        self.node.metrics().statement_retries.inc();
         self.routines.notices.clear();
         self.undo_routines();
         if error.fields().stale {
-            self.node.catch_up(&self.cancel).await?;
+            self.node.refresh_catalog(&self.cancel).await?;
         }
-        self.fetch_wanted(tries).await
+        self.reserve_missing_sequences(tries).await
     }
 
-    /// One attempt. Its tables are locked before the transaction knows of the statement: then it `has_begun`.
+    /// Runs one attempt of a query. The tables are locked first; `has_begun` is set once the
+    /// statement has started in the transaction.
     async fn try_query(
         &mut self,
         compiled: &mut Arc<Compiled>,
         prepared: &Prepared,
         params: &Arc<[Datum]>,
-        fetch: Fetch<'_>,
+        fetch: FetchOptions<'_>,
         sink: &mut dyn ResultSink,
         has_begun: &mut bool,
     ) -> Result<(Option<String>, PortalState)> {
-        if self.txn.as_ref().is_some_and(|txn| txn.defers()) {
-            Box::pin(self.outlast_writers()).await?;
+        if self.txn.as_ref().is_some_and(|txn| txn.needs_safe_snapshot()) {
+            Box::pin(self.wait_for_writers()).await?;
         }
-        if let Planned::Query(plan) = &compiled.planned
+        if let PlannedStatement::Query(plan) = &compiled.planned
             && let Some(as_of) = plan.as_of.clone()
         {
             let eval = self.eval_context(params.clone(), 0);
             let value = crate::expr::program::evaluate_constant(&as_of, &eval)?;
-            let ts = self.as_of(&value)?;
-            Box::pin(self.enter_past(ts)).await?;
+            let ts = self.as_of_timestamp(&value)?;
+            Box::pin(self.begin_historical_read(ts)).await?;
         }
-        if self.txn.as_ref().is_some_and(|t| t.past.is_some()) {
+        if self.txn.as_ref().is_some_and(|t| t.historical_catalog.is_some()) {
             if compiled.version != self.derived().version {
-                let statement = prepared.statement.as_ref().expect("it is no fingerprint's");
-                let mut anew = Box::pin(self.compile_statement(statement, &prepared.given, None)).await?;
-                // The values have been read as these.
+                let statement = prepared.statement.as_ref().expect("historical reads are not fingerprinted");
+                let mut replanned =
+                    Box::pin(self.compile_statement(statement, &prepared.declared_types, None)).await?;
+                // The parameter values were already parsed as these types.
                 let types = compiled.parameter_types();
-                if types.iter().zip(anew.parameter_types()).any(|(read, then)| read.kind != then.kind) {
-                    anew = Box::pin(self.compile_as_told(statement, types)).await?;
+                if types.iter().zip(replanned.parameter_types()).any(|(read, then)| read.kind != then.kind) {
+                    replanned = Box::pin(self.compile_with_types(statement, types)).await?;
                 }
-                prepared.check_columns(&anew)?;
-                *compiled = anew;
+                prepared.check_columns(&replanned)?;
+                *compiled = replanned;
             }
             let executable = compiled.query.as_ref().expect("a query");
             self.lock_tables(executable, compiled.version, false).await?;
         } else {
-            // What was planned since the statement began is kept in the end, though other tables change all the time.
+            // After two replans, accept the plan as long as its own tables are unchanged. Otherwise
+            // constant DDL on other tables could starve the statement.
             let mut plans = 0;
             loop {
                 let executable = compiled.query.as_ref().expect("a query");
-                if self.reads_unlocked(executable, compiled.version)
-                    || self.locks_tables_later(executable, compiled.version)
+                if self.try_lock_free_read(executable, compiled.version)
+                    || self.try_defer_table_locks(executable, compiled.version)
                 {
                     break;
                 }
@@ -380,13 +397,13 @@ impl Session {
                     self.schedule_revalidation(executable);
                     break;
                 }
-                *compiled = Box::pin(self.compile_anew(prepared)).await?;
+                *compiled = Box::pin(self.replan_stale(prepared)).await?;
                 plans += 1;
             }
         }
         let compiled = compiled.clone();
         let executable = compiled.query.as_ref().expect("a query");
-        if fetch.described && executable.plan.returns_rows {
+        if fetch.describe && executable.plan.returns_rows {
             sink.row_description(&executable.plan.columns, &[]);
         }
         *has_begun = true;
@@ -400,52 +417,54 @@ impl Session {
             return Err(error);
         }
         if outcome.is_ok()
-            && !self.routines.is_inside()
+            && !self.routines.is_nested()
             && let Some(txn) =
                 self.txn.as_deref_mut().filter(|txn| txn.explicit && txn.savepoint_count() == 0)
             && (executable.plan.changes_rows || txn.options.is_strict)
         {
-            txn.txn.foresee().await?;
+            txn.txn.check_early_conflict().await?;
         }
         if let Err(error) = &outcome
             && !self.cancel.is_canceled()
         {
-            // What it failed for may be true of its plan alone, which nobody may have looked at yet. Where that cannot be
-            // found out, it is said what it failed for.
-            let txn = self.txn.as_deref_mut().expect("it failed in it");
+            // The error may be due to a stale plan that has not been validated yet. If validation
+            // is not possible, report the original error.
+            let txn = self.txn.as_deref_mut().expect("the statement ran in a transaction");
             if !error.fields().retryable
                 && error.state() != SqlState::LOCK_NOT_AVAILABLE
-                && let Err(TxnError::Stale) = Box::pin(txn.txn.lock_now(true)).await
+                && let Err(TxnError::StaleCatalog) = Box::pin(txn.txn.take_deferred_locks(true)).await
             {
-                return Err(TxnError::Stale.into());
+                return Err(TxnError::StaleCatalog.into());
             }
-            Box::pin(self.check_locked(error)).await?;
-            self.check_unlocked()?;
+            Box::pin(self.check_locks_after_error(error)).await?;
+            self.check_unlocked_plan()?;
         }
         outcome
     }
 
-    /// Rows look damaged, too, to who has lost the lock on their table at another leaseholder, and the table has changed since: fails
-    /// where an `error` may come of that.
-    async fn check_locked(&mut self, error: &SqlError) -> Result<()> {
+    /// Verifies the transaction's locks after an internal error (class XX). Rows can look corrupt
+    /// if the table lock was lost at another leaseholder and the table has changed since. In that
+    /// case the lost lock is reported instead.
+    async fn check_locks_after_error(&mut self, error: &SqlError) -> Result<()> {
         match self.txn.as_deref_mut().filter(|_| error.state().0.starts_with(b"XX")) {
-            Some(txn) => Ok(txn.txn.keep_locks().await?),
+            Some(txn) => Ok(txn.txn.check_locks_held().await?),
             None => Ok(()),
         }
     }
 
-    /// Plans a statement whose plan has turned out to be from before a schema change.
-    async fn compile_anew(&mut self, prepared: &Prepared) -> Result<Arc<Compiled>> {
-        if let Some(sql) = &prepared.written {
-            // Its constants were read by the types and labels of before, too: this plan has no use for those values.
+    /// Replans a statement whose plan predates a schema change.
+    async fn replan_stale(&mut self, prepared: &Prepared) -> Result<Arc<Compiled>> {
+        if let Some(sql) = &prepared.original_text {
+            // The constants were parsed with the old types and enum labels too, so plan the
+            // original text and ignore the parameter values.
             let parsed = parse::parse_one_in(&self.database.name, sql)?.expect("it was planned before");
             return self.compile_statement(&parsed.statement, &[], None).await;
         }
         let statement = prepared.statement.as_deref().expect("it was planned before");
-        let mut compiled = self.compile_statement(statement, &prepared.given, None).await?;
-        if !prepared.takes_same(&compiled) {
+        let mut compiled = self.compile_statement(statement, &prepared.declared_types, None).await?;
+        if !prepared.has_same_param_types(&compiled) {
             self.check_inferred(prepared, &compiled)?;
-            compiled = self.compile_as_told(statement, &prepared.types).await?;
+            compiled = self.compile_with_types(statement, &prepared.types).await?;
         }
         prepared.check_columns(&compiled)?;
         Ok(compiled)
@@ -456,42 +475,43 @@ impl Session {
         (compiled, text): (&Arc<Compiled>, &str),
         executable: &Executable,
         params: &Arc<[Datum]>,
-        fetch: Fetch<'_>,
+        fetch: FetchOptions<'_>,
         sink: &mut dyn ResultSink,
     ) -> Result<(Option<String>, PortalState)> {
-        let (plan, began) = (executable.plan.clone(), self.nanos());
+        let (plan, started) = (executable.plan.clone(), self.monotonic_nanos());
         let mut eval = self.eval_context(params.clone(), plan.slots);
-        self.place_cursors(&plan, &mut eval)?;
-        sink.text_context(&eval.text);
-        self.give_up_points(fetch.seen);
+        self.bind_current_of(&plan, &mut eval)?;
+        sink.set_text_context(&eval.text);
+        self.prune_read_points(fetch.read_point);
         let txn = self.txn.as_deref_mut().expect("statements run in transactions");
         txn.txn.begin_statement().await?;
-        if txn.explicit && txn.txn.keeps_to_snapshot() {
-            // As in PostgreSQL: before rows are waited for, and also where none are read.
+        if txn.explicit && txn.txn.has_strict_snapshot() {
+            // As in PostgreSQL, take the snapshot before waiting for any row, even if no row is
+            // read.
             Box::pin(txn.txn.read_ts()).await?;
         }
-        if let Some(point) = fetch.seen {
+        if let Some(point) = fetch.read_point {
             txn.txn.read_as_of(point);
         }
-        if let Some(direct) = executable.direct.as_ref().filter(|_| !fetch.opens) {
-            let (memory, goes_on) = (Memory::new(usize::MAX), txn.explicit);
+        if let Some(direct) = executable.direct.as_ref().filter(|_| !fetch.open_only) {
+            let (memory, txn_continues) = (MemoryAccount::new(usize::MAX), txn.explicit);
             let mut cx = txn.context(&self.node, &mut eval, &memory, &self.cancel);
             let mut output = |row: &[Datum]| sink.row(row, &plan.columns, fetch.formats);
-            let rows = direct.run(&mut cx, goes_on, &mut self.scratch, &mut output).await?;
+            let rows = direct.run(&mut cx, txn_continues, &mut self.scratch, &mut output).await?;
             sink.check_rows()?;
-            // It may have found nothing to do.
-            txn.txn.lock_now(true).await?;
-            if txn.is_unchecked() && !plan.changes_rows && !plan.locks_rows {
+            // Take the deferred table locks even if the statement touched no row.
+            txn.txn.take_deferred_locks(true).await?;
+            if txn.needs_snapshot_check() && !plan.changes_rows && !plan.locks_rows {
                 Box::pin(txn.txn.read_ts()).await?;
             }
-            self.check_unlocked()?;
+            self.check_unlocked_plan()?;
             self.check_temporary_reads(executable).await?;
-            self.note_query_taken(compiled, text, began, rows);
-            return Ok((Some(tag(plan.kind, rows)), PortalState::Done));
+            self.record_query_stats(compiled, text, started, rows);
+            return Ok((Some(command_tag(plan.kind, rows)), PortalState::Done));
         }
-        let mut running = Box::new(Running {
+        let mut running = Box::new(RunningQuery {
             compiled: compiled.clone(),
-            operator: executable.root.open(&Meters::default()),
+            operator: executable.root.open(&ExecState::default()),
             eval,
             memory: self.memory(),
             ready: Default::default(),
@@ -501,14 +521,14 @@ impl Session {
             done: false,
             view: None,
         });
-        if fetch.opens {
-            let txn = self.txn.as_deref_mut().expect("the statement runs in it");
+        if fetch.open_only {
+            let txn = self.txn.as_deref_mut().expect("statements run in transactions");
             running.view = Some(txn.txn.view().await?);
             return Ok((None, PortalState::Running(running)));
         }
-        // Changes run to their end whatever the client fetches.
+        // A data-modifying statement runs to completion, however many rows the client fetches.
         if plan.changes_rows {
-            while let Some(batch) = self.step(&mut running).await? {
+            while let Some(batch) = self.next_checked_batch(&mut running).await? {
                 running.ready.push_back(batch);
                 if !plan.returns_rows {
                     running.returned += running.ready.pop_back().map_or(0, |b| b.len() as u64);
@@ -516,55 +536,56 @@ impl Session {
             }
             running.done = true;
         }
-        let is_done = self.pull(&mut running, &plan, fetch.formats, fetch.max_rows, sink).await?;
-        self.note_query_taken(compiled, text, began, running.returned);
+        let is_done = self.send_rows(&mut running, &plan, fetch.formats, fetch.max_rows, sink).await?;
+        self.record_query_stats(compiled, text, started, running.returned);
         if is_done {
-            return Ok((Some(tag(plan.kind, running.returned)), PortalState::Done));
+            return Ok((Some(command_tag(plan.kind, running.returned)), PortalState::Done));
         }
-        let txn = self.txn.as_deref_mut().expect("the statement runs in it");
+        let txn = self.txn.as_deref_mut().expect("statements run in transactions");
         running.view = Some(txn.txn.view().await?);
         Ok((None, PortalState::Running(running)))
     }
 
-    /// The next batch of a running plan.
-    pub(super) async fn step(&mut self, running: &mut Running) -> Result<Option<Batch>> {
-        let Running { compiled, operator, eval, memory, .. } = running;
+    /// Returns the next batch of a running query, after checking that its plan is still valid.
+    pub(super) async fn next_checked_batch(&mut self, running: &mut RunningQuery) -> Result<Option<Batch>> {
+        let RunningQuery { compiled, operator, eval, memory, .. } = running;
         let executable = compiled.query.as_ref().expect("a query");
         let batch = self.next_batch(executable, &mut **operator, eval, memory).await;
         if let Some(planned_with) = self.take_revalidation(batch.as_ref().err()) {
             Box::pin(self.revalidate(executable, &planned_with)).await?;
         }
-        // Without locks a plan is found right by its snapshot alone, which none of its reads may have drawn so far.
-        if let Some(txn) = self.txn.as_deref_mut().filter(|txn| txn.is_unchecked())
+        // Without locks, only the snapshot validates the plan, and no read may have acquired one
+        // yet.
+        if let Some(txn) = self.txn.as_deref_mut().filter(|txn| txn.needs_snapshot_check())
             && batch.is_ok()
             && !executable.tables.is_empty()
         {
             Box::pin(txn.txn.read_ts()).await?;
         }
         if let Err(error) = &batch {
-            Box::pin(self.check_locked(error)).await?;
+            Box::pin(self.check_locks_after_error(error)).await?;
         }
-        // What it has failed for may be true of its plan alone.
+        // An error may be due to a stale plan, so check in that case too.
         if batch.is_ok() || !self.cancel.is_canceled() {
-            self.check_unlocked()?;
+            self.check_unlocked_plan()?;
         }
         batch
     }
 
-    /// The next batch of a plan that has been opened.
+    /// Returns the next batch of an opened plan.
     pub(super) async fn next_batch(
         &mut self,
         executable: &Executable,
         operator: &mut dyn Operator,
         eval: &mut EvalContext,
-        memory: &Memory,
+        memory: &MemoryAccount,
     ) -> Result<Option<Batch>> {
-        if executable.calls {
+        if executable.calls_routines {
             let others = self.routines.in_use.len();
             if executable.writes {
                 self.routines.in_use.extend(executable.tables.iter().cloned());
             }
-            let batch = Box::pin(self.next_of_calling(operator, eval, memory)).await;
+            let batch = Box::pin(self.next_batch_with_routines(operator, eval, memory)).await;
             self.routines.in_use.truncate(others);
             self.check_temporary_reads(executable).await?;
             return batch;
@@ -577,23 +598,24 @@ impl Session {
         batch
     }
 
-    /// The same of one that calls users' routines: they run on this session, which has another transaction in the place of
-    /// its own unless one of them has it.
-    pub(super) async fn next_of_calling(
+    /// Returns the next batch of a plan that calls user-defined routines. The routines run on this
+    /// session, so the plan borrows both the session and its transaction. The session holds a
+    /// placeholder transaction, except during a routine call.
+    pub(super) async fn next_batch_with_routines(
         &mut self,
         operator: &mut dyn Operator,
         eval: &mut EvalContext,
-        memory: &Memory,
+        memory: &MemoryAccount,
     ) -> Result<Option<Batch>> {
         let (node, cancel) = (self.node.clone(), self.cancel.clone());
         let Some(isolation) = self.txn.as_ref().map(|txn| txn.options.isolation) else {
             return Err(super::portal::no_portal(""));
         };
-        let mut taken = node.db().begin(TxnOptions::default());
-        self.exchange(&mut taken);
+        let mut borrowed_txn = node.db().begin(TxnOptions::default());
+        self.swap_txn(&mut borrowed_txn);
         let batch = {
             let mut cx = Context {
-                txn: &mut taken,
+                txn: &mut borrowed_txn,
                 node: node.env(),
                 eval,
                 memory,
@@ -603,14 +625,14 @@ impl Session {
             };
             operator.next(&mut cx).await
         };
-        self.exchange(&mut taken);
+        self.swap_txn(&mut borrowed_txn);
         batch
     }
 
-    /// Goes on with a suspended plan, which reads where it read before.
+    /// Resumes a suspended query with its original read view. Returns true when it has finished.
     pub(super) async fn resume(
         &mut self,
-        running: &mut Running,
+        running: &mut RunningQuery,
         plan: &QueryPlan,
         formats: &[Format],
         max_rows: u32,
@@ -621,22 +643,23 @@ impl Session {
         };
         // The command tag counts the rows of one Execute.
         running.returned = 0;
-        let left = txn.txn.enter(view);
-        let outcome = self.pull(running, plan, formats, max_rows, sink).await;
-        self.txn.as_deref_mut().expect("fetching does not end it").txn.leave(left);
+        let left = txn.txn.enter_view(view);
+        let outcome = self.send_rows(running, plan, formats, max_rows, sink).await;
+        self.txn.as_deref_mut().expect("a fetch does not end the transaction").txn.leave_view(left);
         outcome
     }
 
-    /// Returns rows of a running plan, up to `max_rows` (0: all); true at its end.
-    pub(super) async fn pull(
+    /// Sends up to `max_rows` rows of a running query (0 means all). Returns true when it has
+    /// finished.
+    pub(super) async fn send_rows(
         &mut self,
-        running: &mut Running,
+        running: &mut RunningQuery,
         plan: &QueryPlan,
         formats: &[Format],
         max_rows: u32,
         sink: &mut dyn ResultSink,
     ) -> Result<bool> {
-        sink.text_context(&running.eval.text);
+        sink.set_text_context(&running.eval.text);
         let mut row = Vec::new();
         let mut left = if max_rows == 0 { u64::MAX } else { max_rows as u64 };
         loop {
@@ -646,16 +669,16 @@ impl Session {
                         return Ok(false);
                     }
                     if !running.skips {
-                        let at = batch.physical(running.next_row);
+                        let index = batch.physical(running.next_row);
                         row.clear();
-                        row.extend(batch.columns.iter().map(|c| c.get(at)));
+                        row.extend(batch.columns.iter().map(|c| c.get(index)));
                         sink.row(&row, &plan.columns, formats);
                     }
                     running.next_row += 1;
                     running.returned += 1;
                     left -= 1;
                     if sink.is_full() {
-                        Box::pin(self.fix_snapshot_to_send(&running.compiled)).await?;
+                        Box::pin(self.fix_snapshot_before_send(&running.compiled)).await?;
                         sink.flush().await?;
                     }
                 }
@@ -669,8 +692,8 @@ impl Session {
             if left == 0 {
                 return Ok(false);
             }
-            let batch = self.step(running).await?;
-            self.tell_notices(sink);
+            let batch = self.next_checked_batch(running).await?;
+            self.flush_notices(sink);
             match batch {
                 Some(batch) => running.ready.push_back(batch),
                 None => running.done = true,
@@ -678,70 +701,71 @@ impl Session {
         }
     }
 
-    /// Where a plan that only reads is to draw the transaction's snapshot, that will move at no further crew. One row by itself
-    /// meets none.
+    /// If a read-only plan is about to acquire the transaction's snapshot, fixes it so that it does
+    /// not move at further shards. A single-row plan touches only one shard and does not need this.
     pub(super) fn fix_first_snapshot(&mut self, executable: &Executable) {
         if !executable.writes && executable.direct.is_none() {
             self.txn.as_deref_mut().expect("statements run in transactions").txn.fix_first_snapshot();
         }
     }
 
-    /// Rows are about to be sent, after which their query cannot run again. So if it may meet a further crew, its snapshot moves
-    /// now or never; but only where running again is certain to get past a failure of that.
-    async fn fix_snapshot_to_send(&mut self, compiled: &Compiled) -> Result<()> {
+    /// Fixes the snapshot before rows are sent. After that the query cannot be retried, so a query
+    /// that may reach another shard must move its snapshot now. This is done only if a retry is
+    /// certain to recover from a failure here.
+    async fn fix_snapshot_before_send(&mut self, compiled: &Compiled) -> Result<()> {
         let executable = compiled.query.as_ref().expect("a query");
         if let Some(txn) = self.txn.as_deref_mut()
             && txn.is_untouched()
             && !txn.options.is_strict
             && !executable.writes
-            && !executable.calls
-            && super::ranges::may_lie_apart(self.node.db(), executable)
+            && !executable.calls_routines
+            && super::ranges::may_span_shards(self.node.db(), executable)
         {
             txn.txn.fix_snapshot().await?;
-            self.check_unlocked()?;
+            self.check_unlocked_plan()?;
         }
         Ok(())
     }
 
-    /// Sequence values that a statement wanted and did not find; it runs anew, for the `tries`th time. How
-    /// many it wants is not known: ever more are fetched.
-    pub(super) async fn fetch_wanted(&mut self, tries: u32) -> Result<()> {
-        let (wanted, uses_advisory) = {
+    /// Reserves values of the sequences that ran out during the statement, before retry number
+    /// `tries`. The number needed is unknown, so it grows exponentially with each retry.
+    pub(super) async fn reserve_missing_sequences(&mut self, tries: u32) -> Result<()> {
+        let (missing, uses_advisory) = {
             let mut effects = self.effects.lock();
-            // Inside of a statement it is for the one around to begin anew with what it found.
-            let begins_anew = !self.routines.is_inside();
-            if begins_anew {
-                effects.begin_statement_again();
+            // In a nested statement, leave the reset to the retry of the outermost statement.
+            let is_outermost = !self.routines.is_nested();
+            if is_outermost {
+                effects.restart_statement();
             }
-            let uses_advisory = begins_anew && std::mem::take(&mut effects.uses_advisory);
-            (std::mem::take(&mut effects.wanted), uses_advisory)
+            let uses_advisory = is_outermost && std::mem::take(&mut effects.uses_advisory);
+            (std::mem::take(&mut effects.missing_sequences), uses_advisory)
         };
         if uses_advisory {
             self.has_advisory = true;
             self.advisory.lock().await.restart();
         }
         let view = self.derived().view.clone();
-        for sequence in wanted {
+        for sequence in missing {
             view.reserve_sequence(sequence, 32 << (2 * tries).min(20)).await?;
         }
         Ok(())
     }
 
-    /// What functions asked for takes effect.
+    /// Applies the side effects that functions queued during the statement.
     pub(super) async fn apply_effects(&mut self) -> Result<()> {
-        self.settle_advisory().await;
-        let (settings, announced) = {
+        self.finish_advisory().await;
+        let (settings, notifications) = {
             let mut effects = self.effects.lock();
-            if !self.routines.is_inside() {
-                effects.objects.lock().settle();
+            if !self.routines.is_nested() {
+                effects.objects.lock().commit_statement();
             }
             let warnings = std::mem::take(&mut effects.warnings);
-            for warning in warnings.into_iter().filter(|_| self.wants(Severity::Warning)) {
+            for warning in warnings.into_iter().filter(|_| self.wants_notice(Severity::Warning)) {
                 self.routines.notices.push(Severity::Warning, warning);
             }
-            (std::mem::take(&mut effects.settings), std::mem::take(&mut effects.announced))
+            (std::mem::take(&mut effects.settings), std::mem::take(&mut effects.notifications))
         };
-        self.note_announced(announced)?;
+        self.queue_notifications(notifications)?;
         for change in settings {
             Box::pin(self.set(&change.name, change.value.as_deref(), change.local)).await?;
         }
@@ -763,20 +787,21 @@ impl Session {
         Ok(())
     }
 
-    /// A statement failed for good: its settings go, while `setval` stands, as with PostgreSQL.
-    pub(super) async fn drop_effects(&mut self) {
-        self.settle_advisory().await;
+    /// Discards the queued side effects of a statement that failed with no retry left. As in
+    /// PostgreSQL, `setval` still takes effect.
+    pub(super) async fn discard_effects(&mut self) {
+        self.finish_advisory().await;
         {
             let mut effects = self.effects.lock();
             effects.settings.clear();
             effects.warnings.clear();
-            effects.announced.clear();
-            if !self.routines.is_inside() {
-                effects.objects.lock().go_back();
+            effects.notifications.clear();
+            if !self.routines.is_nested() {
+                effects.objects.lock().rollback_statement();
             }
         }
         if let Err(error) = self.apply_setvals().await {
-            tracing::warn!(session = self.id, %error, "setval of a failed statement is lost");
+            tracing::warn!(session = self.id, %error, "could not apply setval of a failed statement");
         }
     }
 }

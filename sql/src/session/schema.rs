@@ -1,4 +1,4 @@
-//! CREATE SCHEMA with what is made in it.
+//! CREATE SCHEMA with nested schema elements.
 
 use super::portal::utility_of;
 use super::{ResultSink, Session};
@@ -8,14 +8,15 @@ use crate::types::keyword::quote_identifier;
 use crate::{Result, SqlError, SqlState};
 
 impl Session {
-    /// Makes a schema, and then what the statement says is in it: as the schema's owner, who finds there what has no schema's name.
+    /// Creates a schema and then its elements. The elements are created as the schema's owner, with
+    /// the new schema first in the search path.
     pub(super) async fn create_schema(
         &mut self,
         utility: &Utility,
         new: &CreateSchema,
         sink: &mut dyn ResultSink,
     ) -> Result<String> {
-        let tag = self.schema_change(utility, sink).await?;
+        let tag = self.run_ddl(utility, sink).await?;
         if new.elements.is_empty() {
             return Ok(tag);
         }
@@ -26,17 +27,17 @@ impl Session {
             (None, Some(RoleName::CurrentUser) | None) => view.acting.current.name.clone(),
         };
         let schema = view.catalog.schema_named(&name).and_then(|schema| view.catalog.get(schema));
-        let owner = schema.expect("it was just made").owner;
+        let owner = schema.expect("the schema was just created").owner;
         let saved = self.settings.save();
         let before = self.settings.text("search_path");
-        let between = if before.is_empty() { "" } else { ", " };
-        let path = format!("{}{between}{before}", quote_identifier(&name));
+        let separator = if before.is_empty() { "" } else { ", " };
+        let path = format!("{}{separator}{before}", quote_identifier(&name));
         self.settings.set("search_path", Some(&path), true)?;
-        let caller = self.act_as(owner);
-        let made = self.create_elements(&name, &new.elements, sink).await;
-        self.act_again(caller);
+        let caller = self.switch_role(owner);
+        let created = self.create_elements(&name, &new.elements, sink).await;
+        self.restore_role(caller);
         self.settings.restore(&saved);
-        made.map(|()| tag)
+        created.map(|()| tag)
     }
 
     async fn create_elements(
@@ -46,19 +47,19 @@ impl Session {
         sink: &mut dyn ResultSink,
     ) -> Result<()> {
         let mut elements = elements.to_vec();
-        elements.iter_mut().try_for_each(|element| place(element, schema))?;
-        elements.sort_by_key(turn);
+        elements.iter_mut().try_for_each(|element| qualify_element(element, schema))?;
+        elements.sort_by_key(creation_order);
         for element in &elements {
             let compiled = self.compile_statement(element, &[], None).await?;
             let utility = utility_of(&compiled).expect("no element is a query");
-            self.schema_change(utility, sink).await?;
+            self.run_ddl(utility, sink).await?;
         }
         Ok(())
     }
 }
 
-/// In which order elements are made, as they may use one another.
-fn turn(element: &Statement) -> u8 {
+/// Returns the sort key for creating elements, which may depend on one another.
+fn creation_order(element: &Statement) -> u8 {
     match element {
         Statement::CreateSequence(_) => 0,
         Statement::CreateTable(_) => 1,
@@ -69,8 +70,8 @@ fn turn(element: &Statement) -> u8 {
     }
 }
 
-/// Has an element made in the schema. Fails where it says another one.
-fn place(element: &mut Statement, schema: &str) -> Result<()> {
+/// Qualifies an element with the new schema. Fails if it names a different one.
+fn qualify_element(element: &mut Statement, schema: &str) -> Result<()> {
     let name = match element {
         Statement::CreateSequence(new) => &mut new.name,
         Statement::CreateTable(new) => &mut new.name,

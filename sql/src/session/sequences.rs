@@ -13,12 +13,12 @@ use cairn_txn::{CancelToken, Db};
 use parking_lot::Mutex;
 
 use super::Session;
-use super::view::{Effects, View};
+use super::context::{SessionContext, SessionEffects};
 use crate::Result;
 use crate::catalog::SequenceDesc;
 use crate::types::Oid;
 
-/// A session's view of sequences. All keys are [`SequenceDesc::state`].
+/// A session's view of sequences. All keys are [`SequenceDesc::state_id`].
 #[derive(Debug, Default)]
 pub struct SessionSequences {
     /// Values for the running statement.
@@ -27,7 +27,8 @@ pub struct SessionSequences {
     cached: BTreeMap<Oid, Reservation>,
     /// Positions as of the last scan of `pg_sequences`.
     pub positions: BTreeMap<Oid, SequenceState>,
-    /// The latest timestamp at which a value that the session used was logged (R51).
+    /// The latest timestamp at which a value that the session used was logged (invariant
+    /// `commit-after-allocation`).
     pub logged_at: u64,
 }
 
@@ -115,11 +116,11 @@ impl Reservation {
     }
 }
 
-impl View {
+impl SessionContext {
     /// Waits until [`SessionSequences::has_values`] holds for `count` values.
-    pub(super) async fn reserve_values(&self, described: &SequenceDesc, count: u64) -> Result<()> {
-        let (db, state, options) = (self.node.db(), described.state, self.beside());
-        let sequence = described.counter();
+    pub(super) async fn reserve_values(&self, desc: &SequenceDesc, count: u64) -> Result<()> {
+        let (db, state, options) = (self.node.db(), desc.state_id, self.beside());
+        let sequence = desc.counter();
         loop {
             let missing = {
                 let own = &mut self.effects.lock().sequences;
@@ -135,7 +136,7 @@ impl View {
                 _ if is_local => Operation::LogAhead(count),
                 // Only renews the cache lease.
                 0 => Operation::Take(0),
-                _ => Operation::Take(missing.max(described.cache.unsigned_abs())),
+                _ => Operation::Take(missing.max(desc.cache.unsigned_abs())),
             };
             let sent_nanos = db.store().env().clock.monotonic_nanos();
             let (mut block, logged_at) =
@@ -179,7 +180,8 @@ impl View {
 
 impl Session {
     /// Ends the running statement's reservations. Returns the timestamp below which the session's
-    /// transaction must not commit, because it may use a sequence value, row id or OID (R51).
+    /// transaction must not commit, because it may use a sequence value, row id or OID (invariant
+    /// `commit-after-allocation`).
     pub(super) async fn finish_sequences(&mut self) -> Timestamp {
         let (has_reserved, logged_at) = {
             let own = &self.effects.lock().sequences;
@@ -193,7 +195,7 @@ impl Session {
 }
 
 /// Caches the unused reserved values or returns them to the leaseholder.
-pub(super) async fn release(db: &Db, effects: &Mutex<Effects>, cancel: &CancelToken) {
+pub(super) async fn release(db: &Db, effects: &Mutex<SessionEffects>, cancel: &CancelToken) {
     let mut unused = Vec::new();
     {
         let own = &mut effects.lock().sequences;

@@ -1,4 +1,4 @@
-//! A session's prepared statements.
+//! The registry of a session's prepared statements, and its `pg_prepared_statements` view.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -9,56 +9,54 @@ use parking_lot::Mutex;
 use super::portal::Prepared;
 use crate::catalog::system::PreparedEntry;
 
-/// Prepared statements by name, that without a name under an empty one. Clones share them.
+/// Prepared statements by name. The unnamed statement has the empty name. Clones share the same
+/// map.
 #[derive(Clone, Default)]
-pub struct Statements(Arc<Mutex<HashMap<String, Arc<Prepared>>>>);
+pub struct PreparedStatements(Arc<Mutex<HashMap<String, Arc<Prepared>>>>);
 
-/// How a statement was prepared, and how it was run.
+/// Metadata of a named prepared statement, for `pg_prepared_statements`.
 #[derive(Debug)]
-pub struct Origin {
-    /// What the client has sent.
+pub struct PreparedInfo {
+    /// The query string that the client sent.
     pub text: Arc<str>,
-    /// By PREPARE, not by a message of its own.
-    pub by_sql: bool,
-    /// When, in microseconds since 2000.
-    pub at: i64,
-    /// Runs of the plan for all values.
+    /// True if prepared by PREPARE, false if by a Parse message.
+    pub from_sql: bool,
+    /// Microseconds since 2000-01-01.
+    pub prepared_at: i64,
+    /// Number of executions with the generic plan.
     pub generic: AtomicI64,
-    /// Runs of plans for their values.
+    /// Number of executions with a custom plan.
     pub custom: AtomicI64,
 }
 
-impl Origin {
-    /// Of a statement that is being prepared.
-    pub fn new(text: Arc<str>, by_sql: bool, at: i64) -> Origin {
-        Origin { text, by_sql, at, generic: AtomicI64::new(0), custom: AtomicI64::new(0) }
+impl PreparedInfo {
+    pub fn new(text: Arc<str>, from_sql: bool, prepared_at: i64) -> PreparedInfo {
+        PreparedInfo { text, from_sql, prepared_at, generic: AtomicI64::new(0), custom: AtomicI64::new(0) }
     }
 }
 
-impl Statements {
-    /// A statement.
+impl PreparedStatements {
     pub fn get(&self, name: &str) -> Option<Arc<Prepared>> {
         self.0.lock().get(name).cloned()
     }
 
-    /// Whether there is one of this name.
-    pub fn has(&self, name: &str) -> bool {
+    pub fn contains(&self, name: &str) -> bool {
         self.0.lock().contains_key(name)
     }
 
-    /// Keeps one.
     pub fn put(&self, name: String, prepared: Arc<Prepared>) {
         self.0.lock().insert(name, prepared);
     }
 
-    /// Keeps one in the place of another, if that is still there.
+    /// Replaces `old` with `new`, if `old` is still registered.
     pub fn replace(&self, old: &Arc<Prepared>, new: &Arc<Prepared>) {
-        if let Some(kept) = self.0.lock().values_mut().find(|kept| Arc::ptr_eq(kept, old)) {
-            *kept = new.clone();
+        if let Some(stored) = self.0.lock().values_mut().find(|stored| Arc::ptr_eq(stored, old)) {
+            *stored = new.clone();
         }
     }
 
-    /// A version of the catalog is known to be current: the types are right that plans by it have.
+    /// Confirms the inferred types of all statements planned at `version`, which is known to be
+    /// current.
     pub fn confirm(&self, version: u64) {
         for prepared in self.0.lock().values() {
             if prepared.compiled.lock().as_ref().is_some_and(|(_, compiled)| compiled.version == version) {
@@ -67,27 +65,26 @@ impl Statements {
         }
     }
 
-    /// Forgets one; false: there was none.
+    /// Removes a statement. Returns false if it did not exist.
     pub fn remove(&self, name: &str) -> bool {
         self.0.lock().remove(name).is_some()
     }
 
-    /// Forgets all.
     pub fn clear(&self) {
         self.0.lock().clear();
     }
 
-    /// Those with names, for `pg_prepared_statements`.
-    pub fn shown(&self) -> Vec<PreparedEntry> {
+    /// Returns the named statements, for `pg_prepared_statements`.
+    pub fn entries(&self) -> Vec<PreparedEntry> {
         let all = self.0.lock();
         let entry = |(name, prepared): (&String, &Arc<Prepared>)| {
             let origin = prepared.origin.as_ref()?;
             Some(PreparedEntry {
                 name: name.clone(),
                 statement: origin.text.to_string(),
-                prepared: origin.at,
+                prepared: origin.prepared_at,
                 parameters: prepared.types.iter().map(|ty| ty.oid()).collect(),
-                by_sql: origin.by_sql,
+                from_sql: origin.from_sql,
                 generic_plans: origin.generic.load(Ordering::Relaxed),
                 custom_plans: origin.custom.load(Ordering::Relaxed),
             })

@@ -1,81 +1,95 @@
-//! Statements that are not queries.
+//! Execution of utility statements, that is, all statements other than queries. The counterpart in
+//! PostgreSQL is `tcop/utility.c`.
+//!
+//! This file dispatches on the statement type. It also drives DDL (retries, event triggers, the
+//! call into [`crate::ddl`]), EXPLAIN and COPY.
 
 use std::sync::Arc;
 
-use cairn_kv::seam::BoxFuture;
+use cairn_kv::env::BoxFuture;
 use cairn_txn::{Isolation, LockStrength, Txn, TxnOptions};
 use parking_lot::Mutex;
 
-use super::aside::{detaches_aside, gives_way};
+use super::concurrent_ddl::{is_concurrent_ddl, is_concurrent_detach};
+use super::context::SessionContext;
 use super::describe::plan_column;
 use super::explain::{explain, explain_document};
 use super::fill::QueryInputs;
 use super::plan_cache::{Compiled, Executable};
 use super::portal::{no_statement, utility_of};
-use super::run::{Fetch, read_only};
-use super::statements::Origin;
+use super::run::{FetchOptions, read_only_error};
+use super::statements::PreparedInfo;
 use super::transaction::Transaction;
-use super::view::View;
-use super::{Outcome, ResultSink, Session, Severity, SqlNode, Work};
+use super::{Outcome, ResultSink, Session, Severity, SqlNode, StatementToRun};
 use crate::ast::{
-    AlterAction, AlterWord, ColumnStorage, CommandEvent, Constraint, DiscardTarget, EventTriggerStatement,
-    ReindexTarget, RoleStatement, RoutineChange, RoutineKind, Set, TransactionModes, TriggerTiming, Truncate,
+    AlterAction, AlterObjectKind, ColumnStorage, CommandEvent, Constraint, DiscardTarget,
+    EventTriggerStatement, ReindexTarget, RoleStatement, RoutineChange, RoutineKind, Set, TransactionModes,
+    TriggerTiming, Truncate,
 };
 use crate::catalog::cache::CatalogView;
-use crate::catalog::privilege::Rights;
+use crate::catalog::privilege::Privileges;
 use crate::catalog::{CatalogReader, RelationKind, TableDesc, TriggerDesc, oids};
-use crate::copy::{self, Calling, CopyIn};
+use crate::copy::{self, CopyChunkOperator, CopyIn};
 use crate::ddl::builder::begin_filling;
 use crate::ddl::{Ddl, SchemaChanges};
-use crate::exec::triggers::{Event, Firing};
-use crate::exec::{Memory, Meters};
+use crate::exec::triggers::{TriggerCall, TriggerOp};
+use crate::exec::{ExecState, MemoryAccount};
 use crate::expr::EvalContext;
 use crate::expr::readable::readable;
 use crate::interrupt;
-use crate::plan::needs::Needs;
-use crate::plan::{BoundCopy, CopyTarget, ExplainOptions, Planned, QueryPlan, Utility, plan_view};
-use crate::role::denied;
-use crate::session::listeners::Change;
-use crate::settings::is_identity;
+use crate::plan::privileges::RequiredPrivileges;
+use crate::plan::{BoundCopy, CopyTarget, ExplainOptions, PlannedStatement, QueryPlan, Utility, plan_view};
+use crate::role::permission_denied;
+use crate::session::listeners::ListenAction;
+use crate::settings::is_identity_setting;
 use crate::settings::{Settings, flatten};
 use crate::types::{Datum, Oid};
 use crate::{Result, SqlError, SqlState};
 
-/// How often a schema change is bound again.
-const TRIES: u32 = 20;
+/// Maximum number of times a DDL statement is bound again after concurrent catalog changes.
+const MAX_REBINDS: u32 = 20;
 
 impl Session {
-    /// Runs a utility statement. `last`: it ends a simple query string, so the implicit transaction
-    /// commits before it is called complete.
+    /// Runs a utility statement. If `last` is set it ends a simple query string, and the implicit
+    /// transaction commits before CommandComplete is sent.
     ///
-    /// Boxed for the reason that [`super::served`] has: a twentieth of the crate's code would be made for two callers.
+    /// The future is boxed for the reason given in [`super::served`]: otherwise 5% of the crate's
+    /// code would be generated once for each of the two callers.
     pub(super) fn run_utility<'a>(
         &'a mut self,
-        work: Work,
+        work: StatementToRun,
         sink: &'a mut dyn ResultSink,
         last: bool,
     ) -> BoxFuture<'a, Result<Outcome>> {
-        Box::pin(self.carry_out(work, sink, last))
+        Box::pin(self.execute_utility(work, sink, last))
     }
 
-    async fn carry_out(&mut self, work: Work, sink: &mut dyn ResultSink, last: bool) -> Result<Outcome> {
+    async fn execute_utility(
+        &mut self,
+        work: StatementToRun,
+        sink: &mut dyn ResultSink,
+        last: bool,
+    ) -> Result<Outcome> {
         let mut compiled = match &work.compiled {
             Some(compiled) => compiled.clone(),
             None => Box::pin(self.compile_statement(&work.statement, &[], None)).await?,
         };
-        if utility_of(&compiled).is_some_and(asks_for_catalog) && self.is_of_present(&compiled) {
-            Box::pin(self.node.catch_up(&self.cancel)).await?;
+        if utility_of(&compiled).is_some_and(needs_catalog_refresh) && self.is_top_level_current(&compiled) {
+            Box::pin(self.node.refresh_catalog(&self.cancel)).await?;
             if compiled.version != self.derived().version {
                 let types = compiled.parameter_types().to_vec();
-                compiled = Box::pin(self.compile_as_told(&work.statement, &types)).await?;
+                compiled = Box::pin(self.compile_with_types(&work.statement, &types)).await?;
             }
-        } else if utility_of(&compiled).is_some_and(asks_for_catalog) && !self.routines.is_inside() {
+        } else if utility_of(&compiled).is_some_and(needs_catalog_refresh) && !self.routines.is_nested() {
             Box::pin(self.refresh_privileges()).await?;
-            compiled.planned.query().map_or(Ok(()), |query| self.check_rights(&query.needs))?;
+            compiled
+                .planned
+                .query()
+                .map_or(Ok(()), |query| self.check_privileges(&query.required_privileges))?;
         }
         let utility =
             utility_of(&compiled).ok_or_else(|| SqlError::new(SqlState::INTERNAL, "not a utility"))?;
-        let (text, began) = (work.text.clone(), self.nanos());
+        let (text, started) = (work.text.clone(), self.monotonic_nanos());
         let tag = match utility {
             Utility::Begin(modes) => {
                 self.begin(modes, sink).await?;
@@ -83,59 +97,61 @@ impl Session {
             }
             Utility::Commit { chain } => {
                 let failed = self.txn.as_ref().is_some_and(|t| t.failed);
-                self.end(sink, *chain, failed).await?;
+                self.end_transaction(sink, *chain, failed).await?;
                 if failed { "ROLLBACK".into() } else { "COMMIT".into() }
             }
             Utility::Rollback { chain } => {
-                self.end(sink, *chain, true).await?;
+                self.end_transaction(sink, *chain, true).await?;
                 "ROLLBACK".into()
             }
             Utility::Copy(copy) => return Box::pin(self.copy(copy, sink, last)).await,
-            // The ends of each transaction need not make room for these.
-            _ => Box::pin(self.carry_out_other(utility, &compiled, work, sink)).await?,
+            // Boxed, so that the future for BEGIN and COMMIT stays small.
+            _ => Box::pin(self.execute_other_utility(utility, &compiled, work, sink)).await?,
         };
         if (last || commits_at_once(utility)) && self.txn.as_ref().is_some_and(|t| !t.explicit) {
             self.try_commit(false).await?;
         }
-        self.tell_notices(sink);
-        // What EXECUTE runs has been counted.
+        self.flush_notices(sink);
+        // The query behind EXECUTE has already been counted.
         if !matches!(utility, Utility::Prepare { .. } | Utility::Execute(_) | Utility::Deallocate(_)) {
             let rows = tag.strip_prefix("SELECT ").or_else(|| tag.strip_prefix("FETCH "));
-            self.note_utility_taken(&text, began, rows.and_then(|rows| rows.parse().ok()).unwrap_or(0));
+            self.record_utility_stats(&text, started, rows.and_then(|rows| rows.parse().ok()).unwrap_or(0));
         }
         sink.complete(&tag);
         Ok(Outcome::Done)
     }
 
-    /// Whether a statement is a client's own, and is not of the past, which is read without the leaseholder.
-    pub(super) fn is_of_present(&self, compiled: &Compiled) -> bool {
-        !self.routines.is_inside()
-            && self.txn.as_ref().is_none_or(|txn| txn.past.is_none())
+    /// Returns whether a statement is top-level and not a historical read. A historical read does
+    /// not contact the leaseholder.
+    pub(super) fn is_top_level_current(&self, compiled: &Compiled) -> bool {
+        !self.routines.is_nested()
+            && self.txn.as_ref().is_none_or(|txn| txn.historical_catalog.is_none())
             && compiled.planned.query().is_none_or(|plan| plan.as_of.is_none())
     }
 
-    /// What neither begins nor ends a transaction, and is no COPY; returns its tag.
-    async fn carry_out_other(
+    /// Executes any utility statement except BEGIN, COMMIT, ROLLBACK and COPY. Returns the command
+    /// tag.
+    async fn execute_other_utility(
         &mut self,
         utility: &Utility,
         compiled: &Arc<Compiled>,
-        work: Work,
+        work: StatementToRun,
         sink: &mut dyn ResultSink,
     ) -> Result<String> {
         let simple = work.is_simple;
-        if let Some(what) = outlasting(utility) {
+        if let Some(what) = restricted_action(utility) {
             self.effects.lock().check_unrestricted(what)?;
         }
         Ok(match utility {
             Utility::Begin(_) | Utility::Commit { .. } | Utility::Rollback { .. } | Utility::Copy(_) => {
-                unreachable!("the caller carries them out")
+                unreachable!("handled by the caller")
             }
             Utility::Savepoint(name) => {
                 self.savepoint(&name.name)?;
                 "SAVEPOINT".into()
             }
             Utility::Release(name) => {
-                self.release(&name.name)?;
+                self.release_savepoint(&name.name)?;
                 "RELEASE".into()
             }
             Utility::RollbackTo(name) => {
@@ -143,18 +159,18 @@ impl Session {
                 "ROLLBACK".into()
             }
             Utility::SetTransaction(modes) => {
-                self.warn_alone("SET TRANSACTION", sink);
+                self.warn_outside_block("SET TRANSACTION", sink);
                 self.ensure_transaction();
                 self.set_modes(modes).await?;
                 "SET".into()
             }
             Utility::SetSnapshot(name) => {
-                self.warn_alone("SET TRANSACTION", sink);
+                self.warn_outside_block("SET TRANSACTION", sink);
                 self.import_snapshot(name).await?;
                 "SET".into()
             }
             Utility::SetConstraints(set) => {
-                self.warn_alone("SET CONSTRAINTS", sink);
+                self.warn_outside_block("SET CONSTRAINTS", sink);
                 self.ensure_transaction();
                 self.set_constraints(set).await?;
                 "SET CONSTRAINTS".into()
@@ -165,7 +181,7 @@ impl Session {
             }
             Utility::Set(set) => {
                 if set.local {
-                    self.warn_alone("SET LOCAL", sink);
+                    self.warn_outside_block("SET LOCAL", sink);
                 }
                 let value = set.value.as_ref().map(|values| flatten(&set.name, values));
                 self.set(&set.name, value.as_deref(), set.local).await?;
@@ -185,10 +201,10 @@ impl Session {
             Utility::ShowRanges(of) => {
                 Box::pin(self.refresh_privileges()).await?;
                 // The bootstrap superuser contacts the leaseholder only for an unknown relation.
-                if self.index_of(of).is_err() {
-                    Box::pin(self.node.catch_up(&self.cancel)).await?;
+                if self.resolve_target_index(of).is_err() {
+                    Box::pin(self.node.refresh_catalog(&self.cancel)).await?;
                 }
-                Box::pin(self.node.db().survey()).await;
+                Box::pin(self.node.db().refresh_range_cache()).await;
                 self.show_ranges(of, sink, simple, &work.formats)?;
                 "SHOW".into()
             }
@@ -208,38 +224,39 @@ impl Session {
                 "EXPLAIN".into()
             }
             Utility::Prepare { name, types, statement } => {
-                if self.statements.has(&name.name) {
+                if self.statements.contains(&name.name) {
                     return Err(SqlError::new(
                         SqlState::DUPLICATE_STATEMENT,
                         format!("prepared statement \"{}\" already exists", name.name),
                     ));
                 }
                 let sent = if simple { &self.batch.text } else { &work.text };
-                let origin = Some(Origin::new(sent.clone(), true, self.now()));
+                let origin = Some(PreparedInfo::new(sent.clone(), true, self.now()));
                 let (statement, text) = (Arc::new((**statement).clone()), work.text.clone());
                 let mut prepared = self.make_prepared(Some(statement), text, types.clone(), origin).await?;
                 if self.in_block() {
                     Box::pin(self.lock_prepared(&prepared)).await?;
                     if prepared.inferred.is_unconfirmed() {
-                        // It may have waited for a change of the columns that its parameters have their types from.
-                        prepared = Box::pin(self.prepare_anew(&prepared)).await?;
+                        // The lock wait may have spanned a change to the columns that determine the
+                        // parameter types.
+                        prepared = Box::pin(self.reprepare(&prepared)).await?;
                     }
                 }
-                // Unlike Parse it has asked for the catalog.
+                // Unlike Parse, PREPARE has refreshed the catalog.
                 prepared.inferred.confirm();
                 self.statements.put(name.name.clone(), prepared);
                 "PREPARE".into()
             }
             Utility::Execute(execute) => {
-                let (prepared, compiled) = self.executed(execute).await?;
+                let (prepared, compiled) = self.resolve_execute(execute).await?;
                 let params = self.execute_arguments(execute, &compiled, &prepared.types).await?;
-                let fetch = Fetch { described: simple, ..Fetch::ALL };
+                let fetch = FetchOptions { describe: simple, ..FetchOptions::ALL };
                 let (tag, _) = self.run_query(&compiled, &prepared, params, fetch, sink).await?;
                 tag.unwrap_or_default()
             }
             Utility::CreateTableAsExecute(table, execute) => {
                 let (compiled, work) = Box::pin(self.plan_table_as_execute(table, execute, work)).await?;
-                let tag = Box::pin(self.schema_change_as_bound(&compiled, &work, sink)).await?;
+                let tag = Box::pin(self.run_ddl_with_rebind(&compiled, &work, sink)).await?;
                 if table.no_data { "SELECT 0".into() } else { tag }
             }
             Utility::Deallocate(name) => match name {
@@ -258,40 +275,48 @@ impl Session {
                 "CHECKPOINT".into()
             }
             Utility::Listen(channel) => {
-                self.change_listening(Change::Begin(channel.name.clone()))?;
+                self.queue_listen(ListenAction::Listen(channel.name.clone()))?;
                 "LISTEN".into()
             }
             Utility::Unlisten(channel) => {
-                let change = channel.as_ref().map_or(Change::EndAll, |name| Change::End(name.name.clone()));
-                self.change_listening(change)?;
+                let change = channel
+                    .as_ref()
+                    .map_or(ListenAction::UnlistenAll, |name| ListenAction::Unlisten(name.name.clone()));
+                self.queue_listen(change)?;
                 "UNLISTEN".into()
             }
             Utility::Notify(message) => {
-                self.announce(message.clone())?;
+                self.queue_notify(message.clone())?;
                 "NOTIFY".into()
             }
             Utility::Declare { declare, plan } => {
-                self.declare(declare, plan, &Work { compiled: Some(compiled.clone()), ..work }, sink).await?;
+                self.declare_cursor(
+                    declare,
+                    plan,
+                    &StatementToRun { compiled: Some(compiled.clone()), ..work },
+                    sink,
+                )
+                .await?;
                 "DECLARE CURSOR".into()
             }
             Utility::Fetch(fetch) => {
                 let rows = self.fetch(fetch, &work, simple, sink).await?;
                 Box::pin(self.apply_effects()).await?;
-                format!("{} {rows}", if fetch.skip { "MOVE" } else { "FETCH" })
+                format!("{} {rows}", if fetch.is_move { "MOVE" } else { "FETCH" })
             }
             Utility::Close(name) => {
                 self.cursors.close(name.as_ref().map(|name| name.name.as_str()))?;
                 if name.is_none() { "CLOSE CURSOR ALL".into() } else { "CLOSE CURSOR".into() }
             }
             Utility::Do(_) | Utility::Call { .. } => {
-                let is_among = simple && self.batch.is_several;
+                let is_multi_statement = simple && self.batch.is_multi_statement;
                 if let Some((columns, row)) =
-                    self.run_procedure(utility, &work.params, is_among, sink).await?
+                    self.run_procedure(utility, &work.params, is_multi_statement, sink).await?
                 {
                     if simple {
                         sink.row_description(&columns, &[]);
                     }
-                    sink.text_context(&self.derived().text);
+                    sink.set_text_context(&self.derived().text);
                     sink.row(&row, &columns, &work.formats);
                     sink.check_rows()?;
                 }
@@ -304,10 +329,10 @@ impl Session {
                         "LOCK TABLE can only be used in transaction blocks",
                     ));
                 }
-                self.lock_named(lock).await?;
+                self.run_lock_table(lock).await?;
                 "LOCK TABLE".into()
             }
-            Utility::Vacuum(_) | Utility::Analyze(_) if self.node.stopped().is_some() => {
+            Utility::Vacuum(_) | Utility::Analyze(_) if self.node.offline_notice().is_some() => {
                 let what = if matches!(utility, Utility::Vacuum(_)) { "VACUUM" } else { "ANALYZE" };
                 let message = format!("cannot execute {what} during recovery");
                 return Err(SqlError::new(SqlState::READ_ONLY_TRANSACTION, message));
@@ -321,39 +346,39 @@ impl Session {
                 "ANALYZE".into()
             }
             Utility::CreateIndex(index) if index.concurrently => {
-                self.check_alone("CREATE INDEX CONCURRENTLY")?;
-                self.schema_change(utility, sink).await?
+                self.check_not_in_block("CREATE INDEX CONCURRENTLY")?;
+                self.run_ddl(utility, sink).await?
             }
             Utility::DropIndex(drop) if drop.concurrently => {
-                self.check_alone("DROP INDEX CONCURRENTLY")?;
+                self.check_not_in_block("DROP INDEX CONCURRENTLY")?;
                 if drop.names.len() > 1 || drop.cascade {
                     let what = if drop.cascade { "CASCADE" } else { "dropping multiple objects" };
                     let message = format!("DROP INDEX CONCURRENTLY does not support {what}");
                     return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));
                 }
-                self.schema_change(utility, sink).await?
+                self.run_ddl(utility, sink).await?
             }
             Utility::Role(statement) if matches!(**statement, RoleStatement::System(_)) => {
-                self.check_alone(verb(utility))?;
-                self.schema_change(utility, sink).await?
+                self.check_not_in_block(ddl_command_tag(utility))?;
+                self.run_ddl(utility, sink).await?
             }
             Utility::CreateDatabase(_) | Utility::DropDatabase(_) => {
-                self.check_alone(verb(utility))?;
-                self.schema_change(utility, sink).await?
+                self.check_not_in_block(ddl_command_tag(utility))?;
+                self.run_ddl(utility, sink).await?
             }
             Utility::Reindex(reindex)
-                if !matches!(reindex.what, ReindexTarget::Index | ReindexTarget::Table) =>
+                if !matches!(reindex.target, ReindexTarget::Index | ReindexTarget::Table) =>
             {
                 self.reindex_all(reindex, sink).await?;
                 "REINDEX".into()
             }
             Utility::Reindex(reindex) if reindex.concurrently => {
-                self.check_alone("REINDEX CONCURRENTLY")?;
-                self.schema_change(utility, sink).await?
+                self.check_not_in_block("REINDEX CONCURRENTLY")?;
+                self.run_ddl(utility, sink).await?
             }
-            Utility::AlterTable(alter) if detaches_aside(alter) => {
-                self.check_alone("ALTER TABLE ... DETACH CONCURRENTLY")?;
-                Box::pin(self.schema_change_as_bound(compiled, &work, sink)).await?
+            Utility::AlterTable(alter) if is_concurrent_detach(alter) => {
+                self.check_not_in_block("ALTER TABLE ... DETACH CONCURRENTLY")?;
+                Box::pin(self.run_ddl_with_rebind(compiled, &work, sink)).await?
             }
             Utility::CreateSchema(new) => Box::pin(self.create_schema(utility, new, sink)).await?,
             Utility::CreateExtension(_)
@@ -405,12 +430,17 @@ impl Session {
             | Utility::Truncate(_)
             | Utility::Reindex(_)
             | Utility::AlterTable(_)
-            | Utility::Role(_) => Box::pin(self.schema_change_as_bound(compiled, &work, sink)).await?,
+            | Utility::Role(_) => Box::pin(self.run_ddl_with_rebind(compiled, &work, sink)).await?,
         })
     }
 
-    /// COMMIT and ROLLBACK.
-    async fn end(&mut self, sink: &mut dyn ResultSink, chain: bool, roll_back: bool) -> Result<()> {
+    /// Executes COMMIT or ROLLBACK.
+    async fn end_transaction(
+        &mut self,
+        sink: &mut dyn ResultSink,
+        chain: bool,
+        roll_back: bool,
+    ) -> Result<()> {
         if self.txn.as_ref().is_none_or(|t| !t.explicit) {
             if chain {
                 let word = if roll_back { "ROLLBACK" } else { "COMMIT" };
@@ -421,35 +451,38 @@ impl Session {
             }
             let warning =
                 SqlError::new(SqlState::NO_ACTIVE_TRANSACTION, "there is no transaction in progress");
-            self.tell(Severity::Warning, &warning, sink);
+            self.send_notice(Severity::Warning, &warning, sink);
         }
         let modes = self.txn.as_ref().map(|txn| TransactionModes::from(txn.modes));
         if roll_back {
             self.rollback().await;
         } else {
-            self.try_commit(self.settles && !chain && self.batch.is_done()).await?;
+            self.try_commit(self.defers_post_commit && !chain && self.batch.is_done()).await?;
         }
         match modes {
-            // The next transaction is like this one.
+            // AND CHAIN: the next transaction has the same modes.
             Some(modes) if chain => {
                 self.begin(&modes, sink).await?;
-                // Nobody has said how it begins.
-                self.journal.give_up();
+                // The journal has no BEGIN for this transaction, so it cannot be retried.
+                self.journal.disable();
                 Ok(())
             }
             _ => Ok(()),
         }
     }
 
-    /// CHECKPOINT: a restart of this node need not read the log before this.
+    /// Executes CHECKPOINT: flushes the store, so that a restart of this node need not replay the
+    /// earlier log.
     async fn checkpoint(&mut self) -> Result<()> {
         let view = self.derived().view.clone();
         let current = &view.acting.current;
-        if !current.is_superuser && !self.present().roles.inherits(current.id, oids::CHECKPOINT) {
-            return Err(denied("must be superuser or have privileges of pg_checkpoint to do CHECKPOINT"));
+        if !current.is_superuser && !self.current_catalog().roles.inherits(current.id, oids::CHECKPOINT) {
+            return Err(permission_denied(
+                "must be superuser or have privileges of pg_checkpoint to do CHECKPOINT",
+            ));
         }
-        if self.node.stopped().is_some() {
-            return Err(read_only("CHECKPOINT"));
+        if self.node.offline_notice().is_some() {
+            return Err(read_only_error("CHECKPOINT"));
         }
         let flushed = Box::pin(self.node.db().store().flush()).await;
         flushed.map_err(|error| {
@@ -460,25 +493,25 @@ impl Session {
     async fn discard(&mut self, target: DiscardTarget) -> Result<String> {
         Ok(match target {
             DiscardTarget::All => {
-                self.check_alone("DISCARD ALL")?;
+                self.check_not_in_block("DISCARD ALL")?;
                 self.portals.clear();
                 self.cursors.clear();
                 self.statements.clear();
                 self.set("session_authorization", None, false).await?;
                 self.reset_all();
                 self.advisory.lock().await.unlock_all();
-                self.end_advisory(0).await;
+                self.release_xact_advisory(0).await;
                 *self.effects.lock() = Default::default();
                 Box::pin(self.discard_temporary()).await?;
                 if self.listener.is_listening() {
-                    self.change_listening(Change::EndAll)?;
+                    self.queue_listen(ListenAction::UnlistenAll)?;
                 }
                 "DISCARD ALL".into()
             }
             DiscardTarget::Plans => "DISCARD PLANS".into(),
             DiscardTarget::Sequences => {
                 let mut effects = self.effects.lock();
-                let numbers = effects.change_numbers();
+                let numbers = effects.counters_mut();
                 (numbers.currval, numbers.last) = (Arc::default(), None);
                 effects.sequences.discard_cached();
                 "DISCARD SEQUENCES".into()
@@ -490,24 +523,24 @@ impl Session {
         })
     }
 
-    /// What a statement may hold.
-    pub(super) fn memory(&self) -> Memory {
+    /// Returns the memory and temporary file limits for a statement.
+    pub(super) fn memory(&self) -> MemoryAccount {
         let limit = u64::try_from(self.settings.number("temp_file_limit")).map_or(u64::MAX, |kb| kb * 1024);
-        Memory::new((self.settings.number("work_mem") as usize).saturating_mul(1024))
-            .with_files(self.temp_space.clone(), limit)
+        MemoryAccount::new((self.settings.number("work_mem") as usize).saturating_mul(1024))
+            .with_temp_files(self.temp_space.clone(), limit)
     }
 
-    /// EXPLAIN.
+    /// Executes EXPLAIN and returns its output lines.
     async fn explain(
         &mut self,
-        planned: &Planned,
+        planned: &PlannedStatement,
         options: ExplainOptions,
         params: &Arc<[Datum]>,
     ) -> Result<Vec<String>> {
         let executed;
         let (plan, params) = match planned {
-            Planned::Query(plan) => (plan, params.clone()),
-            Planned::Utility(utility) => {
+            PlannedStatement::Query(plan) => (plan, params.clone()),
+            PlannedStatement::Utility(utility) => {
                 let Utility::Execute(execute) = &**utility else {
                     // PostgreSQL would run the statement.
                     if options.analyze
@@ -518,10 +551,10 @@ impl Session {
                     }
                     return Ok(vec!["Utility statements have no plan structure".into()]);
                 };
-                let (prepared, compiled) = self.executed(execute).await?;
+                let (prepared, compiled) = self.resolve_execute(execute).await?;
                 let params = self.execute_arguments(execute, &compiled, &prepared.types).await?;
-                executed = self.suited(&compiled, &prepared, &params);
-                let Planned::Query(plan) = &executed.planned else {
+                executed = self.choose_plan(&compiled, &prepared, &params);
+                let PlannedStatement::Query(plan) = &executed.planned else {
                     unreachable!("only queries are executed")
                 };
                 (plan, params)
@@ -537,7 +570,7 @@ impl Session {
         }
         let clock = self.node.db().store().env().clock.clone();
         let start = clock.monotonic_nanos();
-        let meters = Meters::on(count_nodes(&plan.root));
+        let meters = ExecState::instrumented(count_nodes(&plan.root));
         let executable = Executable::new(plan)?;
         self.ensure_transaction();
         let version = self.derived().version;
@@ -553,64 +586,63 @@ impl Session {
         let txn = self.txn.as_deref_mut().expect("just opened");
         txn.txn.begin_statement().await?;
         while self.next_batch(&executable, &mut *operator, &mut eval, &memory).await?.is_some() {}
-        self.txn.as_deref_mut().expect("it ran in it").statements += 1;
+        self.txn.as_deref_mut().expect("the statement ran in a transaction").statements += 1;
         let millis = (clock.monotonic_nanos() - start) as f64 / 1e6;
         if let Some(format) = options.document {
             let millis = options.summary.then_some(millis);
             return Ok(vec![interrupt::catch(|| {
-                Ok(explain_document(plan, format, options, Some(&meters.read()), millis))
+                Ok(explain_document(plan, format, options, Some(&meters.node_stats()), millis))
             })?]);
         }
-        let mut lines = interrupt::catch(|| Ok(explain(plan, options, Some(&meters.read()))))?;
+        let mut lines = interrupt::catch(|| Ok(explain(plan, options, Some(&meters.node_stats()))))?;
         if options.summary {
             lines.push(format!("Execution Time: {millis:.3} ms"));
         }
         Ok(lines)
     }
 
-    /// A schema change, bound again where what it refers to has changed before that was locked, as `pg_restore -j` brings
-    /// about.
-    async fn schema_change_as_bound(
+    /// Runs a DDL statement, and binds it again if an object that it references changed before it
+    /// was locked. This happens with `pg_restore -j`, for example.
+    async fn run_ddl_with_rebind(
         &mut self,
         compiled: &Arc<Compiled>,
-        work: &Work,
+        work: &StatementToRun,
         sink: &mut dyn ResultSink,
     ) -> Result<String> {
         let (mut compiled, mut tries) = (compiled.clone(), 0);
         loop {
-            let utility = utility_of(&compiled).expect("it was one before");
+            let utility = utility_of(&compiled).expect("rebinding keeps it a utility statement");
             let outcome = if matches!(utility, Utility::CreateTable(_)) {
                 let inputs = QueryInputs { params: work.params.clone(), ..QueryInputs::default() };
-                Box::pin(self.change_schema(utility, &inputs, sink)).await
+                Box::pin(self.run_blocking_ddl(utility, &inputs, sink)).await
             } else {
-                self.schema_change(utility, sink).await
+                self.run_ddl(utility, sink).await
             };
             match outcome {
-                // What has changed is locked by now.
-                Err(error) if error.fields().stale && tries < TRIES && !self.routines.is_final() => {
+                // The changed object is locked now, so the next attempt makes progress.
+                Err(error)
+                    if error.fields().stale && tries < MAX_REBINDS && !self.routines.is_unrepeatable() =>
+                {
                     tries += 1
                 }
                 outcome => return outcome,
             }
             let types = compiled.parameter_types().to_vec();
-            compiled = self.compile_as_told(&work.statement, &types).await?;
+            compiled = self.compile_with_types(&work.statement, &types).await?;
         }
     }
 
-    /// A schema change.
-    pub(super) async fn schema_change(
-        &mut self,
-        utility: &Utility,
-        sink: &mut dyn ResultSink,
-    ) -> Result<String> {
-        if gives_way(utility) {
-            return Box::pin(self.change_aside(utility, sink)).await;
+    /// Runs a DDL statement, concurrent or not, and returns its command tag.
+    pub(super) async fn run_ddl(&mut self, utility: &Utility, sink: &mut dyn ResultSink) -> Result<String> {
+        if is_concurrent_ddl(utility) {
+            return Box::pin(self.run_concurrent_ddl(utility, sink)).await;
         }
-        self.change_schema(utility, &QueryInputs::default(), sink).await
+        self.run_blocking_ddl(utility, &QueryInputs::default(), sink).await
     }
 
-    /// The same with others waiting for it as long as it takes, run again after conflicts where that can help.
-    pub(super) async fn change_schema(
+    /// Runs a DDL statement that queues for its locks as usual. Retries it after conflicts if
+    /// possible.
+    pub(super) async fn run_blocking_ddl(
         &mut self,
         utility: &Utility,
         inputs: &QueryInputs,
@@ -618,39 +650,43 @@ impl Session {
     ) -> Result<String> {
         self.ensure_transaction();
         if self.txn.as_ref().is_some_and(|t| t.options.read_only) {
-            return Err(read_only(verb(utility)));
+            return Err(read_only_error(ddl_command_tag(utility)));
         }
-        self.node.catch_up(&self.cancel).await?;
-        // What the session has prepared before its own change was not out of date.
+        self.node.refresh_catalog(&self.cancel).await?;
+        // The catalog is current, so the types of statements prepared against it were correct
+        // before this change.
         let version = self.derived().version;
         self.statements.confirm(version);
         self.begin_outermost().await;
         let (mut tries, mark) = (0, sink.mark());
-        // One that steps aside has its own, whatever the settings say.
-        let patience = self.txn.as_deref().and_then(|txn| txn.options.lock_timeout);
+        // Concurrent DDL sets its own lock timeout, which must survive a retry whatever the
+        // settings say.
+        let lock_timeout = self.txn.as_deref().and_then(|txn| txn.options.lock_timeout);
         loop {
-            // It may have changed the catalog when it fails, as when CREATE TABLE AS fills the table.
-            self.keep_beginning();
+            // The statement can fail after changing the catalog, for example while CREATE TABLE AS
+            // fills the table.
+            self.save_statement_start();
             let error = match self.try_schema_change(utility, inputs, sink).await {
                 Ok(tag) => {
-                    self.txn.as_deref_mut().expect("it ran in one").statements += 1;
+                    self.txn.as_deref_mut().expect("the statement ran in a transaction").statements += 1;
                     Box::pin(self.apply_effects()).await?;
                     return Ok(tag);
                 }
                 Err(error) => error,
             };
-            if !self.may_begin_anew(&error, tries) || !sink.rewind(mark) {
-                // Inside of a statement they are that one's, which may go on.
-                if !self.routines.is_inside() {
-                    Box::pin(self.drop_effects()).await;
+            if !self.can_retry_statement(&error, tries) || !sink.rewind(mark) {
+                // In a nested statement the effects belong to the enclosing one, which may
+                // continue.
+                if !self.routines.is_nested() {
+                    Box::pin(self.discard_effects()).await;
                 }
                 return Err(error);
             }
             tries += 1;
             Box::pin(self.undo_statement(&error, tries)).await?;
-            let txn = self.txn.as_deref_mut().expect("it ran in one");
-            txn.options.lock_timeout = patience;
-            txn.txn.set_lock_timeout(patience);
+            let txn = self.txn.as_deref_mut().expect("the statement ran in a transaction");
+            txn.options.lock_timeout = lock_timeout;
+            txn.txn.set_lock_timeout(lock_timeout);
             if txn.is_untouched() {
                 self.restart_transaction().await;
             } else if txn.txn.restart_statement().await.is_err() {
@@ -659,19 +695,19 @@ impl Session {
         }
     }
 
-    pub(super) fn means_of_ddl(&mut self) -> Means {
+    pub(super) fn ddl_environment(&mut self) -> DdlEnvironment {
         let view = self.derived().view.clone();
         let eval = self.eval_context(Arc::new([]), 0);
         let memory = (self.settings.number("maintenance_work_mem") as usize).saturating_mul(1024);
-        Means { database: self.database.id, view, eval, memory }
+        DdlEnvironment { database: self.database.id, view, eval, memory }
     }
 
-    fn tell_all(&self, notices: &[SqlError], sink: &mut dyn ResultSink) {
+    fn send_ddl_notices(&self, notices: &[SqlError], sink: &mut dyn ResultSink) {
         for notice in notices {
-            // What warns of values or of a statement's words has the code of an error about them.
+            // Warnings about values or syntax carry the SQLSTATE of the corresponding error.
             let is_warning =
                 matches!(&notice.state().0[..2], b"01" | b"22") || notice.state() == SqlState::SYNTAX_ERROR;
-            self.tell(if is_warning { Severity::Warning } else { Severity::Notice }, notice, sink);
+            self.send_notice(if is_warning { Severity::Warning } else { Severity::Notice }, notice, sink);
         }
     }
 
@@ -681,32 +717,37 @@ impl Session {
         inputs: &QueryInputs,
         sink: &mut dyn ResultSink,
     ) -> Result<String> {
-        // With its triggers and with the query that fills a table: after a conflict all of that is done again.
+        // One statement covers the triggers and the query that fills a table, so a retry repeats
+        // all of it.
         self.txn.as_deref_mut().expect("the caller opened one").txn.begin_statement().await?;
-        // Of a table that is written anew nobody could tell any more that its rows were collected.
-        Box::pin(self.keep_temporary()).await?;
+        // Check first: after a rewrite it would be impossible to tell that a temporary table had
+        // been collected.
+        Box::pin(self.verify_temp_lock()).await?;
         if let Utility::Truncate(truncate) = utility {
             self.fire_truncate(truncate, TriggerTiming::Before).await?;
         }
         if creates_temporary(utility) {
             Box::pin(self.begin_temporary()).await?;
         }
-        if self.before_event(utility).is_some() {
-            Box::pin(self.fire_event(CommandEvent::Start, verb(utility), Vec::new())).await?;
+        if self.catalog_for_event_triggers(utility).is_some() {
+            Box::pin(self.fire_event(CommandEvent::Start, ddl_command_tag(utility), Vec::new())).await?;
         }
-        let before_event = self.before_event(utility);
+        let before_event = self.catalog_for_event_triggers(utility);
         let text = self.derived().text.clone();
-        let means = self.means_of_ddl();
+        let ddl_env = self.ddl_environment();
         let txn = self.txn.as_deref_mut().expect("the caller opened one");
         let (saved, isolation) = (txn.changes.clone(), txn.options.isolation);
-        txn.txn.begin_part();
-        // The session has the transaction only while it runs users' functions for the change.
+        txn.txn.begin_substatement();
+        // `Ddl` takes the transaction. The session gets it back only while it runs user-defined
+        // functions for the statement.
         let node = self.node.clone();
-        let (mut taken, mut changes) = (node.db().begin(TxnOptions::default()), SchemaChanges::default());
-        self.exchange_with(&mut taken, &mut changes);
-        let mut ddl = means.ddl_in(&node, &mut taken, &mut changes, isolation, verb(utility));
+        let (mut borrowed_txn, mut changes) =
+            (node.db().begin(TxnOptions::default()), SchemaChanges::default());
+        self.swap_txn_and_changes(&mut borrowed_txn, &mut changes);
+        let mut ddl =
+            ddl_env.ddl_in(&node, &mut borrowed_txn, &mut changes, isolation, ddl_command_tag(utility));
         ddl.session = Some(Mutex::new(&mut *self));
-        ddl.strength = strength(utility);
+        ddl.strength = ddl_lock_strength(utility);
         let (mut created, mut refreshed) = (None, None);
         let outcome = match utility {
             Utility::CreateTable(new) => ddl.create_table(new).await.map(|table| {
@@ -740,8 +781,8 @@ impl Session {
             Utility::EventTrigger(statement) => ddl.change_event_triggers(statement).await,
             Utility::AlterLargeObject(alter) => ddl.alter_large_object(alter).await,
             Utility::DropDatabase(drop) => ddl.drop_database(drop).await,
-            Utility::GrantRights(grant) => ddl.grant_rights(grant).await,
-            Utility::DefaultRights(alter) => ddl.change_default_rights(alter).await,
+            Utility::GrantRights(grant) => ddl.grant_privileges(grant).await,
+            Utility::DefaultRights(alter) => ddl.alter_default_privileges(alter).await,
             Utility::Comment(comment) => ddl.comment(comment).await,
             Utility::Owned(owned) => ddl.change_owned(owned).await,
             Utility::CreateRoutine(new) => ddl.create_routine(new).await,
@@ -760,7 +801,7 @@ impl Session {
             Utility::CreateRule(new) => ddl.create_rule(new).await,
             Utility::DropRule(drop) => ddl.drop_rule(drop).await,
             Utility::RenameMember(rename) => ddl.rename_member(rename).await,
-            Utility::DropAbsent(drop) => ddl.drop_absent(drop),
+            Utility::DropAbsent(drop) => ddl.drop_unsupported(drop),
             Utility::CreatePolicy(create) => ddl.create_policy(create).await,
             Utility::AlterPolicy(alter) => ddl.alter_policy(alter).await,
             Utility::DropPolicy(drop) => ddl.drop_policy(drop).await,
@@ -771,20 +812,20 @@ impl Session {
             _ => Err(SqlError::new(SqlState::INTERNAL, "not a schema change")),
         };
         let notices = ddl.notices;
-        self.exchange_with(&mut taken, &mut changes);
-        let txn = self.txn.as_deref_mut().expect("it ran in it");
+        self.swap_txn_and_changes(&mut borrowed_txn, &mut changes);
+        let txn = self.txn.as_deref_mut().expect("the statement ran in a transaction");
         if let Err(error) = outcome {
-            // Descriptors of a statement that failed are not part of the transaction.
+            // Discard the descriptor changes of the failed statement.
             let building = std::mem::take(&mut txn.changes.building);
             let count = txn.changes.count + 1;
             txn.changes = saved;
             (txn.changes.building, txn.changes.count) = (building, count);
             if !error.fields().retryable && !error.fields().stale {
-                self.tell_all(&notices, sink);
+                self.send_ddl_notices(&notices, sink);
             }
             return Err(error);
         }
-        self.tell_all(&notices, sink);
+        self.send_ddl_notices(&notices, sink);
         if let Utility::Truncate(truncate) = utility {
             self.fire_truncate(truncate, TriggerTiming::After).await?;
         }
@@ -792,7 +833,7 @@ impl Session {
             Box::pin(self.fill_view(&view, None)).await?;
         }
         let tag = match created {
-            None => verb(utility).to_owned(),
+            None => ddl_command_tag(utility).to_owned(),
             Some((table, query)) => {
                 let rows = match table.kind {
                     RelationKind::MaterializedView => Box::pin(self.fill_view(&table, Some(query))).await?,
@@ -802,96 +843,114 @@ impl Session {
             }
         };
         if let Some(before) = before_event {
-            Box::pin(self.after_event(utility, &before)).await?;
+            Box::pin(self.fire_ddl_end_triggers(utility, &before)).await?;
         }
         Ok(tag)
     }
 
-    /// Fills a materialized view, by the `query` that it was just made of or else by its own. Its functions run as its owner,
-    /// whoever refreshes it, and what they set ends with them.
+    /// Fills a materialized view from `query`, if it was just created, or else from its stored
+    /// query. Functions in the query run as the view's owner, and their changes to settings are
+    /// undone afterwards.
     async fn fill_view(&mut self, view: &Arc<TableDesc>, query: Option<Arc<QueryPlan>>) -> Result<u64> {
-        let (saved, caller) = (self.settings.save(), self.act_as(view.owner));
+        let (saved, caller) = (self.settings.save(), self.switch_role(view.owner));
         let was_restricted = std::mem::replace(&mut self.effects.lock().is_restricted, true);
         let filled = match query {
             Some(query) => self.fill_table(view, &query, &QueryInputs::default()).await,
-            None => self.refill(view).await,
+            None => self.refill_view(view).await,
         };
         let filled = match filled {
             Ok(rows) => self.apply_effects().await.map(|()| rows),
             Err(error) => {
-                self.drop_effects().await;
+                self.discard_effects().await;
                 Err(error)
             }
         };
         self.effects.lock().is_restricted = was_restricted;
-        self.act_again(caller);
+        self.restore_role(caller);
         self.settings.restore(&saved);
-        self.heed_settings();
+        self.sync_txn_settings();
         filled
     }
 
-    async fn refill(&mut self, view: &Arc<TableDesc>) -> Result<u64> {
+    async fn refill_view(&mut self, view: &Arc<TableDesc>) -> Result<u64> {
         let settings = self.plan_settings();
         let reader = self.derived().view.catalog.clone();
         let reader = CatalogView { catalog: reader, search_path: Arc::new([]) };
         let query = plan_view(view, &reader, &settings)?;
-        self.check_rights(&query.needs)?;
+        self.check_privileges(&query.required_privileges)?;
         self.fill_table(view, &query, &QueryInputs::default()).await
     }
 
-    /// Runs the triggers of TRUNCATE.
+    /// Fires the TRUNCATE triggers with the given timing.
     async fn fire_truncate(&mut self, truncate: &Truncate, timing: TriggerTiming) -> Result<()> {
-        // Where one does not exist TRUNCATE says so.
+        // If a table does not exist, TRUNCATE itself reports the error.
         let view = self.derived().view.clone();
         let view = CatalogView { catalog: view.catalog.clone(), search_path: view.search_path.clone() };
         let named = truncate.tables.iter().map(|name| view.table(name.schema.as_deref(), &name.name));
         let Some(tables) = named.collect::<Option<Vec<_>>>() else { return Ok(()) };
-        // Who may not empty them runs none of their triggers.
-        let mut needs = Needs::default();
-        tables.iter().for_each(|table| needs.add(0, table.id, Rights::TRUNCATE));
-        self.check_rights(&needs)?;
+        // A role that may not truncate the tables must not fire their triggers.
+        let mut required = RequiredPrivileges::default();
+        tables.iter().for_each(|table| required.add(0, table.id, Privileges::TRUNCATE));
+        self.check_privileges(&required)?;
         let is_replica = self.settings.is_replica();
         for table in tables {
-            let is_for = |t: &&TriggerDesc| t.on_truncate && t.timing == timing && t.enabled.runs(is_replica);
+            let is_for =
+                |t: &&TriggerDesc| t.on_truncate && t.timing == timing && t.enabled.fires(is_replica);
             for trigger in table.triggers.iter().filter(is_for) {
                 let txn = self.txn.as_deref_mut().expect("the caller opened one");
-                txn.txn.begin_part();
-                let (event, tables) = (Event::Truncate, Vec::new());
-                self.fire(Firing { table: &table, trigger, event, old: None, new: None, tables }).await?;
+                txn.txn.begin_substatement();
+                let (event, tables) = (TriggerOp::Truncate, Vec::new());
+                self.fire_trigger(TriggerCall {
+                    table: &table,
+                    trigger,
+                    event,
+                    old: None,
+                    new: None,
+                    tables,
+                })
+                .await?;
             }
         }
         Ok(())
     }
 
-    /// COPY.
+    /// Starts COPY FROM, or runs COPY TO.
     async fn copy(&mut self, copy: &BoundCopy, sink: &mut dyn ResultSink, last: bool) -> Result<Outcome> {
-        let options = copy::Options::new(
+        let options = copy::ResolvedCopyOptions::new(
             &copy.options,
             matches!(copy.target, CopyTarget::From { .. }),
             self.settings.encoding(),
         )?;
         self.ensure_transaction();
         match &copy.target {
-            CopyTarget::From { table, columns, defaults, restricted, filter, rules, is_held } => {
-                let mut needs = Needs::default();
+            CopyTarget::From {
+                table,
+                columns,
+                defaults,
+                domain_checks,
+                filter,
+                constraints,
+                has_row_security,
+            } => {
+                let mut required = RequiredPrivileges::default();
                 columns.iter().for_each(|position| {
-                    needs.add_column(0, (table.id, table.columns[*position].attnum), Rights::INSERT);
+                    required.add_column(0, (table.id, table.columns[*position].attnum), Privileges::INSERT);
                 });
-                rules.need_functions(std::slice::from_ref(table), &mut needs);
-                let values = defaults.iter().chain(restricted).map(|(_, value)| value).chain(filter);
-                values.for_each(|value| needs.add_functions(0, value));
-                self.check_rights(&needs)?;
-                if *is_held {
+                constraints.require_function_privileges(std::slice::from_ref(table), &mut required);
+                let values = defaults.iter().chain(domain_checks).map(|(_, value)| value).chain(filter);
+                values.for_each(|value| required.add_functions(0, value));
+                self.check_privileges(&required)?;
+                if *has_row_security {
                     let message = "COPY FROM not supported with row-level security";
                     return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message)
                         .hint("Use INSERT statements instead."));
                 }
                 if self.txn.as_ref().is_some_and(|t| t.options.read_only) {
-                    return Err(read_only("COPY FROM"));
+                    return Err(read_only_error("COPY FROM"));
                 }
-                Box::pin(self.keep_temporary()).await?;
+                Box::pin(self.verify_temp_lock()).await?;
                 self.lock_for_copy(table).await?;
-                for other in rules.used().filter(|other| other.id != table.id) {
+                for other in constraints.used_tables().filter(|other| other.id != table.id) {
                     self.lock_for_copy(other).await?;
                 }
                 let eval = self.eval_context(Arc::new([]), 0);
@@ -901,28 +960,29 @@ impl Session {
                 let mut copy = CopyIn::new(
                     table.clone(),
                     columns.clone(),
-                    [defaults, restricted],
+                    [defaults, domain_checks],
                     filter.as_ref(),
-                    rules,
+                    constraints,
                     options,
                     (eval, self.memory(), isolation, self.cancel.clone()),
                 )?;
-                copy.last = last;
+                copy.is_last_statement = last;
                 let txn = self.txn.as_deref_mut().expect("just opened");
                 txn.txn.begin_statement().await?;
-                // What is read in pieces must not see the rows; REPEATABLE READ could not take the indexes off the list of
-                // garbage, which changes behind its snapshot.
-                if !copy.looks_at_rows()
-                    && !copy.calls()
+                // Bulk loading requires that no portal or cursor is open, because they must not see
+                // the rows. Under REPEATABLE READ the transaction could not take the indexes off
+                // the garbage list, which changes after its snapshot.
+                if !copy.has_deferred_checks()
+                    && !copy.calls_routines()
                     && txn.options.isolation != Isolation::RepeatableRead
                     && self.portals.is_empty()
-                    && self.cursors.views().next().is_none()
-                    && super::ranges::can_load(self.node.db(), table, copy.has_keys())
-                    && txn.has_made(table, &self.node.catalog())
+                    && self.cursors.read_points().next().is_none()
+                    && super::ranges::can_bulk_load(self.node.db(), table, copy.has_unique_keys())
+                    && txn.has_created_storage(table, &self.node.catalog())
                 {
                     let filling =
                         begin_filling(self.node.env(), &mut txn.txn, &mut txn.changes, table).await?;
-                    copy.load_with(filling);
+                    copy.set_loader(filling);
                 }
                 self.copy = Some(Box::new(copy));
                 sink.copy_in(count, format);
@@ -940,12 +1000,12 @@ impl Session {
         }
     }
 
-    /// Locks a table that a COPY FROM uses; it must not have changed since it was bound.
+    /// Locks a table that COPY FROM uses. Fails if it changed after the statement was bound.
     async fn lock_for_copy(&mut self, table: &Arc<TableDesc>) -> Result<()> {
         let node = self.node.clone();
         let txn = self.txn.as_deref_mut().expect("the caller opened one");
         txn.lock_relation(table.id, LockStrength::RowExclusive).await?;
-        node.catch_up_with(&txn.txn).await?;
+        node.refresh_catalog_for(&txn.txn).await?;
         let catalog = txn.changes.apply(&node.catalog());
         if catalog.get(table.id).is_none_or(|now| now.version != table.version) {
             return Err(SqlError::new(
@@ -953,8 +1013,8 @@ impl Session {
                 format!("table \"{}\" was changed meanwhile; try again", table.name),
             ));
         }
-        if table.laid_out_at > txn.txn.read_ts().await? {
-            txn.txn.refresh_to(table.laid_out_at).await?;
+        if table.layout_changed_at > txn.txn.read_ts().await? {
+            txn.txn.refresh_to(table.layout_changed_at).await?;
         }
         Ok(())
     }
@@ -962,11 +1022,11 @@ impl Session {
     async fn copy_out(
         &mut self,
         plan: &Arc<QueryPlan>,
-        options: copy::Options,
+        options: copy::ResolvedCopyOptions,
         sink: &mut dyn ResultSink,
     ) -> Result<u64> {
         let executable = Executable::new(plan)?;
-        // It does not run again.
+        // COPY TO is never retried, so fix the snapshot up front.
         self.fix_first_snapshot(&executable);
         let version = self.derived().version;
         if !self.lock_tables(&executable, version, true).await? {
@@ -978,21 +1038,22 @@ impl Session {
         let mut eval = self.eval_context(Arc::new([]), plan.slots);
         let text = eval.text.clone();
         let memory = self.memory();
-        let mut operator = executable.root.open(&Meters::default());
+        let mut operator = executable.root.open(&ExecState::default());
         let txn = self.txn.as_deref_mut().expect("the caller opened one");
         txn.txn.begin_statement().await?;
         let format = options.wire_format();
-        let mut writer = copy::Writer::new(options, &plan.columns)?;
+        let mut writer = copy::CopyWriter::new(options, &plan.columns)?;
         sink.copy_out(plan.columns.len(), format);
         let (mut line, mut row) = (Vec::new(), Vec::new());
-        // In one message with the first row, as clients expect of the binary format.
+        // Send the header in the same message as the first row, as clients expect for the binary
+        // format.
         writer.begin(&plan.columns, &mut line)?;
         let mut rows = 0;
         while let Some(batch) = self.next_batch(&executable, &mut *operator, &mut eval, &memory).await? {
             for i in 0..batch.len() {
-                let at = batch.physical(i);
+                let index = batch.physical(i);
                 row.clear();
-                row.extend(batch.columns.iter().map(|c| c.get(at)));
+                row.extend(batch.columns.iter().map(|c| c.get(index)));
                 writer.row(&row, &plan.columns, &text, &mut line)?;
                 sink.copy_data(&line);
                 line.clear();
@@ -1002,7 +1063,7 @@ impl Session {
                 sink.flush().await?;
             }
         }
-        self.txn.as_deref_mut().expect("it ran in it").statements += 1;
+        self.txn.as_deref_mut().expect("the statement ran in a transaction").statements += 1;
         writer.end(&mut line);
         if !line.is_empty() {
             sink.copy_data(&line);
@@ -1011,10 +1072,10 @@ impl Session {
         Ok(rows)
     }
 
-    /// A chunk of COPY FROM.
+    /// Processes a chunk of COPY FROM data.
     pub(super) async fn copy_chunk(&mut self, data: &[u8]) -> Result<()> {
-        if self.copy.as_ref().is_some_and(|copy| copy.calls()) {
-            return Box::pin(self.copy_calling(Some(data))).await;
+        if self.copy.as_ref().is_some_and(|copy| copy.calls_routines()) {
+            return Box::pin(self.copy_with_routines(Some(data))).await;
         }
         let (Some(copy), Some(txn)) = (self.copy.as_deref_mut(), self.txn.as_deref_mut()) else {
             return Err(SqlError::new(SqlState::PROTOCOL_VIOLATION, "COPY data without COPY"));
@@ -1022,21 +1083,22 @@ impl Session {
         copy.push(self.node.env(), &mut txn.txn, data).await
     }
 
-    /// A chunk of COPY FROM, or its end, where users' routines run for the rows.
-    async fn copy_calling(&mut self, data: Option<&[u8]>) -> Result<()> {
-        let mut copy = self.copy.take().expect("the caller has looked");
+    /// Processes a chunk of COPY FROM data, or the end if `data` is `None`, when the rows invoke
+    /// user-defined routines.
+    async fn copy_with_routines(&mut self, data: Option<&[u8]>) -> Result<()> {
+        let mut copy = self.copy.take().expect("a COPY is in progress");
         let (mut eval, memory) = (copy.context(), self.memory());
-        let mut step = Calling { copy: &mut copy, data };
-        let done = self.next_of_calling(&mut step, &mut eval, &memory).await;
+        let mut step = CopyChunkOperator { copy: &mut copy, data };
+        let done = self.next_batch_with_routines(&mut step, &mut eval, &memory).await;
         self.copy = Some(copy);
         done.map(|_| ())
     }
 
-    /// The end of COPY FROM, and the rest of the query string.
+    /// Finishes COPY FROM and runs the rest of the query string.
     pub(super) async fn copy_finish(&mut self, sink: &mut dyn ResultSink) -> Result<Outcome> {
-        let calls = self.copy.as_ref().is_some_and(|copy| copy.calls());
+        let calls = self.copy.as_ref().is_some_and(|copy| copy.calls_routines());
         if calls {
-            Box::pin(self.copy_calling(None)).await?;
+            Box::pin(self.copy_with_routines(None)).await?;
         }
         let (Some(copy), Some(txn)) = (self.copy.as_deref_mut(), self.txn.as_deref_mut()) else {
             return Err(SqlError::new(SqlState::PROTOCOL_VIOLATION, "COPY end without COPY"));
@@ -1044,7 +1106,7 @@ impl Session {
         if !calls {
             copy.finish(self.node.env(), &mut txn.txn).await?;
         }
-        let (rows, last) = (copy.rows(), copy.last);
+        let (rows, last) = (copy.rows(), copy.is_last_statement);
         txn.statements += 1;
         self.copy = None;
         Box::pin(self.apply_effects()).await?;
@@ -1052,12 +1114,12 @@ impl Session {
             self.commit().await?;
         }
         sink.complete(&format!("COPY {rows}"));
-        // Behind an Execute it is for Sync to commit.
-        if self.batch.is_done() { Ok(Outcome::Done) } else { self.run_batch(sink).await }
+        // In the extended protocol, Sync commits.
+        if self.batch.is_done() { Ok(Outcome::Done) } else { self.run_pending_statements(sink).await }
     }
 }
 
-/// Whether a statement that has to stand alone does not wait for Sync to commit it.
+/// Returns whether a statement commits immediately instead of waiting for Sync.
 fn commits_at_once(utility: &Utility) -> bool {
     match utility {
         Utility::CreateDatabase(_) | Utility::DropDatabase(_) | Utility::Discard(DiscardTarget::All) => true,
@@ -1066,8 +1128,9 @@ fn commits_at_once(utility: &Utility) -> bool {
     }
 }
 
-/// What a statement does to the session for longer than it runs, as errors call it.
-fn outlasting(utility: &Utility) -> Option<&'static str> {
+/// If the statement has a lasting effect on the session, and so is forbidden in a
+/// security-restricted operation, returns its description for the error message.
+fn restricted_action(utility: &Utility) -> Option<&'static str> {
     Some(match utility {
         Utility::Declare { declare, .. } if declare.hold => "create a cursor WITH HOLD",
         Utility::Close(_) => "execute CLOSE",
@@ -1080,9 +1143,10 @@ fn outlasting(utility: &Utility) -> Option<&'static str> {
     })
 }
 
-/// Whether something is made that only the session is to know of. What is made over such things is there only after them.
+/// Returns whether the statement explicitly creates a temporary object. Objects that are temporary
+/// by dependency need no check, because a temporary object must already exist.
 fn creates_temporary(utility: &Utility) -> bool {
-    let (is_said, name) = match utility {
+    let (is_declared, name) = match utility {
         Utility::CreateTable(new) => (new.temporary, &new.name),
         Utility::CreateView(new) => (new.temporary, &new.name),
         Utility::CreateSequence(new) => (new.temporary, &new.name),
@@ -1090,19 +1154,19 @@ fn creates_temporary(utility: &Utility) -> bool {
         Utility::CreateAggregate(new) => (false, &new.name),
         _ => return false,
     };
-    is_said || name.schema.as_deref() == Some("pg_temp")
+    is_declared || name.schema.as_deref() == Some("pg_temp")
 }
 
-/// What a schema change needs of its session.
-pub(super) struct Means {
+/// The session state that a DDL statement needs.
+pub(super) struct DdlEnvironment {
     database: Oid,
-    view: Arc<View>,
+    view: Arc<SessionContext>,
     eval: EvalContext,
     memory: usize,
 }
 
-impl Means {
-    /// The change, as part of a transaction.
+impl DdlEnvironment {
+    /// Builds a [`Ddl`] that runs in `txn`.
     pub(super) fn ddl<'a>(
         &'a self,
         node: &'a Arc<SqlNode>,
@@ -1118,7 +1182,7 @@ impl Means {
         txn: &'a mut Txn,
         changes: &'a mut SchemaChanges,
         isolation: Isolation,
-        verb: &'static str,
+        command: &'static str,
     ) -> Ddl<'a> {
         Ddl {
             node: node.env(),
@@ -1131,7 +1195,7 @@ impl Means {
             search_path: self.view.search_path.clone(),
             eval: &self.eval,
             memory: self.memory,
-            verb,
+            command,
             strength: LockStrength::SchemaChange,
             notices: Vec::new(),
             session: None,
@@ -1139,11 +1203,11 @@ impl Means {
     }
 }
 
-/// Whether the leaseholder is asked for other nodes' changes before a statement is carried out: for all but those that are known
-/// to do without.
-fn asks_for_catalog(utility: &Utility) -> bool {
+/// Returns whether the catalog must be refreshed before the statement runs. This is the default;
+/// only statements known not to need it are exempt.
+fn needs_catalog_refresh(utility: &Utility) -> bool {
     match utility {
-        // They go by the session alone.
+        // These depend only on session state.
         Utility::Begin(_)
         | Utility::Commit { .. }
         | Utility::Rollback { .. }
@@ -1161,23 +1225,24 @@ fn asks_for_catalog(utility: &Utility) -> bool {
         | Utility::Listen(_)
         | Utility::Unlisten(_)
         | Utility::Notify(_) => false,
-        // They ask by themselves where they have to, as does a change of who the session is.
+        // These refresh the catalog themselves when needed, as do changes of the session's role.
         Utility::Discard(_)
         | Utility::Execute(_)
         | Utility::LockTable(_)
         | Utility::SetConstraints(_)
         | Utility::ShowRanges(_) => false,
         Utility::Set(Set { name, .. }) | Utility::Reset(Some(name)) => {
-            !Settings::is_ordinary(name) && !is_identity(name)
+            !Settings::is_ordinary(name) && !is_identity_setting(name)
         }
         _ => true,
     }
 }
 
-/// How a schema change locks what it changes: as in PostgreSQL, where rows are read as before.
-fn strength(utility: &Utility) -> LockStrength {
+/// Returns the lock mode of a DDL statement. It is PostgreSQL's weaker mode if the change does not
+/// affect how rows are read.
+fn ddl_lock_strength(utility: &Utility) -> LockStrength {
     let of_action = |action: &AlterAction| match action {
-        AlterAction::AddConstraint(Constraint::ForeignKey(_)) | AlterAction::SwitchTriggers(_) => {
+        AlterAction::AddConstraint(Constraint::ForeignKey(_)) | AlterAction::SetTriggerState(_) => {
             LockStrength::ShareRowExclusive
         }
         AlterAction::ValidateConstraint(_)
@@ -1198,8 +1263,8 @@ fn strength(utility: &Utility) -> LockStrength {
     }
 }
 
-/// What a schema change is called in errors.
-pub(super) fn verb(utility: &Utility) -> &'static str {
+/// Returns the command tag of a DDL statement, which errors also use.
+pub(super) fn ddl_command_tag(utility: &Utility) -> &'static str {
     match utility {
         Utility::CreateTable(new) if new.view.is_some() => "CREATE MATERIALIZED VIEW",
         Utility::CreateTable(new) if new.query.is_some() => "CREATE TABLE AS",
@@ -1266,20 +1331,20 @@ pub(super) fn verb(utility: &Utility) -> &'static str {
         Utility::CreatePolicy(_) => "CREATE POLICY",
         Utility::AlterPolicy(_) => "ALTER POLICY",
         Utility::DropPolicy(_) => "DROP POLICY",
-        Utility::GrantRights(grant) if grant.grants => "GRANT",
+        Utility::GrantRights(grant) if grant.is_grant => "GRANT",
         Utility::GrantRights(_) => "REVOKE",
         Utility::DefaultRights(_) => "ALTER DEFAULT PRIVILEGES",
         Utility::Comment(_) => "COMMENT",
-        Utility::Owned(owned) if owned.to.is_some() => "REASSIGN OWNED",
+        Utility::Owned(owned) if owned.new_owner.is_some() => "REASSIGN OWNED",
         Utility::Owned(_) => "DROP OWNED",
         Utility::Truncate(_) => "TRUNCATE TABLE",
         Utility::Reindex(_) => "REINDEX",
-        Utility::AlterTable(alter) => match alter.word {
-            AlterWord::Table => "ALTER TABLE",
-            AlterWord::Index => "ALTER INDEX",
-            AlterWord::View => "ALTER VIEW",
-            AlterWord::MaterializedView => "ALTER MATERIALIZED VIEW",
-            AlterWord::Cluster => "CLUSTER",
+        Utility::AlterTable(alter) => match alter.object_kind {
+            AlterObjectKind::Table => "ALTER TABLE",
+            AlterObjectKind::Index => "ALTER INDEX",
+            AlterObjectKind::View => "ALTER VIEW",
+            AlterObjectKind::MaterializedView => "ALTER MATERIALIZED VIEW",
+            AlterObjectKind::Cluster => "CLUSTER",
         },
         Utility::Role(statement) => match **statement {
             RoleStatement::Create { .. } => "CREATE ROLE",

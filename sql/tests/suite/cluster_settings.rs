@@ -18,8 +18,8 @@ async fn connect(node: &Arc<SqlNode>, user: &str, options: &[(&str, &str)]) -> R
 
 #[test]
 fn alter_system_changes_the_default_level_on_every_node() {
-    with_nodes(1, |_world, [near, far]| async move {
-        let mut admin = Client::new(&near, 1);
+    with_nodes(1, |_world, [local, remote]| async move {
+        let mut admin = Client::new(&local, 1);
         for (statement, level) in [
             ("SELECT 1", "read committed"),
             ("ALTER SYSTEM SET default_transaction_isolation = serializable", "serializable"),
@@ -31,8 +31,8 @@ fn alter_system_changes_the_default_level_on_every_node() {
             ("ALTER SYSTEM RESET default_transaction_isolation", "read committed"),
         ] {
             admin.sql(statement).await;
-            for node in [&near, &far] {
-                let mut client = connect(node, "postgres", &[]).await.expect("logs in");
+            for node in [&local, &remote] {
+                let mut client = connect(node, "postgres", &[]).await.expect("login succeeds");
                 assert_eq!(client.sql("SHOW transaction_isolation").await, [level], "{statement}");
             }
         }
@@ -47,7 +47,7 @@ fn startup_options_cannot_lift_a_superuser_limit() {
         admin.sql("ALTER SYSTEM SET temp_file_limit = '1MB'").await;
         let refused = connect(&node, "app", &[("Temp_File_Limit", "-1")]).await;
         assert_eq!(refused.err().map(|error| error.state()), Some(SqlState::INSUFFICIENT_PRIVILEGE));
-        let mut app = connect(&node, "app", &[]).await.expect("logs in");
+        let mut app = connect(&node, "app", &[]).await.expect("login succeeds");
         app.sql("DISCARD ALL").await;
         assert_eq!(app.sql("SHOW temp_file_limit").await, ["1MB"]);
     });

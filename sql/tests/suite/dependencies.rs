@@ -1,13 +1,14 @@
-//! Nothing in the catalog refers to what is not there, whatever concurrent sessions define and drop.
+//! Randomized test of dependency tracking. Concurrent sessions create, alter and drop objects, and
+//! the catalog must never contain a dangling reference.
 //!
-//! `CAIRN_SEEDS=2000` searches longer than the suite does.
+//! Set `CAIRN_SEEDS=2000` to run more seeds.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::sink::Rows;
-use crate::world::{Seeded, Tasks, World};
-use cairn_kv::seam::{Rng, Runtime};
+use crate::sink::BigintSink;
+use crate::world::{SeededRng, TestRuntime, World};
+use cairn_kv::env::{Rng, Runtime};
 use cairn_sql::SqlState;
 use cairn_sql::catalog::dependency::{ObjectRef, Part};
 use cairn_sql::catalog::{Catalog, FIRST_USER_OID, TableDesc};
@@ -17,8 +18,9 @@ use cairn_txn::DbConfig;
 const CLIENTS: u64 = 4;
 const TRANSACTIONS: u64 = 25;
 
-/// Whether a catalog has an object, or the part of it.
-fn has(catalog: &Catalog, object: &ObjectRef) -> bool {
+/// Returns whether `object`, which may be a column, index or constraint of a table, exists in
+/// `catalog`.
+fn object_exists(catalog: &Catalog, object: &ObjectRef) -> bool {
     let Some(table) = catalog.get(object.object) else { return object.object < FIRST_USER_OID };
     match object.part {
         Part::Whole | Part::Array => true,
@@ -31,27 +33,31 @@ fn has(catalog: &Catalog, object: &ObjectRef) -> bool {
     }
 }
 
-fn dangling(catalog: &Catalog) -> Vec<String> {
-    let missing = catalog.dependencies().into_iter().filter(|(_, needed)| !has(catalog, &needed.on));
-    let mut found: Vec<String> =
-        missing.map(|(user, needed)| format!("{user:?} needs {:?}", needed.on)).collect();
+fn dangling_references(catalog: &Catalog) -> Vec<String> {
+    let missing = catalog
+        .dependencies()
+        .into_iter()
+        .filter(|(_, dependency)| !object_exists(catalog, &dependency.referenced));
+    let mut found: Vec<String> = missing
+        .map(|(dependent, dependency)| format!("{dependent:?} needs {:?}", dependency.referenced))
+        .collect();
     for table in catalog.tables() {
         for child in &table.referenced_by {
             let refers = |child: &Arc<TableDesc>| child.foreign_keys.iter().any(|key| key.table == table.id);
             if !catalog.get(*child).is_some_and(refers) {
-                found.push(format!("{} thinks that {child} refers to it", table.name));
+                found.push(format!("{} has a stale back-reference to {child}", table.name));
             }
         }
         for key in &table.foreign_keys {
             if !catalog.get(key.table).is_some_and(|parent| parent.referenced_by.contains(&table.id)) {
-                found.push(format!("{} is not known to refer to {}", table.name, key.table));
+                found.push(format!("foreign key of {} has no back-reference in {}", table.name, key.table));
             }
         }
     }
     found
 }
 
-fn statement(rng: &Seeded) -> String {
+fn random_statement(rng: &SeededRng) -> String {
     let (a, b, n) = (rng.below(4), rng.below(4), rng.below(2));
     let cascade = ["", " CASCADE"][rng.below(2) as usize];
     match rng.below(18) {
@@ -89,35 +95,41 @@ fn statement(rng: &Seeded) -> String {
     }
 }
 
-async fn work(mut session: Session, node: Arc<SqlNode>, rng: Seeded, runtime: Tasks, done: Arc<AtomicU64>) {
+async fn run_client(
+    mut session: Session,
+    node: Arc<SqlNode>,
+    rng: SeededRng,
+    runtime: TestRuntime,
+    done: Arc<AtomicU64>,
+) {
     for _ in 0..TRANSACTIONS {
         let is_block = rng.below(3) == 0;
-        let mut statements = vec![statement(&rng)];
+        let mut statements = vec![random_statement(&rng)];
         if is_block {
-            statements = vec!["BEGIN".into(), statement(&rng), statement(&rng)];
+            statements = vec!["BEGIN".into(), random_statement(&rng), random_statement(&rng)];
             statements.push(["COMMIT", "ROLLBACK"][usize::from(rng.below(4) == 0)].into());
         }
         for text in statements {
             for _ in 0..rng.below(3) {
                 runtime.yield_now().await;
             }
-            match session.simple_query(&text, &mut Rows::default()).await {
+            match session.simple_query(&text, &mut BigintSink::default()).await {
                 Ok(_) => drop(done.fetch_add(1, Ordering::SeqCst)),
                 Err(error) => {
-                    let is_ours = [SqlState::INTERNAL, SqlState::DATA_CORRUPTED].contains(&error.state());
-                    assert!(!is_ours, "{text}: {error:?}");
-                    session.simple_query("ROLLBACK", &mut Rows::default()).await.expect("rolls back");
+                    let is_internal = [SqlState::INTERNAL, SqlState::DATA_CORRUPTED].contains(&error.state());
+                    assert!(!is_internal, "{text}: {error:?}");
+                    session.simple_query("ROLLBACK", &mut BigintSink::default()).await.expect("rolls back");
                     break;
                 }
             }
         }
-        assert_eq!(dangling(&node.catalog()), [""; 0]);
+        assert_eq!(dangling_references(&node.catalog()), [""; 0]);
     }
     session.close().await;
 }
 
 fn run(seed: u64) -> u64 {
-    let (world, rng) = (World::new(seed), Seeded::new(seed ^ 0xdef));
+    let (world, rng) = (World::new(seed), SeededRng::new(seed ^ 0xdef));
     let db = world.open(DbConfig::default());
     let done = Arc::new(AtomicU64::new(0));
     let (executor, counter) = (Arc::clone(&world.executor), Arc::clone(&done));
@@ -126,37 +138,37 @@ fn run(seed: u64) -> u64 {
         let mut waiting = Vec::new();
         for id in 0..CLIENTS {
             let session = crate::nodes::session(&node, id as u32);
-            let (rng, runtime) = (Seeded::new(rng.next_u64()), Tasks(Arc::clone(&executor)));
-            let work = work(session, Arc::clone(&node), rng, runtime, Arc::clone(&counter));
-            let (sender, ended) = tokio::sync::oneshot::channel();
+            let (rng, runtime) = (SeededRng::new(rng.next_u64()), TestRuntime(Arc::clone(&executor)));
+            let work = run_client(session, Arc::clone(&node), rng, runtime, Arc::clone(&counter));
+            let (sender, finished) = tokio::sync::oneshot::channel();
             let task = async move {
                 work.await;
                 let _ = sender.send(());
             };
-            Tasks(Arc::clone(&executor)).spawn("client", Box::pin(task));
-            waiting.push(ended);
+            TestRuntime(Arc::clone(&executor)).spawn("client", Box::pin(task));
+            waiting.push(finished);
         }
-        for ended in waiting {
-            ended.await.expect("a client ends");
+        for finished in waiting {
+            finished.await.expect("client finishes");
         }
-        // What is stored is what the cache has.
-        let now = node.db().now().await.expect("a time");
+        // The stored catalog must match the cached one.
+        let now = node.db().now().await.expect("current timestamp");
         let stored = node.catalog_at(now).await.expect("reads");
         let versions =
             |catalog: &Catalog| catalog.all().map(|table| (table.id, table.version)).collect::<Vec<_>>();
         assert_eq!(versions(&stored), versions(&node.catalog()));
-        assert_eq!(dangling(&stored), [""; 0]);
+        assert_eq!(dangling_references(&stored), [""; 0]);
     });
     done.load(Ordering::SeqCst)
 }
 
 #[test]
-fn nothing_in_the_catalog_needs_what_is_not_there() {
+fn concurrent_ddl_leaves_no_dangling_references() {
     let seeds = std::env::var("CAIRN_SEEDS").map_or(40, |text| text.parse().expect("a number"));
-    let mut all = 0;
+    let mut succeeded = 0;
     for seed in 0..seeds {
-        all += run(seed);
+        succeeded += run(seed);
     }
-    println!("{all} statements of {seeds} seeds");
-    assert!(all > seeds * CLIENTS * 5, "only {all} succeeded");
+    println!("{succeeded} statements of {seeds} seeds");
+    assert!(succeeded > seeds * CLIENTS * 5, "only {succeeded} succeeded");
 }

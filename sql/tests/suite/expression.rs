@@ -1,4 +1,5 @@
-//! Builtins, casts and programs: smoke tests of the registry and of both evaluation paths.
+//! Tests of compiled expressions: smoke tests of the built-in function registry, and a property
+//! test that row and batch evaluation agree.
 
 use cairn_sql::batch::{BATCH_ROWS, Batch};
 use cairn_sql::expr::{EvalContext, Program, Scalar};
@@ -41,8 +42,8 @@ fn eval(scalar: &Scalar, row: &[Datum]) -> Result<String, String> {
     Ok(text_of(&value, scalar.ty(), &context.text).map_or("NULL".to_owned(), |s| s.to_string()))
 }
 
-/// Renders a result so that both paths can be compared, NaN included.
-fn shown(value: &Datum, ty: Type) -> String {
+/// Formats a result as text, so that the two evaluation paths can be compared even for NaN.
+fn format_value(value: &Datum, ty: Type) -> String {
     text_of(value, ty, &EvalContext::constant().text).map_or("NULL".to_owned(), |s| s.to_string())
 }
 
@@ -57,7 +58,7 @@ fn integer_overflow_and_division_are_errors() {
 }
 
 #[test]
-fn case_does_not_evaluate_what_it_does_not_take() {
+fn case_does_not_evaluate_untaken_branches() {
     cairn_sql::system::install();
     // CASE WHEN x <> 0 THEN 10 / x ELSE -1 END
     let x = || column(0, TypeKind::Int4);
@@ -95,7 +96,7 @@ fn three_valued_logic_of_in() {
 }
 
 #[test]
-fn deep_expressions_are_refused() {
+fn too_deep_expressions_are_rejected() {
     cairn_sql::system::install();
     let mut scalar = column(0, TypeKind::Int4);
     for _ in 0..5_000 {
@@ -103,7 +104,7 @@ fn deep_expressions_are_refused() {
     }
     let error = Program::compile(&scalar).unwrap_err();
     assert_eq!(error.state().as_str(), "54001");
-    // Dropping a tree this deep recurses: leave it.
+    // Leak the tree, because dropping it would recurse too deeply.
     std::mem::forget(scalar);
 }
 
@@ -123,7 +124,8 @@ fn deepest_expression_evaluates_on_a_small_stack() {
         let batch = Batch::from_rows(&[TypeKind::Int8], [&row[..]]);
         assert_eq!(program.eval(&context, &batch).unwrap().get(0).as_i64(), sum.as_i64());
     };
-    // Worker threads of the server have 2 MiB. Where a build is not optimized at all, frames are several times as large.
+    // The server's worker threads have 2 MiB stacks. Stack frames are several times larger in an
+    // unoptimized build.
     let unoptimized = option_env!("CARGO_PROFILE_DEV_OPT_LEVEL") == Some("0");
     let stack = if unoptimized { 8 << 20 } else { 1 << 20 };
     std::thread::Builder::new().stack_size(stack).spawn(work).unwrap().join().unwrap();
@@ -158,14 +160,18 @@ fn int_expression(depth: u32) -> BoxedStrategy<Scalar> {
         }),
         proptest::collection::vec(sub(), 1..3)
             .prop_map(|args| Scalar::Coalesce { args, ty: TypeKind::Int4.into() }),
-        (any::<bool>(), proptest::collection::vec(sub(), 1..3))
-            .prop_map(|(greatest, args)| Scalar::Extreme { greatest, args, ty: TypeKind::Int4.into() }),
+        (any::<bool>(), proptest::collection::vec(sub(), 1..3)).prop_map(|(greatest, args)| Scalar::MinMax {
+            greatest,
+            args,
+            ty: TypeKind::Int4.into()
+        }),
         Just(call("length", vec![column(3, TypeKind::Text)])),
     ]
     .boxed()
 }
 
-/// Over a numeric column and integers; products of three overflow 64 bits now and then.
+/// Generates expressions over a numeric column and integers. Products of three factors occasionally
+/// overflow 64 bits.
 fn numeric_expression(depth: u32) -> BoxedStrategy<Scalar> {
     let leaf = prop_oneof![
         3 => Just(column(5, TypeKind::Numeric)),
@@ -198,10 +204,11 @@ fn numeric_expression(depth: u32) -> BoxedStrategy<Scalar> {
     .boxed()
 }
 
-/// Mostly of scale 2 and small; `odd` ones are of any scale, large, infinite or not a number.
-fn numeric(odd: bool) -> BoxedStrategy<Datum> {
+/// Generates small values of scale 2 and NULLs. With `irregular`, also generates other scales,
+/// large values, infinities and NaN.
+fn numeric(irregular: bool) -> BoxedStrategy<Datum> {
     let usual = (-200..200i64).prop_map(|digits| Datum::numeric(Numeric::from_scaled(digits, 2)));
-    if !odd {
+    if !irregular {
         return prop_oneof![6 => usual, 1 => Just(Datum::Null)].boxed();
     }
     let large = prop_oneof![Just(i64::MAX), Just(i64::MIN), Just(10_000_000_000), Just(0), -10..10i64];
@@ -260,7 +267,7 @@ fn bool_expression(depth: u32) -> BoxedStrategy<Scalar> {
     .boxed()
 }
 
-fn row(odd: bool) -> impl Strategy<Value = Vec<Datum>> {
+fn row(irregular: bool) -> impl Strategy<Value = Vec<Datum>> {
     let int = || {
         prop_oneof![
             4 => (-3..4i32).prop_map(Datum::Int4),
@@ -279,7 +286,7 @@ fn row(odd: bool) -> impl Strategy<Value = Vec<Datum>> {
         ],
         prop_oneof![3 => "[ab]{0,3}".prop_map(Datum::text), 1 => Just(Datum::Null)],
         prop_oneof![Just(Datum::Bool(true)), Just(Datum::Bool(false)), Just(Datum::Null)],
-        numeric(odd),
+        numeric(irregular),
         "[ab]{0,1} {0,2}".prop_map(Datum::text),
     )
         .prop_map(|(a, b, c, d, e, f, g)| vec![a, b, c, d, e, f, g])
@@ -292,7 +299,7 @@ proptest! {
     #[test]
     fn batch_and_row_evaluation_agree(
         scalar in expression(3),
-        rows in any::<bool>().prop_flat_map(|odd| proptest::collection::vec(row(odd), 1..12)),
+        rows in any::<bool>().prop_flat_map(|irregular| proptest::collection::vec(row(irregular), 1..12)),
         selected in any::<u16>(),
     ) {
         let context = EvalContext::constant();
@@ -310,7 +317,7 @@ proptest! {
                 (Ok(values), Ok(column)) => {
                     prop_assert_eq!(values.len(), column.len());
                     for (i, value) in values.iter().enumerate() {
-                        prop_assert_eq!(shown(value, scalar.ty()), shown(&column.get(i), scalar.ty()));
+                        prop_assert_eq!(format_value(value, scalar.ty()), format_value(&column.get(i), scalar.ty()));
                     }
                 }
                 (Err(_), Err(_)) => {}

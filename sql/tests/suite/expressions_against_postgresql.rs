@@ -1,8 +1,8 @@
-//! Expressions compared with PostgreSQL 15: `scripts/expressions/*.slt` hold its results (see
-//! `regenerate.py` there), for input, output, functions, operators and casts.
+//! Compares type input and output, functions, operators and casts with PostgreSQL 15. The expected
+//! results are in `scripts/expressions/*.slt`, which `regenerate.py` in that directory produces.
 //!
-//! The expressions are written so that a few lines can resolve them without the binder: literals
-//! carry their types, infix operators stand in parentheses.
+//! The expressions use a restricted syntax, so that a small parser can resolve them without the
+//! binder: literals are typed, and infix operators are parenthesized.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,64 +30,64 @@ const CBRT: &str = "the C library's cbrt is off by one unit in the last place";
 
 struct Parser<'a> {
     text: &'a str,
-    at: usize,
+    pos: usize,
     context: EvalContext,
 }
 
 impl<'a> Parser<'a> {
     fn rest(&self) -> &'a str {
-        &self.text[self.at..]
+        &self.text[self.pos..]
     }
 
-    fn blanks(&mut self) {
-        self.at += self.rest().len() - self.rest().trim_start().len();
+    fn skip_whitespace(&mut self) {
+        self.pos += self.rest().len() - self.rest().trim_start().len();
     }
 
-    fn take(&mut self, token: &str) -> bool {
-        self.blanks();
+    fn eat(&mut self, token: &str) -> bool {
+        self.skip_whitespace();
         let found = self.rest().starts_with(token);
         if found {
-            self.at += token.len();
+            self.pos += token.len();
         }
         found
     }
 
-    fn word(&mut self, part: impl Fn(char) -> bool) -> &'a str {
-        self.blanks();
+    fn take_while(&mut self, part: impl Fn(char) -> bool) -> &'a str {
+        self.skip_whitespace();
         let rest = self.rest();
         let end = rest.find(|c: char| !part(c)).unwrap_or(rest.len());
-        self.at += end;
+        self.pos += end;
         &rest[..end]
     }
 
-    fn literal(&mut self) -> String {
+    fn string_literal(&mut self) -> String {
         let mut out = String::new();
         loop {
             let rest = self.rest();
-            let end = rest.find('\'').expect("a literal ends");
+            let end = rest.find('\'').expect("closing quote");
             out.push_str(&rest[..end]);
-            self.at += end + 1;
+            self.pos += end + 1;
             if !self.rest().starts_with('\'') {
                 return out;
             }
             out.push('\'');
-            self.at += 1;
+            self.pos += 1;
         }
     }
 
-    fn type_from(&mut self, word: &str) -> Type {
+    fn parse_type(&mut self, word: &str) -> Type {
         let mut kind = match word {
             "char" => TypeKind::Bpchar,
             word => name::type_by_name(word).unwrap_or_else(|| panic!("type {word} in {}", self.text)),
         };
         let mut modifier = if word == "char" { modifier::parse(kind, &[1]).unwrap() } else { -1 };
         if self.rest().starts_with('(') {
-            let end = self.rest().find(')').expect("a modifier ends");
+            let end = self.rest().find(')').expect("closing parenthesis of the type modifier");
             let arguments: Vec<i32> = self.rest()[1..end].split(',').map(|a| a.parse().unwrap()).collect();
             modifier = modifier::parse(kind, &arguments).unwrap();
-            self.at += end + 1;
+            self.pos += end + 1;
         }
-        if self.take("[]") {
+        if self.eat("[]") {
             kind = kind.array().expect("an array type");
         }
         Type { kind, modifier }
@@ -100,9 +100,9 @@ impl<'a> Parser<'a> {
 
     fn expression(&mut self) -> Result<Scalar> {
         let mut scalar = self.primary()?;
-        while self.take("::") {
-            let word = self.word(|c| c.is_alphanumeric() || c == '_');
-            let ty = self.type_from(word);
+        while self.eat("::") {
+            let word = self.take_while(|c| c.is_alphanumeric() || c == '_');
+            let ty = self.parse_type(word);
             scalar = match scalar {
                 Scalar::Const { value: Datum::Text(text), ty: from } if from.kind == TypeKind::Unknown => {
                     self.typed_literal(&text, ty)?
@@ -114,27 +114,27 @@ impl<'a> Parser<'a> {
     }
 
     fn primary(&mut self) -> Result<Scalar> {
-        if self.take("'") {
-            let text = self.literal();
+        if self.eat("'") {
+            let text = self.string_literal();
             return Ok(Scalar::Const { value: Datum::text(text), ty: TypeKind::Unknown.into() });
         }
-        if self.take("(") {
-            self.blanks();
+        if self.eat("(") {
+            self.skip_whitespace();
             if !self.rest().starts_with(|c: char| c.is_alphanumeric() || matches!(c, '(' | '\'' | '"')) {
-                let symbol = self.word(|c| !c.is_whitespace());
+                let symbol = self.take_while(|c| !c.is_whitespace());
                 let operand = self.expression()?;
-                assert!(self.take(")"), "{}", self.text);
+                assert!(self.eat(")"), "{}", self.text);
                 return Ok(resolve(func::lookup_operator(symbol), vec![operand], symbol));
             }
             let left = self.expression()?;
-            let symbol = self.word(|c| !c.is_whitespace());
+            let symbol = self.take_while(|c| !c.is_whitespace());
             let right = self.expression()?;
-            assert!(self.take(")"), "{}", self.text);
+            assert!(self.eat(")"), "{}", self.text);
             return Ok(resolve(func::lookup_operator(symbol), vec![left, right], symbol));
         }
-        self.take("\"");
-        let word = self.word(|c| c.is_alphanumeric() || c == '_');
-        self.take("\"");
+        self.eat("\"");
+        let word = self.take_while(|c| c.is_alphanumeric() || c == '_');
+        self.eat("\"");
         cairn_sql::system::install();
         let functions = func::lookup_function(word);
         let is_literal = {
@@ -146,16 +146,16 @@ impl<'a> Parser<'a> {
         if is_literal && (functions.is_empty() || !self.rest().starts_with('(') || word == "char") {
             // A literal `char 'abc'` has no length, unlike the type name elsewhere.
             let bare = word == "char" && !self.rest().starts_with('(');
-            let ty = if bare { TypeKind::Bpchar.into() } else { self.type_from(word) };
-            assert!(self.take("'"), "{}", self.text);
-            let text = self.literal();
+            let ty = if bare { TypeKind::Bpchar.into() } else { self.parse_type(word) };
+            assert!(self.eat("'"), "{}", self.text);
+            let text = self.string_literal();
             return self.typed_literal(&text, ty);
         }
-        assert!(self.take("("), "a call in {}", self.text);
+        assert!(self.eat("("), "a call in {}", self.text);
         let mut args = Vec::new();
-        while !self.take(")") {
+        while !self.eat(")") {
             args.push(self.expression()?);
-            self.take(",");
+            self.eat(",");
         }
         Ok(resolve(functions, args, word))
     }
@@ -173,7 +173,7 @@ fn cast(scalar: Scalar, ty: Type, context: CastContext) -> Scalar {
         },
         _ => panic!("no cast from {from} to {ty}"),
     };
-    if ty.modifier >= 0 && modifier::matters(ty.kind) {
+    if ty.modifier >= 0 && modifier::affects_values(ty.kind) {
         let function = func::length_coercion(ty.kind).expect("the type has modifiers");
         let constant = |value, kind: TypeKind| Scalar::Const { value, ty: kind.into() };
         scalar = Scalar::Call {
@@ -190,7 +190,8 @@ fn cast(scalar: Scalar, ty: Type, context: CastContext) -> Scalar {
     scalar
 }
 
-/// A one-branch CASE changes an expression's type without touching its value.
+/// Changes the type of an expression without changing its value, by wrapping it in a one-argument
+/// COALESCE.
 fn relabel(scalar: Scalar, ty: Type) -> Scalar {
     Scalar::Coalesce { args: vec![scalar], ty }
 }
@@ -244,39 +245,42 @@ fn run(expression: &str) -> String {
     let text =
         TextContext { time_zone: timezone::by_name("America/New_York").unwrap(), ..TextContext::default() };
     let context = EvalContext { text: Arc::new(text), ..EvalContext::constant() };
-    let mut parser = Parser { text: expression, at: 0, context: context.clone() };
+    let mut parser = Parser { text: expression, pos: 0, context: context.clone() };
     let evaluated = parser.expression().and_then(|scalar| {
         let value = Program::compile(&scalar)?.eval_row(&context, &[])?;
         Ok((value, scalar.ty()))
     });
-    let shown = evaluated.and_then(|(value, ty)| {
-        assert!(parser.rest().trim().is_empty(), "junk behind {expression}");
+    let formatted = evaluated.and_then(|(value, ty)| {
+        assert!(parser.rest().trim().is_empty(), "trailing input in {expression}");
         let text = text_of(&value, ty, &context.text);
         if let Some(text) = &text {
             check_binary(&value, ty, text, &context)?;
         }
         Ok(text.map_or("NULL".to_owned(), |s| s.to_string()))
     });
-    match shown {
+    match formatted {
         Ok(text) => text,
         Err(error) => format!("ERROR {}: {}", error.state().as_str(), error.message()),
     }
 }
 
-/// The binary form reads back as the same value.
+/// Checks that the value survives a round trip through the binary format.
 fn check_binary(value: &Datum, ty: Type, text: &str, context: &EvalContext) -> Result<()> {
     let ty = Type::new(ty.kind);
     let mut binary = Vec::new();
     cairn_sql::types::write_binary(value, ty, &Default::default(), &mut binary);
-    let back = match cairn_sql::types::read_binary(&binary, ty, &Default::default()) {
-        Ok(back) => back,
-        // Types that clients cannot send.
+    let decoded = match cairn_sql::types::read_binary(&binary, ty, &Default::default()) {
+        Ok(decoded) => decoded,
+        // The type has no binary input function.
         Err(error) if error.state() == SqlState::UNDEFINED_FUNCTION => return Ok(()),
         Err(error) => return Err(error),
     };
-    let again = text_of(&back, ty, &context.text);
-    if again.as_deref() != Some(text) {
-        return Err(SqlError::new(SqlState::INTERNAL, format!("binary form of {text} reads as {again:?}")));
+    let decoded_text = text_of(&decoded, ty, &context.text);
+    if decoded_text.as_deref() != Some(text) {
+        return Err(SqlError::new(
+            SqlState::INTERNAL,
+            format!("binary form of {text} reads as {decoded_text:?}"),
+        ));
     }
     Ok(())
 }
@@ -305,7 +309,7 @@ fn expressions_agree_with_postgresql() {
             let expected = lines.get(i + 1).copied().unwrap_or("");
             count += 1;
             let found = std::panic::catch_unwind(|| run(expression)).unwrap_or_else(|_| "PANIC".into());
-            // Results of several lines are compared by their first.
+            // Only the first line of a multi-line result is compared.
             let first = found.lines().next().unwrap_or("");
             if first != expected && !known.contains_key(expression) {
                 differences.push(format!("{expression}\n  PostgreSQL: {expected}\n  Cairn:      {found}"));

@@ -1,19 +1,22 @@
-//! Fingerprints: what is taken out, what stays, and that plans do not change by it.
+//! Tests of statement fingerprinting: which constants become parameters, which stay in the text,
+//! and that the replacement changes neither plans nor errors.
 
 use cairn_sql::parse::{fingerprint, parse};
-use cairn_sql::plan::{PlanSettings, Planned, plan};
+use cairn_sql::plan::{PlanSettings, PlannedStatement, plan};
 use cairn_sql::types::{Type, TypeKind};
 
-/// The text without the comment that tells the widths, and the constants.
-fn taken(sql: &str) -> Option<(String, String)> {
-    let print = fingerprint(sql)?;
-    let text = print.text.rsplit_once("/*").expect("widths are appended").0.to_owned();
-    let constants: Vec<String> = print.constants.iter().map(|(kind, v)| format!("{kind:?} {v:?}")).collect();
+/// Returns the fingerprint text, without the trailing comment that records the constants' widths,
+/// and the extracted constants.
+fn extract_constants(sql: &str) -> Option<(String, String)> {
+    let normalized = fingerprint(sql)?;
+    let text = normalized.text.rsplit_once("/*").expect("widths are appended").0.to_owned();
+    let constants: Vec<String> =
+        normalized.constants.iter().map(|(kind, v)| format!("{kind:?} {v:?}")).collect();
     Some((text, constants.join(", ")))
 }
 
 #[test]
-fn constants_beside_operators_are_taken_out() {
+fn operands_are_replaced_by_parameters() {
     let cases = [
         ("SELECT abalance FROM a WHERE aid = 17;", "SELECT abalance FROM a WHERE aid = $1", "int4 Int4(17)"),
         (
@@ -44,12 +47,12 @@ fn constants_beside_operators_are_taken_out() {
         ),
     ];
     for (sql, text, constants) in cases {
-        assert_eq!(taken(sql), Some((text.to_owned(), constants.to_owned())), "{sql}");
+        assert_eq!(extract_constants(sql), Some((text.to_owned(), constants.to_owned())), "{sql}");
     }
 }
 
 #[test]
-fn what_a_parameter_would_change_stays() {
+fn constants_stay_if_a_parameter_would_change_the_meaning() {
     for sql in [
         "SELECT 1, 'a'",
         "SELECT a FROM t ORDER BY 1 LIMIT 5 OFFSET 2",
@@ -66,7 +69,7 @@ fn what_a_parameter_would_change_stays() {
         "SELECT a FROM t WHERE a > 1.5",
         "INSERT INTO t VALUES (DEFAULT, f(NULL), NULL::int, TRUE AND b)",
     ] {
-        assert!(taken(sql).is_none(), "{sql}: {:?}", taken(sql));
+        assert!(extract_constants(sql).is_none(), "{sql}: {:?}", extract_constants(sql));
     }
     let widths = |sql| fingerprint(sql).expect("it has a constant").text;
     assert_ne!(widths("SELECT 1 WHERE 1 = 1"), widths("SELECT 1 WHERE 1 = 3000000000"));
@@ -92,8 +95,8 @@ fn plans_and_errors_stay_the_same() {
         "SELECT id FROM t WHERE s = 5",
         "SELECT id FROM t WHERE d = 5",
     ] {
-        let print = fingerprint(sql).expect("it has constants");
-        let types: Vec<Option<Type>> = print
+        let normalized = fingerprint(sql).expect("it has constants");
+        let types: Vec<Option<Type>> = normalized
             .constants
             .iter()
             .map(|(kind, _)| (*kind != TypeKind::Unknown).then(|| Type::new(*kind)))
@@ -101,15 +104,15 @@ fn plans_and_errors_stay_the_same() {
         let shape = |text: &str, types: &[Option<Type>]| {
             let statement = parse(text).expect("it is SQL").remove(0).statement;
             match plan(&statement, &catalog, types, &settings) {
-                Ok(Planned::Query(query)) => {
+                Ok(PlannedStatement::Query(query)) => {
                     let columns: Vec<String> =
                         query.columns.iter().map(|c| format!("{} {}", c.name, c.ty)).collect();
-                    format!("{columns:?} {:?}", query.direct)
+                    format!("{columns:?} {:?}", query.fast_path)
                 }
-                Ok(Planned::Utility(_)) => "utility".to_owned(),
+                Ok(PlannedStatement::Utility(_)) => "utility".to_owned(),
                 Err(error) => error.to_string(),
             }
         };
-        assert_eq!(shape(sql, &[]), shape(&print.text, &types), "{sql}");
+        assert_eq!(shape(sql, &[]), shape(&normalized.text, &types), "{sql}");
     }
 }

@@ -1,37 +1,40 @@
-//! Conditions that an index answers: a list of those that must be, and random ones, whose answers must be those of a
-//! scan of the whole table. A span of keys with a wrong end would lose rows without a word.
+//! Tests of index selection and index conditions.
 //!
-//! `CAIRN_SEEDS=500` searches longer than the suite does, `CAIRN_FIRST_SEED` elsewhere.
+//! A fixed list of conditions must be planned as index scans. Random conditions must return the
+//! same rows through an index as through a sequential scan, because a wrong span boundary would
+//! silently lose rows.
+//!
+//! Set `CAIRN_SEEDS=500` to run more seeds, and `CAIRN_FIRST_SEED` to start at another seed.
 
 use crate::nodes::{Client, with_node};
-use crate::sink::Texts;
-use crate::world::Seeded;
+use crate::sink::TextSink;
+use crate::world::SeededRng;
 use bytes::Bytes;
 
 impl Client {
-    /// Runs a prepared statement; parameters are text.
-    async fn prepared(&mut self, sql: &str, types: &[u32], values: &[&str]) -> Vec<String> {
-        let mut answers = Texts::default();
+    /// Runs `sql` through the extended protocol with parameters in text format.
+    async fn run_prepared(&mut self, sql: &str, types: &[u32], values: &[&str]) -> Vec<String> {
+        let mut output = TextSink::default();
         let values: Vec<Option<Bytes>> =
             values.iter().map(|v| (*v != "NULL").then(|| Bytes::copy_from_slice(v.as_bytes()))).collect();
         let done = async {
             self.0.parse("", sql, types).await?;
             self.0.bind("", "", &[], &values, &[]).await?;
-            self.0.execute("", 0, &mut answers).await?;
-            self.0.sync(false, &mut answers).await
+            self.0.execute("", 0, &mut output).await?;
+            self.0.sync(false, &mut output).await
         };
         if let Err(error) = done.await {
             panic!("{sql} {values:?}: {error:?}");
         }
-        answers.rows
+        output.rows
     }
 }
 
-fn with_client<F: Future<Output = ()> + Send + 'static>(then: impl FnOnce(Client) -> F + Send + 'static) {
-    with_node(1, |_, node| then(Client::new(&node, 1)));
+fn with_client<F: Future<Output = ()> + Send + 'static>(test: impl FnOnce(Client) -> F + Send + 'static) {
+    with_node(1, |_, node| test(Client::new(&node, 1)));
 }
 
-/// Conditions on the table `t` below, each of which few of its rows fulfil.
+/// Selective conditions on the table `t` of `SETUP`.
 const CONDITIONS: &[&str] = &[
     "id = 77",
     "id = 77::bigint",
@@ -94,8 +97,8 @@ const CONDITIONS: &[&str] = &[
     "EXISTS (SELECT 1 FROM few WHERE v = big)",
 ];
 
-/// Tables of a few thousand rows.
-const TABLES: &[&str] = &[
+/// Creates and analyzes a table of 2,000 rows with many indexes, and a small table to join with.
+const SETUP: &[&str] = &[
     "CREATE TABLE t (id int PRIMARY KEY, big bigint NOT NULL, kind int NOT NULL, amount numeric(10, 2), ratio float8, name text,
        code char(5), missing int, at timestamptz NOT NULL, day date, is_odd bool, is_rare bool, label varchar)",
     "INSERT INTO t SELECT i, i * 10, i % 10, i / 10.0, i, 'name ' || i, 'c' || i, CASE WHEN i % 400 <> 0 THEN i % 1000 END,
@@ -118,9 +121,9 @@ const TABLES: &[&str] = &[
 ];
 
 #[test]
-fn conditions_are_answered_from_an_index() {
+fn selective_conditions_use_an_index() {
     with_client(|mut client| async move {
-        for sql in TABLES {
+        for sql in SETUP {
             client.sql(sql).await;
         }
         let mut missed = Vec::new();
@@ -138,18 +141,18 @@ fn conditions_are_answered_from_an_index() {
                 missed.push(format!("{condition}\n{plan}"));
             }
         }
-        assert!(missed.is_empty(), "not from an index:\n{}", missed.join("\n\n"));
+        assert!(missed.is_empty(), "conditions that did not use an index:\n{}", missed.join("\n\n"));
         client.0.close().await;
     });
 }
 
 #[test]
-fn min_and_max_are_an_end_of_an_index() {
+fn min_and_max_read_one_end_of_an_index() {
     with_client(|mut client| async move {
-        for sql in TABLES {
+        for sql in SETUP {
             client.sql(sql).await;
         }
-        for (query, answer) in [
+        for (query, expected) in [
             ("SELECT max(big) FROM t", "20000"),
             ("SELECT min(missing), max(missing) FROM t", "0|999"),
             ("SELECT max(big) FROM t WHERE kind = 3", "19930"),
@@ -165,14 +168,14 @@ fn min_and_max_are_an_end_of_an_index() {
         ] {
             let plan = client.sql(&format!("EXPLAIN {query}")).await.join("\n");
             assert!(!plan.contains("Seq Scan"), "{query}\n{plan}");
-            assert_eq!(client.sql(query).await, [answer], "{query}\n{plan}");
+            assert_eq!(client.sql(query).await, [expected], "{query}\n{plan}");
         }
         client.0.close().await;
     });
 }
 
 #[test]
-fn groups_in_the_order_of_an_index_are_those_found_by_hash() {
+fn group_aggregate_over_index_matches_hash_aggregate() {
     with_client(|mut client| async move {
         client.sql("CREATE TABLE t (id int PRIMARY KEY, k int, v int, b bool)").await;
         let rows = "SELECT g, nullif(g / 3, 77), g % 7 - 3, g % 5 > 0 FROM generate_series(1, 15500) g";
@@ -190,7 +193,7 @@ fn groups_in_the_order_of_an_index_are_those_found_by_hash() {
 }
 
 #[test]
-fn a_partial_index_is_found_by_its_own_condition() {
+fn partial_index_is_used_for_its_own_predicate() {
     with_client(|mut client| async move {
         client.sql("CREATE TABLE t (id int PRIMARY KEY, a int, b bool)").await;
         client.sql("INSERT INTO t SELECT g, g, g % 2 = 0 FROM generate_series(1, 2000) g").await;
@@ -207,7 +210,7 @@ fn a_partial_index_is_found_by_its_own_condition() {
 }
 
 #[test]
-fn common_values_count_whatever_their_padding() {
+fn most_common_values_ignore_char_padding() {
     with_client(|mut client| async move {
         client.sql("CREATE TABLE orders (id int PRIMARY KEY, state char(10))").await;
         client.sql("INSERT INTO orders SELECT i, CASE i % 4 WHEN 0 THEN 'open' ELSE 'done' END FROM generate_series(1, 2000) i").await;
@@ -219,7 +222,7 @@ fn common_values_count_whatever_their_padding() {
 }
 
 #[test]
-fn a_table_never_analyzed_counts_by_its_size() {
+fn unanalyzed_table_is_estimated_from_its_size() {
     with_client(|mut client| async move {
         client.sql("CREATE TABLE notes (id int PRIMARY KEY, note text)").await;
         let plan = client.sql("EXPLAIN SELECT * FROM notes").await.join("\n");
@@ -236,7 +239,7 @@ fn a_table_never_analyzed_counts_by_its_size() {
 }
 
 #[test]
-fn a_plan_that_is_kept_notices_that_its_table_has_grown() {
+fn cached_plan_is_replaced_when_table_grows() {
     with_client(|mut client| async move {
         client.sql("CREATE TABLE notes (id int PRIMARY KEY, note text)").await;
         client.sql("INSERT INTO notes VALUES (0, 'first')").await;
@@ -257,11 +260,11 @@ fn a_plan_that_is_kept_notices_that_its_table_has_grown() {
 }
 
 #[test]
-fn so_does_the_plan_of_a_statement_in_a_routine() {
+fn cached_plan_in_function_is_replaced_when_table_grows() {
     with_client(|mut client| async move {
         client.sql("CREATE TABLE notes (id int PRIMARY KEY, rank int UNIQUE, note text)").await;
         client.sql("INSERT INTO notes VALUES (1, -1, 'first'), (2, -2, 'second'); ANALYZE notes").await;
-        // Rows come in the order of the index that is read.
+        // The order of the rows shows which index the plan uses.
         let body = "BEGIN RETURN ARRAY(SELECT note FROM notes WHERE rank IN (-1, -2)); END";
         client.sql(&format!("CREATE FUNCTION two() RETURNS text[] LANGUAGE plpgsql AS $${body}$$")).await;
         assert_eq!(client.sql("SELECT two()").await, ["{first,second}"]);
@@ -277,7 +280,7 @@ fn so_does_the_plan_of_a_statement_in_a_routine() {
 }
 
 #[test]
-fn a_string_that_is_compared_with_a_name_is_not_cut() {
+fn string_compared_with_name_is_not_truncated() {
     with_client(|mut client| async move {
         let (long, name) = ("repeat('x', 70)", "repeat('x', 63)::name");
         let compared = format!("SELECT {long}::varchar = {name}, {name} < {long}::char(70)");
@@ -286,26 +289,26 @@ fn a_string_that_is_compared_with_a_name_is_not_cut() {
     });
 }
 
-/// Values of a type as SQL, extremes among them.
-fn literal(rng: &Seeded, ty: &str) -> String {
+/// Returns a random SQL literal of type `ty`, which is sometimes an extreme value or NULL.
+fn random_literal(rng: &SeededRng, ty: &str) -> String {
     let small = rng.below(12) as i64 - 3;
     let pick = |items: &[&str]| items[rng.below(items.len() as u64) as usize].to_owned();
-    let odd = rng.below(5) == 0;
+    let extreme = rng.below(5) == 0;
     let value = match ty {
-        "smallint" if odd => pick(&["-32768", "32767"]),
-        "int" if odd => pick(&["-2147483648", "2147483647", "40000"]),
-        "bigint" if odd => pick(&[
+        "smallint" if extreme => pick(&["-32768", "32767"]),
+        "int" if extreme => pick(&["-2147483648", "2147483647", "40000"]),
+        "bigint" if extreme => pick(&[
             "-9223372036854775808",
             "9223372036854775807",
             "9007199254740993",
             "9007199254740992",
             "3000000000",
         ]),
-        "float8" | "real" if odd => {
+        "float8" | "real" if extreme => {
             pick(&["NaN", "Infinity", "-Infinity", "-0.0", "9007199254740992", "1e300", "2.5"])
                 .replace("1e300", if ty == "real" { "1e30" } else { "1e300" })
         }
-        "numeric" if odd => {
+        "numeric" if extreme => {
             pick(&["NaN", "Infinity", "-Infinity", "2.50", "9007199254740993", "3000000000.5", "0.1"])
         }
         "smallint" | "int" | "bigint" => small.to_string(),
@@ -316,7 +319,7 @@ fn literal(rng: &Seeded, ty: &str) -> String {
             pick(&["2024-01-01", "2024-01-01 12:00", "2024-01-02", "infinity", "2024-03-31 02:30"])
         }
         "bool" => pick(&["true", "false"]),
-        other => unreachable!("no values of {other}"),
+        other => unreachable!("no literals for type {other}"),
     };
     if rng.below(12) == 0 { "NULL".into() } else { format!("'{value}'") }
 }
@@ -336,8 +339,8 @@ const COLUMNS: &[(&str, &str)] = &[
     ("o", "bool"),
 ];
 
-/// A type that a column is compared with.
-fn other_type(rng: &Seeded, ty: &str) -> &'static str {
+/// Returns a random type that is comparable with `ty`.
+fn comparable_type(rng: &SeededRng, ty: &str) -> &'static str {
     let kinds: &[&'static str] = match ty {
         "smallint" | "int" | "bigint" | "float8" | "real" | "numeric" => {
             &["smallint", "int", "bigint", "float8", "real", "numeric"]
@@ -349,16 +352,16 @@ fn other_type(rng: &Seeded, ty: &str) -> &'static str {
     kinds[rng.below(kinds.len() as u64) as usize]
 }
 
-fn condition(rng: &Seeded, depth: u64) -> String {
+fn random_condition(rng: &SeededRng, depth: u64) -> String {
     if depth > 0 && rng.below(2) == 0 {
-        let word = if rng.below(2) == 0 { " AND " } else { " OR " };
-        let items: Vec<String> = (0..2 + rng.below(2)).map(|_| condition(rng, depth - 1)).collect();
-        return format!("({})", items.join(word));
+        let connective = if rng.below(2) == 0 { " AND " } else { " OR " };
+        let items: Vec<String> = (0..2 + rng.below(2)).map(|_| random_condition(rng, depth - 1)).collect();
+        return format!("({})", items.join(connective));
     }
-    // Few columns, so that conditions meet.
+    // Prefer the first three columns, so that conditions often constrain the same column.
     let (name, ty) = COLUMNS[rng.below(if rng.below(2) == 0 { 3 } else { COLUMNS.len() as u64 }) as usize];
-    let kind = if rng.below(2) == 0 { ty } else { other_type(rng, ty) };
-    let value = || format!("{}::{kind}", literal(rng, kind));
+    let kind = if rng.below(2) == 0 { ty } else { comparable_type(rng, ty) };
+    let value = || format!("{}::{kind}", random_literal(rng, kind));
     let comparison = ["=", "<", "<=", ">", ">=", "="][rng.below(6) as usize];
     match rng.below(10) {
         0 => format!("{name} IS NULL"),
@@ -370,7 +373,7 @@ fn condition(rng: &Seeded, depth: u64) -> String {
             format!("{name} LIKE '{pattern}'")
         }
         5 => {
-            let (s, b) = (literal(rng, "smallint"), literal(rng, "bigint"));
+            let (s, b) = (random_literal(rng, "smallint"), random_literal(rng, "bigint"));
             format!("(s, b) {comparison} ({s}::smallint, {b}::bigint)")
         }
         6 => format!("{name} BETWEEN {} AND {}", value(), value()),
@@ -379,27 +382,31 @@ fn condition(rng: &Seeded, depth: u64) -> String {
 }
 
 #[test]
-fn random_conditions_find_what_a_whole_scan_finds() {
+fn index_scans_match_sequential_scans_for_random_conditions() {
     let number = |name: &str| std::env::var(name).ok().map(|text| text.parse().expect("a number"));
     let first: u64 = number("CAIRN_FIRST_SEED").unwrap_or(0);
     let seeds: u64 = number("CAIRN_SEEDS").unwrap_or(6);
     for seed in first..first + seeds {
-        with_client(move |client| one_seed(client, seed));
+        with_client(move |client| run_seed(client, seed));
     }
 }
 
-async fn one_seed(mut client: Client, seed: u64) {
-    let rng = Seeded::new(seed);
+async fn run_seed(mut client: Client, seed: u64) {
+    let rng = SeededRng::new(seed);
     let columns: Vec<String> = COLUMNS.iter().skip(1).map(|(name, ty)| format!("{name} {ty}")).collect();
     client.sql(&format!("CREATE TABLE t (id int PRIMARY KEY, {})", columns.join(", "))).await;
-    let turn = || ["", " DESC", " NULLS FIRST", " DESC NULLS LAST"][rng.below(4) as usize];
-    client.sql(&format!("CREATE INDEX t_sb ON t (s{}, b{}, x{})", turn(), turn(), turn())).await;
-    client.sql(&format!("CREATE INDEX t_bs ON t (b{}, s{})", turn(), turn())).await;
+    let sort_option = || ["", " DESC", " NULLS FIRST", " DESC NULLS LAST"][rng.below(4) as usize];
+    client
+        .sql(&format!("CREATE INDEX t_sb ON t (s{}, b{}, x{})", sort_option(), sort_option(), sort_option()))
+        .await;
+    client.sql(&format!("CREATE INDEX t_bs ON t (b{}, s{})", sort_option(), sort_option())).await;
     for (name, _) in &COLUMNS[3..] {
-        client.sql(&format!("CREATE INDEX t_{name} ON t ({name}{}, s{})", turn(), turn())).await;
+        client
+            .sql(&format!("CREATE INDEX t_{name} ON t ({name}{}, s{})", sort_option(), sort_option()))
+            .await;
     }
     for id in 0..150i64 {
-        let values: Vec<String> = COLUMNS.iter().skip(1).map(|(_, ty)| literal(&rng, ty)).collect();
+        let values: Vec<String> = COLUMNS.iter().skip(1).map(|(_, ty)| random_literal(&rng, ty)).collect();
         client.sql(&format!("INSERT INTO t VALUES ({}, {})", id - 3, values.join(", "))).await;
     }
     if seed.is_multiple_of(2) {
@@ -407,7 +414,7 @@ async fn one_seed(mut client: Client, seed: u64) {
     }
     let mut by_index = 0;
     for n in 0..250 {
-        let condition = condition(&rng, 2);
+        let condition = random_condition(&rng, 2);
         let query = match rng.below(3) {
             0 => format!("SELECT s, b, id FROM t WHERE {condition} ORDER BY s, b, id LIMIT 7"),
             1 => format!("SELECT b, s FROM t WHERE {condition} ORDER BY b DESC, s LIMIT 5"),
@@ -427,39 +434,39 @@ async fn one_seed(mut client: Client, seed: u64) {
     client.0.close().await;
 }
 
-/// Parameters: values that are known at execution only, and plans that suit them.
+/// Parameter values are known only at execution. Both custom and generic plans must handle them.
 #[test]
-fn parameters_are_values() {
+fn index_conditions_work_with_parameters() {
     const INT8: u32 = 20;
     with_client(|mut client| async move {
-        for sql in TABLES {
+        for sql in SETUP {
             client.sql(sql).await;
         }
         let by_id = "SELECT id FROM t WHERE id = $1";
-        assert_eq!(client.prepared(by_id, &[INT8], &["77"]).await, ["77"]);
-        assert_eq!(client.prepared(by_id, &[INT8], &["4294967373"]).await, [""; 0]);
-        assert_eq!(client.prepared(by_id, &[INT8], &["NULL"]).await, [""; 0]);
+        assert_eq!(client.run_prepared(by_id, &[INT8], &["77"]).await, ["77"]);
+        assert_eq!(client.run_prepared(by_id, &[INT8], &["4294967373"]).await, [""; 0]);
+        assert_eq!(client.run_prepared(by_id, &[INT8], &["NULL"]).await, [""; 0]);
         let below = "SELECT count(*) FROM t WHERE id < $1";
-        assert_eq!(client.prepared(below, &[INT8], &["4294967373"]).await, ["2000"]);
+        assert_eq!(client.run_prepared(below, &[INT8], &["4294967373"]).await, ["2000"]);
         let any = "SELECT id FROM t WHERE id = ANY ($1) ORDER BY id";
-        assert_eq!(client.prepared(any, &[], &["{5,NULL,3,5}"]).await, ["3", "5"]);
+        assert_eq!(client.run_prepared(any, &[], &["{5,NULL,3,5}"]).await, ["3", "5"]);
         let page = "SELECT kind, big FROM t WHERE (kind, big) > ($1, $2) ORDER BY kind, big LIMIT 2";
-        assert_eq!(client.prepared(page, &[], &["3", "19930"]).await, ["4|40", "4|140"]);
+        assert_eq!(client.run_prepared(page, &[], &["3", "19930"]).await, ["4|40", "4|140"]);
         let like = "SELECT id FROM t WHERE name LIKE $1 ORDER BY id";
-        // More often than a plan is tried.
+        // Repeat more often than custom plans are tried before the generic plan is considered.
         for _ in 0..4 {
-            assert_eq!(client.prepared(like, &[], &["name 199_"]).await.len(), 10);
-            assert_eq!(client.prepared(like, &[], &["%ame 199_"]).await.len(), 10);
-            assert_eq!(client.prepared(like, &[], &["name 7"]).await, ["7"]);
+            assert_eq!(client.run_prepared(like, &[], &["name 199_"]).await.len(), 10);
+            assert_eq!(client.run_prepared(like, &[], &["%ame 199_"]).await.len(), 10);
+            assert_eq!(client.run_prepared(like, &[], &["name 7"]).await, ["7"]);
         }
         client.0.close().await;
     });
 }
 
 #[test]
-fn a_costly_plan_is_made_for_its_values_each_time() {
+fn expensive_statement_always_gets_a_custom_plan() {
     with_client(|mut client| async move {
-        for sql in TABLES {
+        for sql in SETUP {
             client.sql(sql).await;
         }
         client.sql("PREPARE cheap AS SELECT count(*) FROM t WHERE big = $1").await;

@@ -1,16 +1,18 @@
-//! What the outside may send must not overflow a stack or panic: deep nesting, long chains, noise.
+//! Tests that hostile SQL text cannot overflow the stack or cause a panic. The inputs are deep
+//! nesting, long operator chains and random tokens.
 
 use crate::support::TestCatalog;
 use cairn_sql::SqlState;
 use cairn_sql::expr::{EvalContext, Program};
 use cairn_sql::parse::{fingerprint, parse};
 use cairn_sql::plan::physical::{Node, Op};
-use cairn_sql::plan::{PlanSettings, Planned, plan};
+use cairn_sql::plan::{PlanSettings, PlannedStatement, plan};
 use cairn_sql::types::Datum;
 use proptest::prelude::*;
 
-/// Plans and compiles on a stack of 8 MiB, as a connection's thread has; the state of the first error.
-fn outcome(sql: String) -> Option<SqlState> {
+/// Parses, plans and compiles `sql` on an 8 MiB stack, the size of a connection thread's. Returns
+/// the SQLSTATE of the first error, if any.
+fn first_error(sql: String) -> Option<SqlState> {
     let run = move || {
         let catalog = TestCatalog::default();
         let settings = PlanSettings::default();
@@ -20,11 +22,11 @@ fn outcome(sql: String) -> Option<SqlState> {
             Ok(statements) => {
                 statements.iter().find_map(|s| match plan(&s.statement, &catalog, &[], &settings) {
                     Err(error) => Some(error.state()),
-                    Ok(Planned::Query(query)) => {
+                    Ok(PlannedStatement::Query(query)) => {
                         evaluate(&query.root, query.parameter_types.len());
                         None
                     }
-                    Ok(Planned::Utility(_)) => None,
+                    Ok(PlannedStatement::Utility(_)) => None,
                 })
             }
         }
@@ -33,7 +35,7 @@ fn outcome(sql: String) -> Option<SqlState> {
     thread.join().expect("no panic")
 }
 
-/// Compiles and evaluates what a plan of constants computes.
+/// Compiles and evaluates the expressions of a plan that is a single VALUES row.
 fn evaluate(node: &Node, params: usize) {
     if let Op::Values { rows } = &node.op
         && let [row] = rows.as_slice()
@@ -41,7 +43,7 @@ fn evaluate(node: &Node, params: usize) {
         let mut context = EvalContext::constant();
         context.params = vec![Datum::Int4(1); params].into();
         for value in row {
-            let program = Program::compile(value).expect("what is planned compiles");
+            let program = Program::compile(value).expect("planned expression compiles");
             let _ = program.eval_row(&context, &[]);
         }
     }
@@ -51,9 +53,9 @@ fn nested(open: &str, middle: &str, close: &str, depth: usize) -> String {
     format!("SELECT {}{middle}{}", open.repeat(depth), close.repeat(depth))
 }
 
-/// Also while a statement is planned, which folds constants: that gives up.
+/// This also applies to constant folding during planning, which abandons a long evaluation.
 #[test]
-fn a_function_that_takes_long_can_be_stopped() {
+fn long_running_function_can_be_canceled() {
     cairn_sql::system::install();
     for call in [
         "repeat('a', 61) ~ '^(a+)(a+)(a+)(a+)(a+)\\1\\2\\3\\4\\5$'",
@@ -62,7 +64,7 @@ fn a_function_that_takes_long_can_be_stopped() {
     ] {
         let statements = parse(&format!("SELECT {call}")).expect("it is SQL");
         let planned = plan(&statements[0].statement, &TestCatalog::default(), &[], &PlanSettings::default());
-        let Ok(Planned::Query(query)) = planned else { panic!("{call}: {planned:?}") };
+        let Ok(PlannedStatement::Query(query)) = planned else { panic!("{call}: {planned:?}") };
         let Op::Values { rows } = &query.root.op else { panic!("{call} has a plan: {:?}", query.root.op) };
         let program = Program::compile(&rows[0][0]).expect("compiles");
         let error = program.eval_row(&EvalContext::planning(), &[]).expect_err(call);
@@ -71,7 +73,7 @@ fn a_function_that_takes_long_can_be_stopped() {
 }
 
 #[test]
-fn deep_nesting_is_an_answer_or_54001() {
+fn deep_nesting_succeeds_or_fails_with_54001() {
     cairn_sql::system::install();
     let shapes = [
         ("(", "1", ")"),
@@ -92,43 +94,43 @@ fn deep_nesting_is_an_answer_or_54001() {
     ];
     for (open, middle, close) in shapes {
         for depth in [40, 120, 250, 600, 10_000] {
-            let state = outcome(nested(open, middle, close, depth));
+            let state = first_error(nested(open, middle, close, depth));
             if depth == 10_000 && !matches!(open, "-") {
                 assert_eq!(state, Some(SqlState::STATEMENT_TOO_COMPLEX), "{open} × {depth}");
             }
         }
     }
-    // Chains within each other, and one whose links do not lie side by side.
+    // Nested chains of casts, and a chain whose operators are separated by ANY.
     for depth in [5, 50, 200] {
         let casts = format!("){}", "::int".repeat(200));
-        assert_eq!(outcome(nested("(", "1", &casts, depth)), Some(SqlState::STATEMENT_TOO_COMPLEX));
+        assert_eq!(first_error(nested("(", "1", &casts, depth)), Some(SqlState::STATEMENT_TOO_COMPLEX));
     }
     let any = format!("SELECT 1{}", " + ANY ('{1}'::int[])".repeat(100_000));
-    assert_eq!(outcome(any), Some(SqlState::STATEMENT_TOO_COMPLEX));
+    assert_eq!(first_error(any), Some(SqlState::STATEMENT_TOO_COMPLEX));
     for from in ["(", "(SELECT * FROM "] {
         let sql = format!("SELECT * FROM {}(SELECT 1) a{}", from.repeat(10_000), ") b".repeat(10_000));
-        assert_eq!(outcome(sql), Some(SqlState::STATEMENT_TOO_COMPLEX));
+        assert_eq!(first_error(sql), Some(SqlState::STATEMENT_TOO_COMPLEX));
     }
 }
 
 #[test]
-fn moderate_nesting_is_answered() {
+fn moderate_nesting_succeeds() {
     cairn_sql::system::install();
-    assert_eq!(outcome(nested("(", "1", ")", 100)), None);
-    assert_eq!(outcome(nested("abs(", "$1::int", ")", 100)), None);
-    assert_eq!(outcome(nested("(SELECT ", "1", ")", 60)), None);
-    // Its time must not double with each level.
-    assert_eq!(outcome(nested("($1 = 1) IN ($1 = 2, ", "true", ")", 60)), None);
+    assert_eq!(first_error(nested("(", "1", ")", 100)), None);
+    assert_eq!(first_error(nested("abs(", "$1::int", ")", 100)), None);
+    assert_eq!(first_error(nested("(SELECT ", "1", ")", 60)), None);
+    // Planning time must not double with each level.
+    assert_eq!(first_error(nested("($1 = 1) IN ($1 = 2, ", "true", ")", 60)), None);
     let within = |open: &str, close: &str| format!("{}SELECT 1{}", open.repeat(30), close.repeat(30));
-    assert_eq!(outcome(within("WITH a AS (", ") SELECT 1")), None);
-    assert_eq!(outcome(within("SELECT 1 FROM ((", ") a CROSS JOIN (SELECT 1) b)")), None);
+    assert_eq!(first_error(within("WITH a AS (", ") SELECT 1")), None);
+    assert_eq!(first_error(within("SELECT 1 FROM ((", ") a CROSS JOIN (SELECT 1) b)")), None);
 }
 
 #[test]
-fn long_chains_are_answers_or_54001() {
+fn long_chains_succeed_or_fail_with_54001() {
     cairn_sql::system::install();
     let n = 100_000;
-    let answered = [
+    let accepted = [
         format!("SELECT 1{}", " + 0".repeat(n)),
         format!("SELECT true{}", " OR $1 = 1".repeat(n)),
         format!("SELECT true{}", " AND $1 = 1".repeat(n)),
@@ -136,17 +138,17 @@ fn long_chains_are_answers_or_54001() {
         format!("SELECT 1{}", ", 1".repeat(n)),
         format!("VALUES (1){}", ", (1)".repeat(n)),
     ];
-    for sql in answered {
-        assert_eq!(outcome(sql.clone()), None, "{}", &sql[..40]);
+    for sql in accepted {
+        assert_eq!(first_error(sql.clone()), None, "{}", &sql[..40]);
     }
-    let refused =
+    let rejected =
         [format!("SELECT $1::int{}", " + $1".repeat(n)), format!("SELECT 'a' || $1{}", " || 'b'".repeat(n))];
-    for sql in refused {
-        assert_eq!(outcome(sql.clone()), Some(SqlState::STATEMENT_TOO_COMPLEX), "{}", &sql[..40]);
+    for sql in rejected {
+        assert_eq!(first_error(sql.clone()), Some(SqlState::STATEMENT_TOO_COMPLEX), "{}", &sql[..40]);
     }
-    // Set operations, joins and subqueries are chains, too.
-    assert_eq!(outcome(format!("SELECT 1{}", " UNION ALL SELECT 1".repeat(3_000))), None);
-    assert_eq!(outcome(format!("SELECT 1{}", " UNION SELECT 1".repeat(3_000))), None);
+    // Set operations, joins and subqueries also form chains.
+    assert_eq!(first_error(format!("SELECT 1{}", " UNION ALL SELECT 1".repeat(3_000))), None);
+    assert_eq!(first_error(format!("SELECT 1{}", " UNION SELECT 1".repeat(3_000))), None);
     let cross = |n: usize| {
         let joins: String = (0..n).map(|i| format!(" CROSS JOIN (SELECT 1) b{i}")).collect();
         format!("SELECT * FROM (SELECT 1) a{joins}")
@@ -160,14 +162,14 @@ fn long_chains_are_answers_or_54001() {
         ]
     };
     for sql in many(190) {
-        assert_eq!(outcome(sql.clone()), None, "{}", &sql[..40]);
+        assert_eq!(first_error(sql.clone()), None, "{}", &sql[..40]);
     }
     for sql in many(20_000) {
-        assert_eq!(outcome(sql.clone()), Some(SqlState::STATEMENT_TOO_COMPLEX), "{}", &sql[..40]);
+        assert_eq!(first_error(sql.clone()), Some(SqlState::STATEMENT_TOO_COMPLEX), "{}", &sql[..40]);
     }
 }
 
-fn words() -> impl Strategy<Value = String> {
+fn random_tokens() -> impl Strategy<Value = String> {
     let pieces = prop::sample::select(vec![
         "SELECT",
         "FROM",
@@ -267,7 +269,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(3000))]
 
     #[test]
-    fn noise_never_panics(head in prop::sample::select(vec!["", "SELECT ", "SELECT a FROM t WHERE ", "INSERT INTO t VALUES "]), tail in words()) {
+    fn noise_never_panics(head in prop::sample::select(vec!["", "SELECT ", "SELECT a FROM t WHERE ", "INSERT INTO t VALUES "]), tail in random_tokens()) {
         let sql = format!("{head}{tail}");
         let catalog = crate::support::with_tables(&["CREATE TABLE t (a int PRIMARY KEY, b text)"]);
         fingerprint(&sql);

@@ -1,33 +1,34 @@
-//! The tests of `cairn-sql` in one program: each takes as long to link as all of them.
+//! Integration tests of `cairn-sql`. They share one binary, because linking a binary for a single
+//! module takes as long as linking one for all of them.
 
 mod aggregates;
 mod auto_analyze;
+mod bulk_operations;
+mod catalog_freshness;
 mod cluster_settings;
 mod commit_timestamps;
-mod crews;
 mod dependencies;
 mod expression;
 mod expressions_against_postgresql;
 mod fingerprint;
+mod foreign_keys;
 mod index_conditions;
-mod keepers;
 mod limits;
 mod locks;
-mod long_open;
-mod many_rows;
+mod long_transactions;
 mod nodes;
 mod notify;
 mod operators;
-mod other_nodes;
 mod pipelines;
 mod plan;
 mod privileges;
 mod ranges;
-mod references;
-mod reruns;
+mod retries;
 mod schema_changes;
 mod sequences;
 mod serializability;
+mod session_locks;
+mod shards;
 mod sink;
 mod spill;
 mod storage;

@@ -1,8 +1,8 @@
-//! Nodes in a world of their own, and sessions there.
+//! Test helpers that start SQL nodes in a deterministic simulation and open sessions on them.
 
 use std::sync::Arc;
 
-use crate::sink::Texts;
+use crate::sink::TextSink;
 use crate::world::World;
 use cairn_sql::Result;
 use cairn_sql::session::{ClientInfo, Session, SqlNode};
@@ -20,40 +20,48 @@ pub fn session(node: &Arc<SqlNode>, id: u32) -> Session {
     Session::new(node, id, info).expect("a session")
 }
 
-/// As a server opens the layer below.
+/// Returns the configuration with which the server opens the transaction layer.
 pub fn config() -> DbConfig {
-    let (watched, followed) = (Some(SqlNode::watched()), Some(SqlNode::followed()));
-    let (objects, catalog_locks) = (SqlNode::objects(), Some(SqlNode::catalog_locks()));
-    DbConfig { objects, catalog_locks, watched, followed, turn_micros: 500_000, ..DbConfig::default() }
+    let (catalog_span, subscribed_span) = (Some(SqlNode::catalog_span()), Some(SqlNode::notification_span()));
+    let (object_keys_start, catalog_locks) =
+        (SqlNode::object_lock_start(), Some(SqlNode::object_lock_span()));
+    DbConfig {
+        object_keys_start,
+        catalog_locks,
+        catalog_span,
+        subscribed_span,
+        contention_wait_micros: 500_000,
+        ..DbConfig::default()
+    }
 }
 
 /// Runs a test with a new node.
 pub fn with_node<F: Future<Output = ()> + Send + 'static>(
     seed: u64,
-    then: impl FnOnce(World, Arc<SqlNode>) -> F + Send + 'static,
+    test: impl FnOnce(World, Arc<SqlNode>) -> F + Send + 'static,
 ) {
     let world = World::new(seed);
     let (db, executor) = (world.open(config()), Arc::clone(&world.executor));
-    executor.run(async move { then(world, SqlNode::open(db).await.expect("opens")).await });
+    executor.run(async move { test(world, SqlNode::open(db).await.expect("opens")).await });
 }
 
-/// Runs a test with the node that has the lease, and one without.
+/// Runs a test with two nodes: the leaseholder and a remote gateway.
 pub fn with_nodes<F: Future<Output = ()> + Send + 'static>(
     seed: u64,
-    then: impl FnOnce(World, [Arc<SqlNode>; 2]) -> F + Send + 'static,
+    test: impl FnOnce(World, [Arc<SqlNode>; 2]) -> F + Send + 'static,
 ) {
     let world = World::new(seed);
     let executor = Arc::clone(&world.executor);
     executor.run(async move {
-        let near = world.open_leaseholder(config()).await;
-        let far = world.open_gateway(2, config()).await;
-        let near = SqlNode::open(near).await.expect("opens");
-        let far = SqlNode::open(far).await.expect("opens");
-        then(world, [near, far]).await;
+        let local = world.open_leaseholder(config()).await;
+        let remote = world.open_gateway(2, config()).await;
+        let local = SqlNode::open(local).await.expect("opens");
+        let remote = SqlNode::open(remote).await.expect("opens");
+        test(world, [local, remote]).await;
     });
 }
 
-/// A client that is answered in text.
+/// A session whose results are returned as text.
 pub struct Client(pub Session);
 
 impl Client {
@@ -61,14 +69,14 @@ impl Client {
         Client(session(node, id))
     }
 
-    /// The rows of a simple query.
+    /// Runs a simple query and returns its rows.
     pub async fn run(&mut self, sql: &str) -> Result<Vec<String>> {
-        let mut answers = Texts::default();
-        self.0.simple_query(sql, &mut answers).await?;
-        Ok(answers.rows)
+        let mut output = TextSink::default();
+        self.0.simple_query(sql, &mut output).await?;
+        Ok(output.rows)
     }
 
-    /// The same of one that must not fail.
+    /// Like [`Self::run`], but panics on an error.
     pub async fn sql(&mut self, sql: &str) -> Vec<String> {
         self.run(sql).await.unwrap_or_else(|error| panic!("{sql}: {error:?}"))
     }

@@ -1,5 +1,6 @@
-//! Every binary operator over every pair of types: which operator is meant, its result's type and its
-//! value, as PostgreSQL 15 has them (`scripts/operators`, written by `regenerate.py` there).
+//! Compares every binary operator, for every pair of operand types, with PostgreSQL 15: operator
+//! resolution, result type and value. The expected results are in `scripts/operators`, which
+//! `regenerate.py` in that directory produces.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,16 +10,16 @@ use cairn_sql::expr::EvalContext;
 use cairn_sql::expr::program::evaluate_constant;
 use cairn_sql::parse::parse;
 use cairn_sql::plan::physical::Op;
-use cairn_sql::plan::{PlanSettings, Planned, plan};
+use cairn_sql::plan::{PlanSettings, PlannedStatement, plan};
 use cairn_sql::types::{TextContext, timezone};
 
-/// What a SELECT without FROM gives.
+/// Evaluates a SELECT without FROM and returns its row.
 fn select(sql: &str, settings: &PlanSettings) -> cairn_sql::Result<Vec<String>> {
     let statement = &parse(sql)?[0].statement;
-    let Planned::Query(query) = plan(statement, &TestCatalog::default(), &[], settings)? else {
-        panic!("{sql} is a query")
+    let PlannedStatement::Query(query) = plan(statement, &TestCatalog::default(), &[], settings)? else {
+        panic!("{sql} is not a query")
     };
-    let Op::Values { rows } = &query.root.op else { panic!("{sql} is computed from nothing") };
+    let Op::Values { rows } = &query.root.op else { panic!("{sql} is not planned as VALUES") };
     let context = EvalContext { text: settings.text.clone(), ..EvalContext::constant() };
     rows[0]
         .iter()
@@ -27,7 +28,7 @@ fn select(sql: &str, settings: &PlanSettings) -> cairn_sql::Result<Vec<String>> 
 }
 
 #[test]
-fn operators_are_postgresqls() {
+fn binary_operators_match_postgresql() {
     cairn_sql::system::install();
     let text =
         TextContext { time_zone: timezone::by_name("America/New_York").unwrap(), ..TextContext::default() };
@@ -50,7 +51,7 @@ fn operators_are_postgresqls() {
     for operator in operators.into_iter() {
         for (left, l) in &operands {
             for (right, r) in &operands {
-                // Which error it is depends on types that Cairn does not have.
+                // Ignore which error is raised, because that depends on types that Cairn lacks.
                 let expected = expected.get(&(*left, operator, *right)).map_or("ERROR", String::as_str);
                 let expected = if expected.starts_with("ERROR") { "ERROR" } else { expected };
                 let e = format!("({l} {operator} {r})");

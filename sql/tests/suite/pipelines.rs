@@ -1,22 +1,22 @@
-//! Where the implicit transaction of a pipeline ends.
+//! Tests of where the implicit transaction of an extended-protocol pipeline ends.
 
 use crate::nodes::{Client, with_node};
-use crate::sink::Texts;
+use crate::sink::TextSink;
 
-/// Parse, Bind and Execute of a statement that must not fail; no Sync.
+/// Sends Parse, Bind and Execute without Sync. Panics on an error.
 async fn send(client: &mut Client, sql: &str) {
     client.0.parse("", sql, &[]).await.expect(sql);
     client.0.bind("", "", &[], &[], &[]).await.expect(sql);
-    client.0.execute("", 0, &mut Texts::default()).await.expect(sql);
+    client.0.execute("", 0, &mut TextSink::default()).await.expect(sql);
 }
 
-/// Sync behind an error.
-async fn fail(client: &mut Client) {
-    client.0.sync(true, &mut Texts::default()).await.expect("ended");
+/// Sends Sync as if after an error, which rolls back the implicit transaction.
+async fn sync_after_error(client: &mut Client) {
+    client.0.sync(true, &mut TextSink::default()).await.expect("ended");
 }
 
 #[test]
-fn what_stands_alone_is_not_taken_back_with_its_pipeline() {
+fn standalone_statement_is_not_rolled_back_with_its_pipeline() {
     with_node(1, |_, node| async move {
         let mut client = Client::new(&node, 1);
         client.sql("CREATE TABLE t (n int); CREATE INDEX i ON t (n); INSERT INTO t VALUES (1)").await;
@@ -32,7 +32,7 @@ fn what_stands_alone_is_not_taken_back_with_its_pipeline() {
             ),
         ] {
             send(&mut client, sql).await;
-            fail(&mut client).await;
+            sync_after_error(&mut client).await;
             assert_eq!(client.sql(query).await, [count], "{sql}");
         }
         client.0.close().await;
@@ -46,22 +46,23 @@ fn an_empty_query_commits_a_pipeline_without_sync() {
         client.sql("CREATE TABLE t (n int)").await;
         send(&mut client, "INSERT INTO t VALUES (1)").await;
         client.sql(";").await;
-        fail(&mut client).await;
+        sync_after_error(&mut client).await;
         assert_eq!(client.sql("SELECT count(*) FROM t").await, ["1"]);
         client.0.close().await;
     });
 }
 
 #[test]
-fn a_procedure_commits_behind_others_of_a_pipeline() {
+fn procedure_can_commit_after_other_statements_of_a_pipeline() {
     const BLOCK: &str = "DO $$BEGIN INSERT INTO t VALUES (2); COMMIT; INSERT INTO t VALUES (3); END$$";
     with_node(1, |_, node| async move {
         let mut client = Client::new(&node, 1);
         client.sql("CREATE TABLE t (n int)").await;
         send(&mut client, "INSERT INTO t VALUES (1)").await;
         send(&mut client, BLOCK).await;
-        fail(&mut client).await;
-        // A string of several statements is a block.
+        sync_after_error(&mut client).await;
+        // A query string with several statements is an implicit transaction block, in which a
+        // procedure cannot commit.
         let several = format!("INSERT INTO t VALUES (4); {BLOCK}");
         assert!(client.run(&several).await.is_err());
         assert_eq!(client.sql("SELECT n FROM t ORDER BY n").await, ["1", "2"]);

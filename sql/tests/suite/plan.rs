@@ -1,6 +1,8 @@
-//! Golden scripts of plans and errors: each line beginning with `>` is a statement. CREATE TABLE and
-//! CREATE INDEX change the script's catalog; all else is planned, and printed as EXPLAIN does with
-//! its parameters and columns.
+//! Runs the golden scripts of plans and planning errors in `scripts/plan`.
+//!
+//! Each line that begins with `>` is a statement. CREATE TABLE and CREATE INDEX change the script's
+//! catalog. Any other statement is planned and printed in EXPLAIN format, with its parameter and
+//! column types.
 
 use std::error::Error;
 use std::fmt::Write as _;
@@ -8,14 +10,14 @@ use std::fmt::Write as _;
 use crate::support::TestCatalog;
 use cairn_sql::optimize::explain;
 use cairn_sql::parse::parse;
-use cairn_sql::plan::{PlanSettings, Planned, plan};
+use cairn_sql::plan::{PlanSettings, PlannedStatement, plan};
 
 #[test]
 fn scripts() {
     cairn_sql::system::install();
     let mut failed = Vec::new();
     let mut paths: Vec<_> = std::fs::read_dir("tests/scripts/plan")
-        .expect("the scripts are there")
+        .expect("script directory exists")
         .map(|entry| entry.expect("a directory can be read").path())
         .collect();
     paths.sort();
@@ -68,7 +70,7 @@ impl Runner {
     fn statement(&mut self, sql: &str, out: &mut String) -> cairn_sql::Result<()> {
         for parsed in parse(sql)? {
             match plan(&parsed.statement, &self.catalog, &[], &self.settings)? {
-                Planned::Query(query) => {
+                PlannedStatement::Query(query) => {
                     if !query.parameter_types.is_empty() {
                         let types: Vec<String> =
                             query.parameter_types.iter().map(ToString::to_string).collect();
@@ -79,14 +81,14 @@ impl Runner {
                     if query.returns_rows {
                         let _ = writeln!(out, "columns: {}", columns.join(", "));
                     }
-                    if let Some(direct) = query.direct {
+                    if let Some(direct) = query.fast_path {
                         let _ = writeln!(out, "direct: {direct:?}");
                     }
                     for line in explain(&query.root, false, false, &|_| String::new()) {
                         let _ = writeln!(out, "{line}");
                     }
                 }
-                Planned::Utility(utility) => match self.catalog.apply(&utility) {
+                PlannedStatement::Utility(utility) => match self.catalog.apply(&utility) {
                     Some(done) => {
                         let _ = writeln!(out, "{done}");
                     }

@@ -3,14 +3,14 @@
 use cairn_sql::SqlState;
 
 use crate::nodes::{Client, with_nodes};
-use crate::sink::Texts;
+use crate::sink::TextSink;
 
 const SETUP: &str = "CREATE ROLE ann; CREATE ROLE readers ROLE ann; \
     CREATE TABLE t (k int PRIMARY KEY, secret int); INSERT INTO t VALUES (1, 42)";
 
 /// Asserts that `sql` fails with 42501 without returning a row, and ends its transaction.
 async fn assert_denied(client: &mut Client, sql: &str) {
-    let mut output = Texts::default();
+    let mut output = TextSink::default();
     let error = client.0.simple_query(sql, &mut output).await.err();
     assert_eq!(error.map(|error| error.state()), Some(SqlState::INSUFFICIENT_PRIVILEGE), "{sql}");
     assert!(output.rows.is_empty() && output.notices.is_empty(), "{sql}");
@@ -26,8 +26,8 @@ async fn begin_as_of_now(client: &mut Client) -> String {
 
 #[test]
 fn revoke_applies_to_the_next_statement_of_an_open_transaction() {
-    with_nodes(1, |_, [near, far]| async move {
-        let (mut admin, mut ann) = (Client::new(&near, 1), Client::new(&far, 2));
+    with_nodes(1, |_, [local, remote]| async move {
+        let (mut admin, mut ann) = (Client::new(&local, 1), Client::new(&remote, 2));
         admin.sql(SETUP).await;
         admin.sql("CREATE TABLE log (n int); CREATE SEQUENCE s; GRANT ALL ON s TO ann").await;
         admin.sql("CREATE FUNCTION leak(int) RETURNS int LANGUAGE plpgsql AS $$BEGIN RAISE NOTICE '%', $1; RETURN 0; END$$").await;
@@ -55,8 +55,8 @@ fn revoke_applies_to_the_next_statement_of_an_open_transaction() {
 
 #[test]
 fn setval_in_an_insert_uses_current_privileges() {
-    with_nodes(1, |_, [near, far]| async move {
-        let (mut admin, mut ann) = (Client::new(&near, 1), Client::new(&far, 2));
+    with_nodes(1, |_, [local, remote]| async move {
+        let (mut admin, mut ann) = (Client::new(&local, 1), Client::new(&remote, 2));
         admin.sql(SETUP).await;
         admin.sql("CREATE TABLE log (n int); CREATE SEQUENCE s; GRANT ALL ON log TO ann").await;
         ann.sql("SET ROLE ann").await;
@@ -72,8 +72,8 @@ fn setval_in_an_insert_uses_current_privileges() {
 
 #[test]
 fn an_open_transaction_follows_policies_and_ignores_unrelated_changes() {
-    with_nodes(1, |_, [near, far]| async move {
-        let (mut admin, mut ann) = (Client::new(&near, 1), Client::new(&far, 2));
+    with_nodes(1, |_, [local, remote]| async move {
+        let (mut admin, mut ann) = (Client::new(&local, 1), Client::new(&remote, 2));
         admin.sql(SETUP).await;
         admin.sql("GRANT SELECT ON t TO ann; ALTER TABLE t ENABLE ROW LEVEL SECURITY").await;
         admin.sql("CREATE POLICY p ON t TO readers USING (true)").await;
@@ -88,9 +88,9 @@ fn an_open_transaction_follows_policies_and_ignores_unrelated_changes() {
 }
 
 #[test]
-fn statements_answered_locally_use_current_privileges() {
-    with_nodes(1, |_, [near, far]| async move {
-        let (mut admin, mut ann) = (Client::new(&near, 1), Client::new(&far, 2));
+fn locally_served_statements_use_current_privileges() {
+    with_nodes(1, |_, [local, remote]| async move {
+        let (mut admin, mut ann) = (Client::new(&local, 1), Client::new(&remote, 2));
         admin.sql(SETUP).await;
         ann.sql("SET ROLE ann; SELECT pg_sleep(6)").await;
         for (begin, sql) in [
@@ -111,8 +111,8 @@ fn statements_answered_locally_use_current_privileges() {
 
 #[test]
 fn recent_reads_cannot_use_replaced_definitions() {
-    with_nodes(1, |_, [near, far]| async move {
-        let (mut admin, mut ann) = (Client::new(&near, 1), Client::new(&far, 2));
+    with_nodes(1, |_, [local, remote]| async move {
+        let (mut admin, mut ann) = (Client::new(&local, 1), Client::new(&remote, 2));
         admin.sql(SETUP).await;
         admin
             .sql("CREATE VIEW v AS SELECT k FROM t; CREATE TABLE gone (); GRANT SELECT ON t, v, gone TO ann")
@@ -145,8 +145,8 @@ fn recent_reads_cannot_use_replaced_definitions() {
 
 #[test]
 fn older_history_survives_vacuum_and_needs_ownership_or_a_privilege() {
-    with_nodes(1, |_, [near, far]| async move {
-        let (mut admin, mut ann) = (Client::new(&near, 1), Client::new(&far, 2));
+    with_nodes(1, |_, [local, remote]| async move {
+        let (mut admin, mut ann) = (Client::new(&local, 1), Client::new(&remote, 2));
         admin.sql(SETUP).await;
         admin.sql("GRANT SELECT ON t TO ann; CREATE VIEW v AS TABLE t; ALTER VIEW v OWNER TO ann").await;
         admin
@@ -173,8 +173,8 @@ fn older_history_survives_vacuum_and_needs_ownership_or_a_privilege() {
 
 #[test]
 fn a_snapshot_needs_no_history_privilege_while_its_exporter_is_open() {
-    with_nodes(1, |_, [near, far]| async move {
-        let (mut admin, mut ann) = (Client::new(&near, 1), Client::new(&far, 2));
+    with_nodes(1, |_, [local, remote]| async move {
+        let (mut admin, mut ann) = (Client::new(&local, 1), Client::new(&remote, 2));
         admin.sql(SETUP).await;
         admin.sql("GRANT SELECT ON t TO ann").await;
         let begin = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY";
@@ -190,8 +190,8 @@ fn a_snapshot_needs_no_history_privilege_while_its_exporter_is_open() {
 
 #[test]
 fn parameters_of_a_write_use_labels_and_names_from_another_node() {
-    with_nodes(1, |_, [near, far]| async move {
-        let (mut admin, mut user) = (Client::new(&near, 1), Client::new(&far, 2));
+    with_nodes(1, |_, [local, remote]| async move {
+        let (mut admin, mut user) = (Client::new(&local, 1), Client::new(&remote, 2));
         admin
             .sql("CREATE TYPE mood AS ENUM ('sad'); CREATE TABLE t (m mood, r regclass); CREATE TABLE a ()")
             .await;
@@ -202,7 +202,7 @@ fn parameters_of_a_write_use_labels_and_names_from_another_node() {
             ("ALTER TABLE a RENAME TO b; CREATE TABLE a ()", "r", "a"),
         ] {
             admin.sql(change).await;
-            let mut output = Texts::default();
+            let mut output = TextSink::default();
             user.0.bind("", statement, &[], &[Some(value.into())], &[]).await.expect("binds");
             user.0.execute("", 0, &mut output).await.expect("runs");
             user.0.sync(false, &mut output).await.expect("commits");
@@ -215,8 +215,8 @@ fn parameters_of_a_write_use_labels_and_names_from_another_node() {
 
 #[test]
 fn placement_needs_a_role_and_range_keys_need_select() {
-    with_nodes(1, |_, [near, far]| async move {
-        let (mut admin, mut ann) = (Client::new(&far, 1), Client::new(&near, 2));
+    with_nodes(1, |_, [local, remote]| async move {
+        let (mut admin, mut ann) = (Client::new(&remote, 1), Client::new(&local, 2));
         admin.sql(SETUP).await;
         admin.sql("CREATE INDEX i ON t (secret); GRANT SELECT (k) ON t TO ann").await;
         ann.sql("SET ROLE ann; CREATE TEMPORARY TABLE mine (k int PRIMARY KEY)").await;
@@ -239,11 +239,11 @@ fn placement_needs_a_role_and_range_keys_need_select() {
 
 #[test]
 fn a_transaction_that_lost_its_table_lock_does_not_read_a_dropped_column() {
-    with_nodes(1, |_, [near, far]| async move {
-        let (mut admin, mut user) = (Client::new(&near, 1), Client::new(&far, 2));
+    with_nodes(1, |_, [local, remote]| async move {
+        let (mut admin, mut user) = (Client::new(&local, 1), Client::new(&remote, 2));
         admin.sql(SETUP).await;
         user.sql("BEGIN ISOLATION LEVEL READ COMMITTED; SELECT secret FROM t").await;
-        near.db().gateway_gone(far.db().gateway().expect("it is remote"));
+        local.db().remove_gateway(remote.db().gateway().expect("node is a remote gateway"));
         admin.sql("ALTER TABLE t DROP secret").await;
         user.run("SELECT secret FROM t").await.expect_err("the old plan must not run");
     });
@@ -251,8 +251,8 @@ fn a_transaction_that_lost_its_table_lock_does_not_read_a_dropped_column() {
 
 #[test]
 fn after_triggers_run_as_the_role_that_queued_them() {
-    with_nodes(1, |_, [near, _far]| async move {
-        let mut admin = Client::new(&near, 1);
+    with_nodes(1, |_, [local, _remote]| async move {
+        let mut admin = Client::new(&local, 1);
         for sql in [
             SETUP,
             "CREATE TABLE child (k int REFERENCES t ON DELETE CASCADE); INSERT INTO child VALUES (1)",
@@ -274,8 +274,8 @@ fn after_triggers_run_as_the_role_that_queued_them() {
 
 #[test]
 fn foreign_key_actions_call_built_in_functions_as_the_table_owner() {
-    with_nodes(1, |_, [near, _far]| async move {
-        let mut admin = Client::new(&near, 1);
+    with_nodes(1, |_, [local, _remote]| async move {
+        let mut admin = Client::new(&local, 1);
         for sql in [
             SETUP,
             "CREATE SEQUENCE s",
@@ -295,8 +295,8 @@ fn foreign_key_actions_call_built_in_functions_as_the_table_owner() {
 
 #[test]
 fn a_role_cannot_block_or_undo_its_revocation() {
-    with_nodes(1, |_, [near, far]| async move {
-        let (mut admin, mut ann) = (Client::new(&near, 1), Client::new(&far, 2));
+    with_nodes(1, |_, [local, remote]| async move {
+        let (mut admin, mut ann) = (Client::new(&local, 1), Client::new(&remote, 2));
         admin.sql(SETUP).await;
         admin.sql("SET lock_timeout = '1s'; ALTER ROLE ann LOGIN").await;
         ann.sql("SET ROLE ann").await;
@@ -321,8 +321,8 @@ fn a_role_cannot_block_or_undo_its_revocation() {
 
 #[test]
 fn drop_role_sees_objects_of_concurrent_transactions() {
-    with_nodes(1, |_, [near, far]| async move {
-        let (mut admin, mut ann) = (Client::new(&near, 1), Client::new(&far, 2));
+    with_nodes(1, |_, [local, remote]| async move {
+        let (mut admin, mut ann) = (Client::new(&local, 1), Client::new(&remote, 2));
         admin.sql(SETUP).await;
         for level in ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"] {
             let drop_role = format!("BEGIN ISOLATION LEVEL {level}; DROP ROLE ann");
@@ -349,8 +349,8 @@ fn drop_role_sees_objects_of_concurrent_transactions() {
 
 #[test]
 fn nextval_in_an_insert_uses_current_memberships() {
-    with_nodes(1, |_, [near, far]| async move {
-        let (mut admin, mut ann) = (Client::new(&near, 1), Client::new(&far, 2));
+    with_nodes(1, |_, [local, remote]| async move {
+        let (mut admin, mut ann) = (Client::new(&local, 1), Client::new(&remote, 2));
         admin.sql(SETUP).await;
         admin.sql("CREATE TABLE log (n int, id int GENERATED ALWAYS AS IDENTITY); CREATE SEQUENCE s").await;
         admin.sql("GRANT ALL ON log TO ann; GRANT USAGE ON s, log_id_seq TO readers").await;
@@ -372,8 +372,8 @@ fn nextval_in_an_insert_uses_current_memberships() {
 
 #[test]
 fn privileges_on_parameters_are_reported_as_unsupported() {
-    with_nodes(1, |_, [near, _far]| async move {
-        let mut admin = Client::new(&near, 1);
+    with_nodes(1, |_, [local, _remote]| async move {
+        let mut admin = Client::new(&local, 1);
         for sql in [
             "GRANT SET ON PARAMETER work_mem TO PUBLIC",
             "GRANT ALTER SYSTEM ON PARAMETER work_mem TO PUBLIC",

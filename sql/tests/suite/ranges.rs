@@ -1,4 +1,4 @@
-//! What `cairn_internal.ranges` calls the bounds of ranges.
+//! Tests how `cairn_internal.ranges` formats range boundaries.
 
 use bytes::Bytes;
 use cairn_sql::storage::key::{index_end, index_prefix};
@@ -6,13 +6,13 @@ use cairn_sql::storage::key::{index_end, index_prefix};
 use crate::nodes::{Client, with_node};
 
 #[test]
-fn a_bound_names_the_index_that_it_lies_in_or_behind() {
+fn boundary_names_the_containing_or_preceding_index() {
     with_node(1, |_, node| async move {
         let mut client = Client::new(&node, 1);
         client.sql("CREATE TABLE t (a int PRIMARY KEY, b text); CREATE INDEX i ON t (b)").await;
         client.sql("ALTER TABLE t SPLIT AT VALUES (4)").await;
         client.sql("ALTER INDEX i SPLIT AT VALUES ('x y')").await;
-        // There the bounds of crews lie.
+        // Split at the start and end of the index, where shard boundaries lie.
         let index: u32 = client.sql("SELECT 'i'::regclass::oid").await[0].parse().expect("a number");
         for key in [index_prefix(index), index_end(index)] {
             node.db().split(&Bytes::copy_from_slice(&key)).await.expect("splits");

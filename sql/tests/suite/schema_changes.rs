@@ -1,22 +1,23 @@
-//! Statements and transactions that a schema change overtakes, or that were planned before it.
+//! Tests of statements that race with a schema change or were planned before one. Most check that
+//! constants and parameters are interpreted with the column's current type.
 
 use cairn_sql::copy::Format;
 use cairn_sql::{Result, SqlState};
 
 use crate::nodes::{Client, with_node, with_nodes};
-use crate::sink::Texts;
+use crate::sink::TextSink;
 
 #[test]
-fn a_new_foreign_key_waits_for_who_deletes_from_a_partition_that_it_refers_to() {
+fn add_foreign_key_waits_for_delete_in_referenced_partition() {
     with_node(1, |_, node| async move {
-        let (mut deleter, mut changer) = (Client::new(&node, 1), Client::new(&node, 2));
-        changer.sql("CREATE TABLE p (k int PRIMARY KEY) PARTITION BY RANGE (k)").await;
-        changer.sql("CREATE TABLE part PARTITION OF p FOR VALUES FROM (0) TO (10)").await;
-        changer.sql("CREATE TABLE c (k int)").await;
-        changer.sql("INSERT INTO p VALUES (1); INSERT INTO c VALUES (1)").await;
+        let (mut deleter, mut admin) = (Client::new(&node, 1), Client::new(&node, 2));
+        admin.sql("CREATE TABLE p (k int PRIMARY KEY) PARTITION BY RANGE (k)").await;
+        admin.sql("CREATE TABLE part PARTITION OF p FOR VALUES FROM (0) TO (10)").await;
+        admin.sql("CREATE TABLE c (k int)").await;
+        admin.sql("INSERT INTO p VALUES (1); INSERT INTO c VALUES (1)").await;
         deleter.sql("BEGIN ISOLATION LEVEL READ COMMITTED; DELETE FROM part").await;
         let (added, _) = futures_util::join!(
-            changer.run("ALTER TABLE c ADD FOREIGN KEY (k) REFERENCES p"),
+            admin.run("ALTER TABLE c ADD FOREIGN KEY (k) REFERENCES p"),
             deleter.sql("SELECT pg_sleep(0.3); COMMIT")
         );
         assert_eq!(added.unwrap_err().state(), SqlState::FOREIGN_KEY_VIOLATION);
@@ -24,59 +25,59 @@ fn a_new_foreign_key_waits_for_who_deletes_from_a_partition_that_it_refers_to() 
 }
 
 #[test]
-fn constants_are_read_as_what_another_node_has_just_made_of_their_columns() {
-    with_nodes(1, |_, [near, far]| async move {
-        let (mut changer, mut user) = (Client::new(&near, 1), Client::new(&far, 1));
-        changer.sql("CREATE TYPE e AS ENUM ('a', 'b')").await;
-        changer.sql("CREATE TABLE t (k int PRIMARY KEY, v int, w e)").await;
+fn constants_use_column_type_changed_by_another_node() {
+    with_nodes(1, |_, [local, remote]| async move {
+        let (mut admin, mut user) = (Client::new(&local, 1), Client::new(&remote, 1));
+        admin.sql("CREATE TYPE e AS ENUM ('a', 'b')").await;
+        admin.sql("CREATE TABLE t (k int PRIMARY KEY, v int, w e)").await;
         user.sql("INSERT INTO t VALUES (1, '1', 'a')").await;
-        changer.sql("ALTER TABLE t ALTER v TYPE text").await;
+        admin.sql("ALTER TABLE t ALTER v TYPE text").await;
         user.sql("INSERT INTO t VALUES (2, '007', 'a')").await;
         assert_eq!(user.sql("SELECT v FROM t WHERE k = 2").await, ["007"]);
 
-        changer.sql("ALTER TYPE e RENAME VALUE 'a' TO 'old'; ALTER TYPE e RENAME VALUE 'b' TO 'a'").await;
+        admin.sql("ALTER TYPE e RENAME VALUE 'a' TO 'old'; ALTER TYPE e RENAME VALUE 'b' TO 'a'").await;
         user.sql("INSERT INTO t VALUES (3, '3', 'a')").await;
         assert_eq!(user.sql("SELECT w::text FROM t ORDER BY k").await, ["old", "old", "a"]);
     });
 }
 
 #[test]
-fn constants_are_read_as_what_their_columns_have_become_while_they_waited() {
+fn constants_use_column_type_changed_during_lock_wait() {
     with_node(1, |_, node| async move {
-        let (mut user, mut changer) = (Client::new(&node, 1), Client::new(&node, 2));
-        changer.sql("CREATE TABLE t (k int PRIMARY KEY, v date)").await;
-        changer.sql("BEGIN; ALTER TABLE t ALTER v TYPE timestamp").await;
+        let (mut user, mut admin) = (Client::new(&node, 1), Client::new(&node, 2));
+        admin.sql("CREATE TABLE t (k int PRIMARY KEY, v date)").await;
+        admin.sql("BEGIN; ALTER TABLE t ALTER v TYPE timestamp").await;
         futures_util::join!(
             user.sql("INSERT INTO t VALUES (1, '2020-01-01 12:30')"),
-            changer.sql("SELECT pg_sleep(0.3); COMMIT")
+            admin.sql("SELECT pg_sleep(0.3); COMMIT")
         );
         assert_eq!(user.sql("SELECT v FROM t").await, ["2020-01-01 12:30:00"]);
     });
 }
 
 #[test]
-fn a_query_that_was_planned_to_read_nothing_hears_of_what_another_node_has_changed() {
-    with_nodes(1, |_, [near, far]| async move {
-        let (mut changer, mut user) = (Client::new(&near, 1), Client::new(&far, 1));
-        changer.sql("CREATE TABLE p (k int) PARTITION BY RANGE (k)").await;
+fn plan_without_scans_sees_partition_added_by_another_node() {
+    with_nodes(1, |_, [local, remote]| async move {
+        let (mut admin, mut user) = (Client::new(&local, 1), Client::new(&remote, 1));
+        admin.sql("CREATE TABLE p (k int) PARTITION BY RANGE (k)").await;
         assert_eq!(user.sql("SELECT count(*) FROM p").await, ["0"]);
-        changer.sql("CREATE TABLE part PARTITION OF p DEFAULT; INSERT INTO p VALUES (1)").await;
+        admin.sql("CREATE TABLE part PARTITION OF p DEFAULT; INSERT INTO p VALUES (1)").await;
         assert_eq!(user.sql("SELECT count(*) FROM p").await, ["1"]);
     });
 }
 
 #[test]
-fn a_query_whose_first_rows_are_of_no_table_sees_all_of_a_truncation_or_none() {
+fn query_with_leading_constant_rows_sees_truncate_atomically() {
     with_node(1, |_, node| async move {
-        let (mut slow, mut changer) = (Client::new(&node, 1), Client::new(&node, 2));
-        changer.sql("CREATE TABLE t (k int); CREATE TABLE u (k int)").await;
-        changer.sql("INSERT INTO t VALUES (1); INSERT INTO u VALUES (2)").await;
+        let (mut slow, mut admin) = (Client::new(&node, 1), Client::new(&node, 2));
+        admin.sql("CREATE TABLE t (k int); CREATE TABLE u (k int)").await;
+        admin.sql("INSERT INTO t VALUES (1); INSERT INTO u VALUES (2)").await;
         slow.sql("SET default_transaction_isolation = 'read committed'").await;
         let query = "SELECT 0 UNION ALL SELECT 0 FROM pg_sleep(1) UNION ALL SELECT k FROM t \
             UNION ALL SELECT k FROM u";
         let changes = async {
-            changer.sql("SELECT pg_sleep(0.3)").await;
-            changer.sql("TRUNCATE t; INSERT INTO t VALUES (3); DELETE FROM u").await;
+            admin.sql("SELECT pg_sleep(0.3)").await;
+            admin.sql("TRUNCATE t; INSERT INTO t VALUES (3); DELETE FROM u").await;
         };
         let (seen, ()) = futures_util::join!(slow.sql(query), changes);
         assert!(seen == ["0", "0", "1", "2"] || seen == ["0", "0", "3"], "{seen:?}");
@@ -86,36 +87,36 @@ fn a_query_whose_first_rows_are_of_no_table_sees_all_of_a_truncation_or_none() {
 const INSERT: &str = "INSERT INTO t VALUES ($1)";
 const NOON: &str = "2020-01-01 12:30:00";
 
-/// Bind of one value, Execute and Sync.
+/// Sends Bind with one parameter, Execute and Sync.
 async fn execute(client: &mut Client, name: &str, format: Format, value: &[u8]) -> Result<()> {
-    let mut answers = Texts::default();
+    let mut output = TextSink::default();
     let mut outcome = client.0.bind("", name, &[format], &[Some(value.to_vec().into())], &[]).await;
     if outcome.is_ok() {
-        outcome = client.0.execute("", 0, &mut answers).await.map(|_| ());
+        outcome = client.0.execute("", 0, &mut output).await.map(|_| ());
     }
-    client.0.sync(outcome.is_err(), &mut answers).await?;
+    client.0.sync(outcome.is_err(), &mut output).await?;
     outcome
 }
 
-/// Parse, Describe and Sync.
+/// Sends Parse, Describe and Sync.
 async fn describe(client: &mut Client, name: &str, sql: &str) {
-    let mut answers = Texts::default();
+    let mut output = TextSink::default();
     client.0.parse(name, sql, &[]).await.expect(sql);
-    client.0.describe_statement(name, &mut answers).await.expect(sql);
-    client.0.sync(false, &mut answers).await.expect(sql);
+    client.0.describe_statement(name, &mut output).await.expect(sql);
+    client.0.sync(false, &mut output).await.expect(sql);
 }
 
 #[test]
-fn parameters_are_read_as_what_another_node_has_just_made_of_their_columns() {
-    for (name, hears_before_bind) in [("", false), ("", true), ("named", false), ("named", true)] {
-        with_nodes(1, move |_, [near, far]| async move {
-            let (mut changer, mut user) = (Client::new(&near, 1), Client::new(&far, 1));
-            changer.sql("CREATE TABLE t (v date)").await;
+fn parameters_use_column_type_changed_by_another_node() {
+    for (name, refresh_before_bind) in [("", false), ("", true), ("named", false), ("named", true)] {
+        with_nodes(1, move |_, [local, remote]| async move {
+            let (mut admin, mut user) = (Client::new(&local, 1), Client::new(&remote, 1));
+            admin.sql("CREATE TABLE t (v date)").await;
             user.sql("SELECT v FROM t").await;
-            changer.sql("ALTER TABLE t ALTER v TYPE timestamp").await;
+            admin.sql("ALTER TABLE t ALTER v TYPE timestamp").await;
             user.0.parse(name, INSERT, &[]).await.expect("parsed");
-            if hears_before_bind {
-                Client::new(&far, 2).sql("SELECT v FROM t").await;
+            if refresh_before_bind {
+                Client::new(&remote, 2).sql("SELECT v FROM t").await;
             }
             for _ in 0..2 {
                 execute(&mut user, name, Format::Text, NOON.as_bytes()).await.expect("inserted");
@@ -126,14 +127,14 @@ fn parameters_are_read_as_what_another_node_has_just_made_of_their_columns() {
 }
 
 #[test]
-fn parameters_are_read_as_what_their_columns_have_become_while_they_waited() {
-    for way in ["Parse", "PREPARE", "DO"] {
+fn parameters_use_column_type_changed_during_lock_wait() {
+    for method in ["Parse", "PREPARE", "DO"] {
         with_node(1, move |_, node| async move {
-            let (mut user, mut changer) = (Client::new(&node, 1), Client::new(&node, 2));
-            changer.sql("CREATE TABLE t (v date)").await;
-            changer.sql("BEGIN; ALTER TABLE t ALTER v TYPE timestamp").await;
+            let (mut user, mut admin) = (Client::new(&node, 1), Client::new(&node, 2));
+            admin.sql("CREATE TABLE t (v date)").await;
+            admin.sql("BEGIN; ALTER TABLE t ALTER v TYPE timestamp").await;
             let inserts = async {
-                let sql = match way {
+                let sql = match method {
                     "Parse" => {
                         user.0.parse("", INSERT, &[]).await.expect("parsed");
                         return execute(&mut user, "", Format::Text, NOON.as_bytes()).await;
@@ -143,25 +144,25 @@ fn parameters_are_read_as_what_their_columns_have_become_while_they_waited() {
                 };
                 user.run(&sql).await.map(|_| ())
             };
-            let (inserted, _) = futures_util::join!(inserts, changer.sql("SELECT pg_sleep(0.3); COMMIT"));
-            inserted.expect(way);
-            assert_eq!(user.sql("SELECT v FROM t").await, [NOON], "{way}");
+            let (inserted, _) = futures_util::join!(inserts, admin.sql("SELECT pg_sleep(0.3); COMMIT"));
+            inserted.expect(method);
+            assert_eq!(user.sql("SELECT v FROM t").await, [NOON], "{method}");
         });
     }
 }
 
 #[test]
-fn who_has_gone_by_types_of_parameters_that_were_out_of_date_has_to_prepare_again() {
-    with_nodes(1, |_, [near, far]| async move {
-        let (mut changer, mut user) = (Client::new(&near, 1), Client::new(&far, 1));
-        changer.sql("CREATE TABLE t (v date)").await;
+fn client_that_relied_on_stale_parameter_types_must_prepare_again() {
+    with_nodes(1, |_, [local, remote]| async move {
+        let (mut admin, mut user) = (Client::new(&local, 1), Client::new(&remote, 1));
+        admin.sql("CREATE TABLE t (v date)").await;
         user.sql("SELECT v FROM t").await;
-        changer.sql("ALTER TABLE t ALTER v TYPE timestamp").await;
+        admin.sql("ALTER TABLE t ALTER v TYPE timestamp").await;
         describe(&mut user, "told", INSERT).await;
         user.0.parse("binary", INSERT, &[]).await.expect("parsed");
-        let told = execute(&mut user, "told", Format::Text, NOON.as_bytes()).await;
+        let described = execute(&mut user, "told", Format::Text, NOON.as_bytes()).await;
         let binary = execute(&mut user, "binary", Format::Binary, &[0; 4]).await;
-        for error in [told.unwrap_err(), binary.unwrap_err()] {
+        for error in [described.unwrap_err(), binary.unwrap_err()] {
             assert_eq!(error.state(), SqlState::FEATURE_NOT_SUPPORTED);
             assert_eq!(error.fields().routine, Some("RevalidateCachedQuery"));
         }
@@ -172,7 +173,7 @@ fn who_has_gone_by_types_of_parameters_that_were_out_of_date_has_to_prepare_agai
 }
 
 #[test]
-fn parameters_keep_types_that_were_right_once_or_lose_nothing() {
+fn parameter_types_valid_at_prepare_survive_alter_type() {
     with_node(1, |_, node| async move {
         let mut user = Client::new(&node, 1);
         user.sql("CREATE TABLE t (v int)").await;
@@ -186,22 +187,22 @@ fn parameters_keep_types_that_were_right_once_or_lose_nothing() {
 }
 
 #[test]
-fn a_cursor_keeps_the_types_of_its_values_when_the_catalog_changes_behind_bind() {
+fn cursor_keeps_parameter_types_if_catalog_changes_after_bind() {
     with_node(1, |_, node| async move {
-        let (mut user, mut answers) = (Client::new(&node, 1), Texts::default());
+        let (mut user, mut output) = (Client::new(&node, 1), TextSink::default());
         user.sql("BEGIN").await;
         let bigint = 20;
         user.0.parse("", "DECLARE c CURSOR FOR SELECT $1 + 1", &[bigint]).await.expect("parsed");
         user.0.bind("", "", &[], &[Some("5000000000".into())], &[]).await.expect("bound");
         Client::new(&node, 2).sql("CREATE TABLE other (k int)").await;
-        user.0.execute("", 0, &mut answers).await.expect("declared");
-        user.0.sync(false, &mut answers).await.expect("goes on");
+        user.0.execute("", 0, &mut output).await.expect("declared");
+        user.0.sync(false, &mut output).await.expect("synced");
         assert_eq!(user.sql("FETCH ALL FROM c").await, ["5000000001"]);
     });
 }
 
 #[test]
-fn parameters_keep_their_types_when_their_own_session_changes_the_column() {
+fn parameter_types_survive_alter_type_in_same_session() {
     with_nodes(1, |_, nodes| async move {
         for node in nodes {
             let mut user = Client::new(&node, 1);
@@ -216,28 +217,31 @@ fn parameters_keep_their_types_when_their_own_session_changes_the_column() {
 }
 
 #[test]
-fn values_keep_their_types_in_a_past_where_the_column_had_another() {
+fn historical_read_keeps_parameter_types_if_column_type_differed() {
     with_node(1, |_, node| async move {
-        let (mut user, mut answers) = (Client::new(&node, 1), Texts::default());
+        let (mut user, mut output) = (Client::new(&node, 1), TextSink::default());
         user.sql("CREATE TABLE t (v int); INSERT INTO t VALUES (7)").await;
-        let then = user.sql("SELECT clock_timestamp()::text FROM pg_sleep(0.1)").await.remove(0);
+        let timestamp = user.sql("SELECT clock_timestamp()::text FROM pg_sleep(0.1)").await.remove(0);
         user.sql("SELECT pg_sleep(0.1)").await;
         user.sql("ALTER TABLE t ALTER v TYPE bigint").await;
         let sql = "SELECT (v + $2)::text AS total FROM t AS OF SYSTEM TIME $1";
         user.0.parse("", sql, &[]).await.expect("parsed");
-        user.0.bind("", "", &[], &[Some(then.into()), Some("5000000000".into())], &[]).await.expect("bound");
-        user.0.execute("", 0, &mut answers).await.expect("read");
-        assert_eq!(answers.rows, ["5000000007"]);
+        user.0
+            .bind("", "", &[], &[Some(timestamp.into()), Some("5000000000".into())], &[])
+            .await
+            .expect("bound");
+        user.0.execute("", 0, &mut output).await.expect("read");
+        assert_eq!(output.rows, ["5000000007"]);
     });
 }
 
 #[test]
-fn a_key_that_was_too_large_for_its_column_is_found_once_another_node_has_widened_that() {
-    with_nodes(1, |_, [near, far]| async move {
-        let (mut changer, mut user) = (Client::new(&near, 1), Client::new(&far, 1));
-        changer.sql("CREATE TABLE t (k int PRIMARY KEY)").await;
+fn large_key_is_found_after_another_node_widens_the_column() {
+    with_nodes(1, |_, [local, remote]| async move {
+        let (mut admin, mut user) = (Client::new(&local, 1), Client::new(&remote, 1));
+        admin.sql("CREATE TABLE t (k int PRIMARY KEY)").await;
         user.sql("SELECT k FROM t").await;
-        changer.sql("ALTER TABLE t ALTER k TYPE bigint; INSERT INTO t VALUES (5000000000)").await;
+        admin.sql("ALTER TABLE t ALTER k TYPE bigint; INSERT INTO t VALUES (5000000000)").await;
         assert_eq!(user.sql("SELECT k FROM t WHERE k = 5000000000").await, ["5000000000"]);
     });
 }

@@ -4,17 +4,17 @@ use cairn_sql::SqlState;
 use cairn_sql::session::SqlNode;
 use futures_util::future::join_all;
 
+use crate::bulk_operations::move_lease;
 use crate::cluster::{Cluster, NODES};
-use crate::many_rows::move_lease;
 use crate::nodes::{Client, config, with_node, with_nodes};
-use crate::sink::Texts;
+use crate::sink::TextSink;
 
-async fn number(client: &mut Client, sql: &str) -> i64 {
+async fn query_i64(client: &mut Client, sql: &str) -> i64 {
     client.sql(sql).await[0].parse().expect("a number")
 }
 
 async fn next(client: &mut Client) -> i64 {
-    number(client, "SELECT nextval('s')").await
+    query_i64(client, "SELECT nextval('s')").await
 }
 
 /// Copies `rows` rows into the column `v`, one message each.
@@ -23,19 +23,19 @@ async fn copy(client: &mut Client, table: &str, rows: u64) {
     for _ in 0..rows {
         client.0.copy_data(b"1\n").await.expect("a row");
     }
-    client.0.copy_done(&mut Texts::default()).await.expect("copied");
+    client.0.copy_done(&mut TextSink::default()).await.expect("copied");
 }
 
 #[test]
-fn a_statement_that_outlasts_alter_sequence_draws_no_value_twice() {
+fn statement_concurrent_with_alter_sequence_gets_no_duplicate() {
     with_node(1, |_, node| async move {
-        let (mut slow, mut changer) = (Client::new(&node, 1), Client::new(&node, 2));
-        changer.sql("CREATE SEQUENCE s").await;
-        assert_eq!(changer.sql("SELECT nextval('s')").await, ["1"]);
+        let (mut slow, mut admin) = (Client::new(&node, 1), Client::new(&node, 2));
+        admin.sql("CREATE SEQUENCE s").await;
+        assert_eq!(admin.sql("SELECT nextval('s')").await, ["1"]);
         let changes = async {
-            changer.sql("SELECT pg_sleep(0.3)").await;
-            changer.sql("ALTER SEQUENCE s MAXVALUE 1000000").await;
-            changer.sql("SELECT nextval('s')").await
+            admin.sql("SELECT pg_sleep(0.3)").await;
+            admin.sql("ALTER SEQUENCE s MAXVALUE 1000000").await;
+            admin.sql("SELECT nextval('s')").await
         };
         let (late, early) = futures_util::join!(slow.sql("SELECT nextval('s') FROM pg_sleep(1)"), changes);
         assert_eq!(early, ["2"]);
@@ -59,8 +59,8 @@ fn values_follow_the_order_of_calls_on_all_nodes() {
         ] {
             clients[node].sql(change).await;
             for (expected, node) in (first..).zip([0, 1, 0, 1]) {
-                let id = number(&mut clients[node], "INSERT INTO t DEFAULT VALUES RETURNING id").await;
-                let last = number(&mut clients[1 - node], "SELECT last_value FROM t_id_seq").await;
+                let id = query_i64(&mut clients[node], "INSERT INTO t DEFAULT VALUES RETURNING id").await;
+                let last = query_i64(&mut clients[1 - node], "SELECT last_value FROM t_id_seq").await;
                 assert_eq!((id, last), (expected, expected), "{change}");
             }
         }
@@ -69,8 +69,8 @@ fn values_follow_the_order_of_calls_on_all_nodes() {
 
 #[test]
 fn remote_statements_leave_no_gaps_and_do_not_restart() {
-    with_nodes(1, |_, [near, far]| async move {
-        let (mut other, mut client) = (Client::new(&near, 1), Client::new(&far, 2));
+    with_nodes(1, |_, [local, remote]| async move {
+        let (mut other, mut client) = (Client::new(&local, 1), Client::new(&remote, 2));
         client
             .sql("CREATE SEQUENCE s; CREATE TABLE t (k int PRIMARY KEY, v int8); INSERT INTO t VALUES (1, 0)")
             .await;
@@ -86,22 +86,23 @@ fn remote_statements_leave_no_gaps_and_do_not_restart() {
             ("INSERT INTO t VALUES (1, 0) ON CONFLICT (k) DO UPDATE SET v = nextval('s')", 1),
             ("INSERT INTO t VALUES (2, f()), (3, nextval('s'))", 3),
         ] {
-            let (before, reruns) = (next(&mut other).await, far.metrics().reruns.get());
+            let (before, retries) = (next(&mut other).await, remote.metrics().statement_retries.get());
             client.sql(sql).await;
             assert_eq!(
-                (next(&mut other).await, far.metrics().reruns.get()),
-                (before + used + 1, reruns),
+                (next(&mut other).await, remote.metrics().statement_retries.get()),
+                (before + used + 1, retries),
                 "{sql}"
             );
         }
     });
 }
 
-/// Compares each statement with the same one on a table without a sequence. Both use hidden row ids.
+/// Compares each statement with the same one on a table without a sequence. Both use hidden row
+/// ids.
 #[test]
 fn inserts_and_copy_fetch_values_in_batches() {
-    with_nodes(1, |world, [_near, far]| async move {
-        let mut client = Client::new(&far, 1);
+    with_nodes(1, |world, [_near, remote]| async move {
+        let mut client = Client::new(&remote, 1);
         client
             .sql("CREATE TABLE plain (id int DEFAULT 1, v int); CREATE TABLE counted (id serial, v int)")
             .await;
@@ -116,12 +117,12 @@ fn inserts_and_copy_fetch_values_in_batches() {
         ] {
             let mut requests = Vec::new();
             for table in ["plain", "counted"] {
-                let before = world.line.served();
+                let before = world.rpc.served();
                 match source {
                     Some(source) => drop(client.sql(&format!("INSERT INTO {table} (v) {source}")).await),
                     None => copy(&mut client, table, 3000).await,
                 }
-                requests.push(world.line.served() - before);
+                requests.push(world.rpc.served() - before);
             }
             assert!(requests[0] <= 6, "{source:?}: {requests:?}");
             assert_eq!(requests[1], requests[0] + extra, "{source:?}");
@@ -133,8 +134,8 @@ fn inserts_and_copy_fetch_values_in_batches() {
 
 #[test]
 fn setval_invalidates_cached_values() {
-    with_nodes(1, |_, [near, far]| async move {
-        let (mut other, mut client) = (Client::new(&near, 1), Client::new(&far, 2));
+    with_nodes(1, |_, [local, remote]| async move {
+        let (mut other, mut client) = (Client::new(&local, 1), Client::new(&remote, 2));
         other.sql("CREATE SEQUENCE s CACHE 10").await;
         assert_eq!([next(&mut client).await, next(&mut other).await, next(&mut client).await], [1, 11, 2]);
         other.sql("SELECT pg_sleep(1)").await;
@@ -152,34 +153,35 @@ fn setval_invalidates_cached_values() {
 fn nextval_waits_for_an_alter_on_another_node() {
     with_nodes(1, |_, nodes| async move {
         Client::new(&nodes[0], 3).sql("CREATE SEQUENCE s").await;
-        for at in [0, 1] {
-            let (mut changer, mut client) = (Client::new(&nodes[at], 1), Client::new(&nodes[1 - at], 2));
+        for node_index in [0, 1] {
+            let (mut admin, mut client) =
+                (Client::new(&nodes[node_index], 1), Client::new(&nodes[1 - node_index], 2));
             let before = next(&mut client).await;
-            changer.sql("BEGIN; ALTER SEQUENCE s INCREMENT 10").await;
+            admin.sql("BEGIN; ALTER SEQUENCE s INCREMENT 10").await;
             client.sql("SET lock_timeout = 50").await;
             let waited = client.run("SELECT nextval('s')").await.map_err(|error| error.state());
             assert_eq!(waited, Err(SqlState::LOCK_NOT_AVAILABLE));
-            changer.sql("COMMIT").await;
+            admin.sql("COMMIT").await;
             assert_eq!(next(&mut client).await, before + 10);
         }
     });
 }
 
 #[test]
-fn values_rise_while_the_lease_moves() {
+fn values_increase_across_lease_transfers() {
     for seed in 0..3 {
         let cluster = Cluster::new(seed, config());
         cluster.run(async {
-            let first = cluster.up().await;
+            let first = cluster.start_all().await;
             let mut clients = Vec::new();
             for node in 0..NODES {
-                let sql = SqlNode::open(cluster.db(node).expect("it runs")).await.expect("opens");
+                let sql = SqlNode::open(cluster.db(node).expect("node is running")).await.expect("opens");
                 clients.push(Client::new(&sql, 1 + node as u32));
             }
             clients[0].sql("CREATE SEQUENCE s").await;
             let seen = parking_lot::Mutex::new(std::collections::BTreeSet::new());
             let (cluster, seen) = (&cluster, &seen);
-            let draws = join_all(clients.iter_mut().map(|client| async move {
+            let callers = join_all(clients.iter_mut().map(|client| async move {
                 for _ in 0..100 {
                     let highest = seen.lock().last().copied();
                     let value = next(client).await;
@@ -187,13 +189,13 @@ fn values_rise_while_the_lease_moves() {
                     cluster.sleep_ms(5).await;
                 }
             }));
-            let moves = async {
+            let transfers = async {
                 for to in 1..5 {
                     cluster.sleep_ms(50).await;
                     move_lease(cluster, (first + to) % NODES).await;
                 }
             };
-            futures_util::join!(draws, moves);
+            futures_util::join!(callers, transfers);
         });
     }
 }

@@ -1,25 +1,33 @@
-//! Concurrent SQL transactions drawn from a seed are strictly serializable. In half of the seeds over a
-//! table with a primary key, a secondary index and a unique one, by points and by ranges of either,
-//! with inserts, deletes, and updates that move rows in the indexes; in the other half over a table
-//! with its key alone. The checker is that of the transaction layer.
+//! Randomized test that concurrent SQL transactions are strictly serializable, using the
+//! transaction layer's history checker.
 //!
-//! Each half finds what the other cannot. Entries of an index are blind writes, so that a transaction
-//! on the first table always commits above its snapshot: it needs refresh. Those on the second may
-//! commit at their last write, so that only the timestamp cache keeps them above what others have read.
+//! Even seeds use a table with a primary key, a secondary index and a unique index. They run point
+//! and range reads, inserts, deletes, and updates that move rows within the indexes. Odd seeds use
+//! a table with only a primary key.
 //!
-//! Of the validation of commits (R12) SQL on one node needs one part: what was read under a lock and
-//! is not written (a DELETE of no row) is confirmed, and thereby recorded as read, before the lock
-//! goes. Without it whoever takes the lock next may write at a snapshot below the commit. The other
-//! part, that what is written still has the version seen, is redundant here: SQL locks every key
-//! that it has read before it writes it, and no lease moves the lock table. The transaction layer's
-//! own test, which also writes without locks, finds that one.
+//! Each table finds bugs that the other cannot. Index entries are blind writes, so a transaction on
+//! the indexed table always commits above its snapshot and depends on read refresh. A transaction
+//! on the plain table may commit at the timestamp of its last write, so only the timestamp cache
+//! keeps it above the reads of other transactions.
 //!
-//! Transactions that lose a conflict are run again inside the server, and a client goes on where they answer as before
-//! (`session/replay.rs`): its events are those of the last run, or the checker finds them.
+//! Commit validation (invariant `validate-locks`) has two parts, and SQL on a single node needs
+//! only the first:
+//! - A key that was read under a lock but not written (a DELETE that found no row) is confirmed,
+//!   and so recorded as read, before the lock is released. Otherwise the next lock holder could
+//!   write at a snapshot below this commit.
+//! - A written key must still have the version that the transaction saw. This is redundant here,
+//!   because SQL locks each key that it has read before writing it, and no lease transfer moves the
+//!   lock table. The transaction layer's own test, which also writes without locks, covers this
+//!   part.
 //!
-//! At the end, what single sessions are answered is what they have committed.
+//! The server retries a transaction that loses a conflict, and lets the client continue if the
+//! retry gives the same results (`session/replay.rs`). The events that a client records must
+//! therefore hold for the last attempt, or the checker reports a violation.
 //!
-//! `CAIRN_SEEDS=2000` searches longer than the suite does, `CAIRN_FIRST_SEED` elsewhere.
+//! The tests at the end of the file check that a single session commits what it reports as
+//! successful.
+//!
+//! Set `CAIRN_SEEDS=2000` to run more seeds, and `CAIRN_FIRST_SEED` to start at another seed.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -27,33 +35,33 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::history::{Committed, Contents, Event, Predicate, Row, Version, Violation, check};
-use crate::sink::Rows;
-use crate::world::{Seeded, Tasks, World};
+use crate::history::{CommittedTxn, Contents, Event, Predicate, Row, Version, Violation, check};
+use crate::sink::BigintSink;
+use crate::world::{SeededRng, TestRuntime, World};
 use cairn_kv::engine::Cf;
-use cairn_kv::seam::{Rng, Runtime};
+use cairn_kv::env::{Rng, Runtime};
 use cairn_kv::version;
 use cairn_sql::session::{Session, SqlNode};
 use cairn_sql::{Result, SqlState};
-use cairn_txn::{DbConfig, Faults};
+use cairn_txn::{DbConfig, TestingKnobs};
 
-/// Which table the clients of a seed share.
+/// The table that the clients of one seed share.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Shape {
-    /// With a secondary index and a unique one.
+enum TableShape {
+    /// Has a secondary index and a unique index.
     Indexed,
-    /// With its primary key alone.
+    /// Has only a primary key.
     Plain,
 }
 
-impl Shape {
+impl TableShape {
     fn tables(self) -> &'static [&'static str] {
         match self {
-            Shape::Indexed => &[
+            TableShape::Indexed => &[
                 "CREATE TABLE t (id bigint PRIMARY KEY, a bigint NOT NULL, u bigint NOT NULL UNIQUE, v bigint NOT NULL)",
                 "CREATE INDEX t_a ON t (a)",
             ],
-            Shape::Plain => &[
+            TableShape::Plain => &[
                 "CREATE TABLE t (id bigint PRIMARY KEY, a bigint NOT NULL, u bigint NOT NULL, v bigint NOT NULL)",
             ],
         }
@@ -61,45 +69,47 @@ impl Shape {
 
     fn rows(self) -> u64 {
         match self {
-            Shape::Indexed => 6,
-            Shape::Plain => 4,
+            TableShape::Indexed => 6,
+            TableShape::Plain => 4,
         }
     }
 
-    /// Statements of a transaction at most: where nothing but rows is written, few keep conflicts rare,
-    /// so that transactions overlap and do not wait for each other.
-    fn statements(self) -> u64 {
+    /// Returns the maximum number of statements per transaction. On the plain table, short
+    /// transactions keep conflicts rare, so that transactions overlap instead of waiting for each
+    /// other.
+    fn max_statements(self) -> u64 {
         match self {
-            Shape::Indexed => 4,
-            Shape::Plain => 2,
+            TableShape::Indexed => 4,
+            TableShape::Plain => 2,
         }
     }
 }
 
-/// Values of the indexed column.
+/// Number of distinct values in the indexed column.
 const ATTRIBUTES: u64 = 5;
-/// Values of the unique column: few enough to collide.
-const UNIQUE: u64 = 12;
+/// Number of distinct values in the unique column. It is small enough to cause collisions.
+const UNIQUE_VALUES: u64 = 12;
 const CLIENTS: u64 = 4;
 const TRANSACTIONS: u64 = 6;
 
 #[derive(Default)]
-struct Log {
+struct History {
     ticks: AtomicU64,
     versions: AtomicU64,
     transactions: AtomicU64,
-    /// How often some were run again.
-    replays: AtomicU64,
-    /// With the tag of the row in `log` that tells the commit timestamp.
-    committed: Mutex<Vec<(String, Committed)>>,
+    /// Number of transaction retries on the server.
+    retries: AtomicU64,
+    /// Committed transactions, each with the tag of its row in `history`. That row's version gives
+    /// the commit timestamp.
+    committed: Mutex<Vec<(String, CommittedTxn)>>,
 }
 
 struct Client {
-    shape: Shape,
+    shape: TableShape,
     session: Session,
-    rng: Seeded,
-    runtime: Tasks,
-    log: Arc<Log>,
+    rng: SeededRng,
+    runtime: TestRuntime,
+    history: Arc<History>,
 }
 
 fn read(row: Row, predicate: Predicate, found: Option<Version>) -> Event {
@@ -113,9 +123,9 @@ impl Client {
         }
     }
 
-    async fn sql(&mut self, text: &str) -> Result<Rows> {
+    async fn sql(&mut self, text: &str) -> Result<BigintSink> {
         self.pause().await;
-        let mut rows = Rows::default();
+        let mut rows = BigintSink::default();
         self.session.simple_query(text, &mut rows).await?;
         Ok(rows)
     }
@@ -123,13 +133,13 @@ impl Client {
     async fn run(mut self) {
         for _ in 0..TRANSACTIONS {
             for _ in 0..5 {
-                match self.attempt().await {
+                match self.run_transaction().await {
                     Ok(()) => break,
                     Err(error) => {
                         let expected =
                             [SqlState::SERIALIZATION_FAILURE, SqlState::DEADLOCK, SqlState::UNIQUE_VIOLATION];
                         assert!(expected.contains(&error.state()), "{error:?}");
-                        // As PostgreSQL says it.
+                        // The message must match PostgreSQL's.
                         let conflict = error.state() == SqlState::SERIALIZATION_FAILURE;
                         assert!(
                             !conflict || error.message().starts_with("could not serialize access due to ")
@@ -142,22 +152,23 @@ impl Client {
         self.session.close().await;
     }
 
-    async fn attempt(&mut self) -> Result<()> {
-        let number = self.log.transactions.fetch_add(1, Ordering::SeqCst);
+    async fn run_transaction(&mut self) -> Result<()> {
+        let number = self.history.transactions.fetch_add(1, Ordering::SeqCst);
         let tag = format!("transaction-{number:06}");
-        let began = self.log.ticks.fetch_add(1, Ordering::SeqCst);
+        let began = self.history.ticks.fetch_add(1, Ordering::SeqCst);
         let mut events = Vec::new();
         self.sql("BEGIN").await?;
         let log = format!("INSERT INTO log VALUES ({number}, '{tag}')");
-        // As the last write it would raise every commit above the reads that it races with (R52).
-        let logs_first = self.shape == Shape::Plain;
+        // On the plain table, write the log row first. As the last write, it would push every
+        // commit above the reads that it races with (invariant `commit-after-last-write`).
+        let logs_first = self.shape == TableShape::Plain;
         if logs_first {
             self.sql(&log).await?;
         }
-        if self.shape == Shape::Plain && self.rng.below(3) == 0 {
+        if self.shape == TableShape::Plain && self.rng.below(3) == 0 {
             self.read_then_write(&mut events).await?;
         } else {
-            for _ in 0..1 + self.rng.below(self.shape.statements()) {
+            for _ in 0..1 + self.rng.below(self.shape.max_statements()) {
                 self.statement(&mut events).await?;
             }
         }
@@ -165,18 +176,18 @@ impl Client {
             self.sql(&log).await?;
         }
         self.sql("COMMIT").await?;
-        let ended = Some(self.log.ticks.fetch_add(1, Ordering::SeqCst));
-        let committed = Committed { name: tag.clone(), began, ended, commit_ts: 0, events };
-        self.log.committed.lock().unwrap().push((tag, committed));
+        let ended = Some(self.history.ticks.fetch_add(1, Ordering::SeqCst));
+        let committed = CommittedTxn { name: tag.clone(), began, ended, commit_ts: 0, events };
+        self.history.committed.lock().unwrap().push((tag, committed));
         Ok(())
     }
 
-    /// Reads one of two rows, pauses, and writes the other: one half of a write skew. The pause lets
-    /// a rival's write begin first and wait for the read's lock, so that only the record of the read
-    /// keeps the rival from committing below this transaction.
+    /// Reads one of two rows, pauses, and writes the other, which is one half of a write skew. The
+    /// pause lets a competing write start first and wait for the read's lock. Only the timestamp
+    /// cache entry of the read then keeps the competitor from committing below this transaction.
     async fn read_then_write(&mut self, events: &mut Vec<Event>) -> Result<()> {
-        // A DELETE that finds no row has read it under the lock alone. SELECT FOR UPDATE also scans
-        // the row, so the refresh at commit records that read anyway.
+        // A DELETE that finds no row reads the key only under the lock. SELECT FOR UPDATE also
+        // scans the row, so the refresh at commit would record that read anyway.
         let (id, deletes) = (self.rng.below(2), self.rng.below(2) == 0);
         let sql = match deletes {
             true => format!("DELETE FROM t WHERE id = {id} RETURNING v"),
@@ -188,27 +199,28 @@ impl Client {
             events.push(Event::Write { row: id as Row, contents: None });
         }
         self.runtime.sleep(Duration::from_micros(self.rng.below(1_000))).await;
-        let (id, version) = (1 - id, 1 + self.log.versions.fetch_add(1, Ordering::SeqCst));
+        let (id, version) = (1 - id, 1 + self.history.versions.fetch_add(1, Ordering::SeqCst));
         let insert = format!("INSERT INTO t VALUES ({id}, 0, 0, {version})");
         self.sql(&format!("{insert} ON CONFLICT (id) DO UPDATE SET a = 0, v = {version}")).await?;
         events.push(Event::Write { row: id as Row, contents: Some(Contents { version, attribute: 0 }) });
         Ok(())
     }
 
-    /// One statement on the table; `events` gets what it says of the rows.
+    /// Runs one random statement and appends its reads and writes to `events`.
     async fn statement(&mut self, events: &mut Vec<Event>) -> Result<()> {
         let rows = self.shape.rows();
         let id = self.rng.below(rows);
         let row = id as Row;
         let attribute = self.rng.below(ATTRIBUTES) as i64;
-        let unique = self.rng.below(UNIQUE);
-        let version = 1 + self.log.versions.fetch_add(1, Ordering::SeqCst);
+        let unique = self.rng.below(UNIQUE_VALUES);
+        let version = 1 + self.history.versions.fetch_add(1, Ordering::SeqCst);
         let contents = Some(Contents { version, attribute });
         let set = format!("a = {attribute}, u = {unique}, v = {version}");
         let kind = match self.shape {
-            Shape::Indexed => self.rng.below(10),
-            // By key: everything else scans the table, and a scan meets everybody.
-            Shape::Plain => [0, 0, 0, 0, 0, 4, 5, 7, 8, 10, 10, 10, 10, 10][self.rng.below(14) as usize],
+            TableShape::Indexed => self.rng.below(10),
+            // Access rows by key. The other statements scan the whole table and would conflict with
+            // every transaction.
+            TableShape::Plain => [0, 0, 0, 0, 0, 4, 5, 7, 8, 10, 10, 10, 10, 10][self.rng.below(14) as usize],
         };
         match kind {
             0 | 1 => {
@@ -221,13 +233,13 @@ impl Client {
                 let high = attribute + self.rng.below(2) as i64;
                 let by = format!("SELECT id, v FROM t WHERE a BETWEEN {attribute} AND {high}");
                 let found = self.sql(&by).await?.rows;
-                seen(events, 0..rows, Predicate::Between(attribute, high), &found);
+                record_predicate_read(events, 0..rows, Predicate::Between(attribute, high), &found);
             }
             4 => {
                 let high = id + self.rng.below(3);
                 let by = format!("SELECT id, v FROM t WHERE id BETWEEN {id} AND {high} ORDER BY id DESC");
                 let found = self.sql(&by).await?.rows;
-                seen(events, id..(high + 1).min(rows), Predicate::Exists, &found);
+                record_predicate_read(events, id..(high + 1).min(rows), Predicate::Exists, &found);
             }
             5 => {
                 let updated = self.sql(&format!("UPDATE t SET {set} WHERE id = {id}")).await?;
@@ -237,7 +249,7 @@ impl Client {
                 }
             }
             6 => {
-                // Found through the index, moved in it.
+                // Find the row through the index and move it within the index.
                 let from = self.rng.below(ATTRIBUTES) as i64;
                 let by = format!("UPDATE t SET {set} WHERE a = {from} AND id = {id}");
                 match self.sql(&by).await?.tag.as_str() {
@@ -267,8 +279,13 @@ impl Client {
     }
 }
 
-/// A query by predicate over some rows says something of each of them.
-fn seen(events: &mut Vec<Event>, ids: std::ops::Range<u64>, predicate: Predicate, rows: &[Vec<i64>]) {
+/// Records a predicate query as one read event per row in `ids`, whether or not the row matched.
+fn record_predicate_read(
+    events: &mut Vec<Event>,
+    ids: std::ops::Range<u64>,
+    predicate: Predicate,
+    rows: &[Vec<i64>],
+) {
     for id in ids {
         let mut found = rows.iter().filter(|row| row[0] as u64 == id).map(|row| row[1] as Version);
         let first = found.next();
@@ -277,7 +294,7 @@ fn seen(events: &mut Vec<Event>, ids: std::ops::Range<u64>, predicate: Predicate
     }
 }
 
-/// Commit timestamps by the tags in `log`.
+/// Reads the commit timestamp of each tag in `history` from the storage engine.
 fn commit_timestamps(world: &World) -> BTreeMap<String, u64> {
     let mut found = BTreeMap::new();
     let mut iter = world.engine.iter(Cf::Data, b"", b"").expect("an iterator");
@@ -293,14 +310,15 @@ fn commit_timestamps(world: &World) -> BTreeMap<String, u64> {
     found
 }
 
-/// How many transactions have committed, and how often some were run again inside the server.
-fn run(seed: u64, faults: Faults) -> std::result::Result<(u64, u64), Violation> {
+/// Runs one seed and checks its history. Returns the number of committed transactions and the
+/// number of retries on the server.
+fn run(seed: u64, faults: TestingKnobs) -> std::result::Result<(u64, u64), Violation> {
     let world = World::new(seed);
-    let rng = Seeded::new(seed ^ 0x5a1);
-    let shape = if seed.is_multiple_of(2) { Shape::Indexed } else { Shape::Plain };
+    let rng = SeededRng::new(seed ^ 0x5a1);
+    let shape = if seed.is_multiple_of(2) { TableShape::Indexed } else { TableShape::Plain };
     let max_buffer_bytes = [200, DbConfig::default().max_buffer_bytes][rng.below(2) as usize];
     let db = world.open(DbConfig { max_buffer_bytes, faults, ..DbConfig::default() });
-    let log = Arc::new(Log::default());
+    let log = Arc::new(History::default());
     let executor = Arc::clone(&world.executor);
     let (main_log, main_db) = (Arc::clone(&log), Arc::clone(&db));
     world.executor.run(async move {
@@ -308,9 +326,9 @@ fn run(seed: u64, faults: Faults) -> std::result::Result<(u64, u64), Violation> 
         let client = |id: u32| Client {
             shape,
             session: crate::nodes::session(&node, id),
-            rng: Seeded::new(rng.next_u64()),
-            runtime: Tasks(Arc::clone(&executor)),
-            log: Arc::clone(&main_log),
+            rng: SeededRng::new(rng.next_u64()),
+            runtime: TestRuntime(Arc::clone(&executor)),
+            history: Arc::clone(&main_log),
         };
         let mut first = client(1);
         let log_table = "CREATE TABLE log (n bigint PRIMARY KEY, tag text NOT NULL)";
@@ -325,13 +343,13 @@ fn run(seed: u64, faults: Faults) -> std::result::Result<(u64, u64), Violation> 
                 client.run().await;
                 let _ = sender.send(());
             };
-            Tasks(Arc::clone(&executor)).spawn("client", Box::pin(task));
+            TestRuntime(Arc::clone(&executor)).spawn("client", Box::pin(task));
             waiting.push(done);
         }
         for done in waiting {
-            done.await.expect("a client ends");
+            done.await.expect("client finishes");
         }
-        // Indexes and rows say the same.
+        // The indexes must agree with the table.
         let mut all = Vec::new();
         for by in ["id >= 0", "a >= 0", "u >= 0"] {
             let rows = first.sql(&format!("SELECT id, a, u, v FROM t WHERE {by} ORDER BY id")).await;
@@ -341,24 +359,25 @@ fn run(seed: u64, faults: Faults) -> std::result::Result<(u64, u64), Violation> 
         let mut unique: Vec<i64> = all[0].iter().map(|row| row[2]).collect();
         unique.sort_unstable();
         let is_unique = unique.windows(2).all(|pair| pair[0] < pair[1]);
-        assert!(is_unique || shape == Shape::Plain, "a unique column with {unique:?}");
+        assert!(is_unique || shape == TableShape::Plain, "duplicates in a unique column: {unique:?}");
         first.session.close().await;
-        main_log.replays.store(node.metrics().replays.get(), Ordering::SeqCst);
-        // What large transactions have committed is resolved behind their answers; the store is looked at below.
-        Tasks(executor).sleep(Duration::from_secs(1)).await;
+        main_log.retries.store(node.metrics().txn_retries.get(), Ordering::SeqCst);
+        // The intents of large transactions are resolved asynchronously. Wait for that, because the
+        // code below reads the store directly.
+        TestRuntime(executor).sleep(Duration::from_secs(1)).await;
     });
-    assert_eq!(db.describe_locks(), "", "locks are left");
+    assert_eq!(db.describe_locks(), "", "locks were leaked");
     let timestamps = commit_timestamps(&world);
     let committed = std::mem::take(&mut *log.committed.lock().unwrap());
-    let committed: Vec<Committed> = committed
+    let committed: Vec<CommittedTxn> = committed
         .into_iter()
-        .map(|(tag, committed)| Committed {
+        .map(|(tag, committed)| CommittedTxn {
             commit_ts: *timestamps.get(&tag).unwrap_or_else(|| panic!("{tag} is lost")),
             ..committed
         })
         .collect();
     check(&BTreeMap::new(), &committed)?;
-    Ok((committed.len() as u64, log.replays.load(Ordering::SeqCst)))
+    Ok((committed.len() as u64, log.retries.load(Ordering::SeqCst)))
 }
 
 #[test]
@@ -366,77 +385,84 @@ fn random_sql_transactions_are_strictly_serializable() {
     let number = |name: &str| std::env::var(name).ok().map(|text| text.parse().expect("a number"));
     let first: u64 = number("CAIRN_FIRST_SEED").unwrap_or(0);
     let seeds: u64 = number("CAIRN_SEEDS").unwrap_or(200);
-    let (mut committed, mut replays) = (0, 0);
+    let (mut committed, mut retries) = (0, 0);
     for seed in first..first + seeds {
-        match catch_unwind(AssertUnwindSafe(|| run(seed, Faults::default()))) {
-            Ok(Ok((more, again))) => (committed, replays) = (committed + more, replays + again),
+        match catch_unwind(AssertUnwindSafe(|| run(seed, TestingKnobs::default()))) {
+            Ok(Ok((new_commits, new_retries))) => {
+                (committed, retries) = (committed + new_commits, retries + new_retries)
+            }
             Ok(Err(violation)) => panic!("seed {seed}: {violation}"),
             Err(_) => panic!("seed {seed} panicked"),
         }
     }
-    println!("{committed} transactions of {seeds} seeds, run again {replays} times");
+    println!("{committed} transactions of {seeds} seeds, {retries} retries");
     assert!(committed > seeds * 8, "only {committed} committed");
-    assert!(replays > seeds / 2, "only {replays} were run again");
+    assert!(retries > seeds / 2, "only {retries} retries");
 }
 
-/// In how many seeds a planted fault shows as a circle of dependencies, and in how many as a read that
-/// the order of commit timestamps contradicts.
-fn found(faults: Faults, seeds: u64) -> (usize, usize) {
-    let (mut circles, mut reads, mut panics) = (0, 0, 0);
+/// Runs `seeds` seeds with an injected bug. Returns how many show a dependency cycle, and how many
+/// show a read that contradicts the order of commit timestamps.
+fn count_violations(faults: TestingKnobs, seeds: u64) -> (usize, usize) {
+    let (mut cycles, mut reads, mut panics) = (0, 0, 0);
     for seed in 0..seeds {
         match catch_unwind(AssertUnwindSafe(|| run(seed, faults))) {
             Ok(Ok(_)) => {}
-            Ok(Err(Violation::Cycle(_) | Violation::Stale(_))) => circles += 1,
+            Ok(Err(Violation::Cycle(_) | Violation::Stale(_))) => cycles += 1,
             Ok(Err(Violation::Read(_))) => reads += 1,
             Err(_) => panics += 1,
         }
     }
-    println!("{faults:?}: of {seeds} seeds circles in {circles}, wrong reads in {reads}, panics in {panics}");
-    (circles, reads)
+    println!(
+        "{faults:?}: {seeds} seeds, {cycles} with cycles, {reads} with wrong reads, {panics} with panics"
+    );
+    (cycles, reads)
 }
 
 #[test]
-fn finds_that_reads_are_not_refreshed() {
-    let (circles, _) = found(Faults { no_refresh: true, ..Faults::default() }, 60);
-    assert!(circles >= 10, "circles in {circles} seeds");
+fn detects_missing_read_refresh() {
+    let (cycles, _) = count_violations(TestingKnobs { no_refresh: true, ..TestingKnobs::default() }, 60);
+    assert!(cycles >= 10, "cycles in {cycles} seeds");
 }
 
 #[test]
-fn finds_that_reads_are_not_recorded() {
-    let (circles, _) = found(Faults { no_timestamp_cache: true, ..Faults::default() }, 100);
-    assert!(circles >= 10, "circles in {circles} seeds");
+fn detects_missing_timestamp_cache() {
+    let (cycles, _) =
+        count_violations(TestingKnobs { no_timestamp_cache: true, ..TestingKnobs::default() }, 100);
+    assert!(cycles >= 10, "cycles in {cycles} seeds");
 }
 
 #[test]
-fn finds_that_locked_reads_are_not_confirmed() {
-    let (circles, reads) = found(Faults { no_validation: true, ..Faults::default() }, 600);
-    assert!(circles >= 1 && circles + reads >= 5, "circles in {circles} seeds, wrong reads in {reads}");
+fn detects_missing_validation_of_locked_reads() {
+    let (cycles, reads) =
+        count_violations(TestingKnobs { no_validation: true, ..TestingKnobs::default() }, 600);
+    assert!(cycles >= 1 && cycles + reads >= 5, "cycles in {cycles} seeds, wrong reads in {reads}");
 }
 
 #[test]
-fn finds_that_what_is_run_again_is_not_compared() {
-    let (circles, reads) = found(Faults { blind_replay: true, ..Faults::default() }, 60);
-    assert!(circles + reads >= 10, "circles in {circles} seeds, wrong reads in {reads}");
+fn detects_retry_without_result_comparison() {
+    let (cycles, reads) =
+        count_violations(TestingKnobs { blind_replay: true, ..TestingKnobs::default() }, 60);
+    assert!(cycles + reads >= 10, "cycles in {cycles} seeds, wrong reads in {reads}");
 }
 
-/// Gives two sessions on a new database to `then`.
+/// Runs `test` with two sessions on a new database.
 fn with_sessions<F: Future<Output = ()> + Send + 'static>(
-    then: impl FnOnce(Session, Session) -> F + Send + 'static,
+    test: impl FnOnce(Session, Session) -> F + Send + 'static,
 ) {
     let world = World::new(1);
     let db = world.open(DbConfig::default());
     world.executor.run(async move {
         let node = SqlNode::open(db).await.expect("opens");
         let session = |id| crate::nodes::session(&node, id);
-        then(session(1), session(2)).await;
+        test(session(1), session(2)).await;
     });
 }
 
-/// A simple query ends the implicit transaction of a pipeline that was not synced.
+/// A simple query commits the implicit transaction of a pipeline that has not sent Sync.
 #[test]
-fn a_query_behind_a_pipeline_without_sync_commits_both() {
+fn query_after_unsynced_pipeline_commits_both() {
     with_sessions(|mut one, mut two| async move {
-        let mut sink = Rows::default();
+        let mut sink = BigintSink::default();
         one.simple_query("CREATE TABLE t (id bigint PRIMARY KEY)", &mut sink).await.expect("a table");
         one.parse("", "INSERT INTO t VALUES (1)", &[]).await.expect("parsed");
         one.bind("", "", &[], &[], &[]).await.expect("bound");
@@ -449,11 +475,11 @@ fn a_query_behind_a_pipeline_without_sync_commits_both() {
     });
 }
 
-/// The versions that a command supersedes do not count against its size.
+/// The versions that a Raft command supersedes do not count towards its size limit.
 #[test]
 fn many_wide_rows_are_deleted_at_once() {
     with_sessions(|mut one, mut two| async move {
-        let mut sink = Rows::default();
+        let mut sink = BigintSink::default();
         one.simple_query("CREATE TABLE t (id bigint PRIMARY KEY, v text)", &mut sink).await.expect("a table");
         let fill = "INSERT INTO t SELECT i, repeat('x', 400) FROM generate_series(1, 15000) AS g (i)";
         one.simple_query(fill, &mut sink).await.expect("filled");

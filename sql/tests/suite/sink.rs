@@ -1,62 +1,61 @@
-//! What a session answers, for tests that look at it.
+//! A [`ResultSink`] that collects a session's output for tests to inspect.
 
 use std::borrow::Cow;
 use std::fmt::Debug;
 use std::sync::Arc;
 
-use cairn_kv::seam::BoxFuture;
+use cairn_kv::env::BoxFuture;
 use cairn_sql::copy::Format;
 use cairn_sql::plan::OutputColumn;
 use cairn_sql::session::{ResultSink, Severity};
 use cairn_sql::types::{Datum, TextContext, Type, text_of};
 use cairn_sql::{Result, SqlError};
 
-/// Keeps the rows of the last statement and its tag.
+/// Collects rows, notifications, notices and the last command tag.
 #[derive(Default)]
-pub struct Answers<R> {
-    /// Rows.
+pub struct TestSink<R> {
     pub rows: Vec<R>,
-    /// Command tag.
     pub tag: String,
     /// Payloads of notifications.
-    pub heard: Vec<String>,
+    pub notifications: Vec<String>,
     /// Messages of notices and warnings.
     pub notices: Vec<String>,
-    /// Each row is sent as it comes, and cannot be taken back then.
-    sends: bool,
-    /// So many were.
-    sent: usize,
+    /// Whether each row counts as sent to the client immediately, after which it cannot be
+    /// discarded for a retry.
+    streams: bool,
+    /// Number of rows sent so far.
+    sent_rows: usize,
 }
 
-impl Texts {
-    /// One that is full with each row, if it `sends`.
-    pub fn sending(sends: bool) -> Texts {
-        Texts { sends, ..Texts::default() }
+impl TextSink {
+    /// Creates a sink that, if `streams` is true, asks to be flushed after each row.
+    pub fn with_streaming(streams: bool) -> TextSink {
+        TextSink { streams, ..TextSink::default() }
     }
 }
 
-/// Rows of bigint columns.
-pub type Rows = Answers<Vec<i64>>;
-/// Rows as text, with `|` between columns.
-pub type Texts = Answers<String>;
+/// Collects rows of bigint columns.
+pub type BigintSink = TestSink<Vec<i64>>;
+/// Collects rows as text, with `|` between columns.
+pub type TextSink = TestSink<String>;
 
-/// What a row is kept as.
-pub trait Row: Debug + Send {
-    fn of(row: &[Datum], columns: &[OutputColumn]) -> Self;
+/// The representation in which a [`TestSink`] stores a row.
+pub trait FromRow: Debug + Send {
+    fn from_row(row: &[Datum], columns: &[OutputColumn]) -> Self;
 }
 
-impl Row for Vec<i64> {
-    fn of(row: &[Datum], _: &[OutputColumn]) -> Vec<i64> {
+impl FromRow for Vec<i64> {
+    fn from_row(row: &[Datum], _: &[OutputColumn]) -> Vec<i64> {
         let number = |datum: &Datum| match datum {
             Datum::Int8(number) => *number,
-            other => panic!("{other:?} is no bigint"),
+            other => panic!("{other:?} is not a bigint"),
         };
         row.iter().map(number).collect()
     }
 }
 
-impl Row for String {
-    fn of(row: &[Datum], columns: &[OutputColumn]) -> String {
+impl FromRow for String {
+    fn from_row(row: &[Datum], columns: &[OutputColumn]) -> String {
         let context = TextContext::default();
         let text = |(value, column): (&Datum, &OutputColumn)| {
             text_of(value, column.ty, &context).map_or("NULL".into(), |text| text.to_string())
@@ -65,13 +64,13 @@ impl Row for String {
     }
 }
 
-impl<R: Row> ResultSink for Answers<R> {
-    fn text_context(&mut self, _: &Arc<TextContext>) {}
+impl<R: FromRow> ResultSink for TestSink<R> {
+    fn set_text_context(&mut self, _: &Arc<TextContext>) {}
     fn row_description(&mut self, _: &[OutputColumn], _: &[Format]) {}
     fn no_data(&mut self) {}
     fn parameter_description(&mut self, _: &[Type]) {}
     fn row(&mut self, row: &[Datum], columns: &[OutputColumn], _: &[Format]) {
-        self.rows.push(R::of(row, columns));
+        self.rows.push(R::from_row(row, columns));
     }
     fn complete(&mut self, tag: &str) {
         self.tag = tag.into();
@@ -83,7 +82,7 @@ impl<R: Row> ResultSink for Answers<R> {
     }
     fn parameter_status(&mut self, _: &str, _: &str) {}
     fn notification(&mut self, _: i32, _: &str, payload: &str) {
-        self.heard.push(payload.into());
+        self.notifications.push(payload.into());
     }
     fn copy_out(&mut self, _: usize, _: Format) {}
     fn copy_data(&mut self, _: &[u8]) {}
@@ -93,22 +92,22 @@ impl<R: Row> ResultSink for Answers<R> {
         self.rows.len()
     }
     fn rewind(&mut self, mark: usize) -> bool {
-        if mark < self.sent {
+        if mark < self.sent_rows {
             return false;
         }
         self.rows.truncate(mark);
         self.tag.clear();
         true
     }
-    fn answered(&self, mark: usize) -> Option<Cow<'_, [u8]>> {
+    fn output_since(&self, mark: usize) -> Option<Cow<'_, [u8]>> {
         Some(Cow::Owned(format!("{:?} {}", &self.rows[mark..], self.tag).into_bytes()))
     }
     fn is_full(&self) -> bool {
-        self.sends
+        self.streams
     }
     fn flush(&mut self) -> BoxFuture<'_, Result<()>> {
-        if self.sends {
-            self.sent = self.rows.len();
+        if self.streams {
+            self.sent_rows = self.rows.len();
         }
         Box::pin(async { Ok(()) })
     }

@@ -1,11 +1,14 @@
-//! Operators whose rows do not fit into memory answer as those whose do: random tables, and queries over every operator
-//! that spills, with the least `work_mem` and with much. Temporary files end with their statement, whatever ends it.
+//! Tests of spilling to disk.
+//!
+//! Queries that cover every spilling operator run on random tables, and must return the same rows
+//! with the minimum `work_mem` as with a large one. Temporary files must be removed when their
+//! statement ends, even if it fails.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use crate::nodes::{Client, with_node};
-use crate::world::{Seeded, World};
+use crate::world::{SeededRng, World};
 use cairn_sql::SqlState;
 use cairn_sql::session::SqlNode;
 
@@ -25,7 +28,7 @@ fn temporary_files(node: &SqlNode) -> Vec<String> {
     names.into_iter().filter(|name| name.starts_with("spill-")).collect()
 }
 
-/// Queries; those that are ordered wholly say so.
+/// Each query is paired with whether its output is totally ordered.
 const QUERIES: &[(&str, bool)] = &[
     ("SELECT * FROM t ORDER BY s, n DESC, id", true),
     ("SELECT id, s FROM t ORDER BY length(s) NULLS FIRST, k, id DESC LIMIT 900 OFFSET 5", true),
@@ -73,8 +76,9 @@ const QUERIES: &[(&str, bool)] = &[
     ("SELECT t.id, x.id FROM t, LATERAL (SELECT * FROM u WHERE u.id = t.id ORDER BY u.s) x", false),
 ];
 
-async fn fill(client: &mut Client, table: &str, rng: &Seeded) {
-    // Few keys give large groups, one of them a key that no hash parts.
+async fn fill(client: &mut Client, table: &str, rng: &SeededRng) {
+    // Few distinct keys give large groups. With a single key, hash partitioning cannot split the
+    // input at all.
     let keys = [1, 3, 40, 2000][rng.below(4) as usize];
     let texts = [2, 300, 5000][rng.below(3) as usize];
     let rows = 300 + rng.below(900);
@@ -97,18 +101,18 @@ async fn fill(client: &mut Client, table: &str, rng: &Seeded) {
 }
 
 #[test]
-fn what_spills_answers_as_what_does_not() {
+fn spilled_results_match_in_memory_results() {
     let seeds = std::env::var("CAIRN_SEEDS").map_or(4, |n| n.parse().expect("a number"));
     let first: u64 = std::env::var("CAIRN_FIRST_SEED").map_or(0, |n| n.parse().expect("a number"));
     for seed in first..first + seeds {
         with_client(seed, move |_, node, mut client| async move {
-            let rng = Seeded::new(seed);
+            let rng = SeededRng::new(seed);
             fill(&mut client, "t", &rng).await;
             fill(&mut client, "u", &rng).await;
             let mut spilled = 0;
             for (query, ordered) in QUERIES {
                 let before = node.next_temp_file();
-                let mut answers = Vec::new();
+                let mut results = Vec::new();
                 for (memory, hash) in [("1GB", "on"), ("64kB", "on"), ("64kB", "off")] {
                     let settings = format!("SET work_mem = '{memory}'; SET enable_hashjoin = {hash}");
                     client.run(&settings).await.expect("sets");
@@ -119,16 +123,16 @@ fn what_spills_answers_as_what_does_not() {
                     if !ordered {
                         rows.sort();
                     }
-                    answers.push(rows);
+                    results.push(rows);
                     assert_eq!(temporary_files(&node), [""; 0], "{query}");
                 }
-                for answer in &answers[1..] {
-                    let differs = answers[0].iter().zip(answer).find(|(a, b)| a != b);
+                for result in &results[1..] {
+                    let differs = results[0].iter().zip(result).find(|(a, b)| a != b);
                     assert!(
-                        answer.len() == answers[0].len() && differs.is_none(),
+                        result.len() == results[0].len() && differs.is_none(),
                         "seed {seed}, {query}: {} and {} rows, {differs:?}",
-                        answers[0].len(),
-                        answer.len()
+                        results[0].len(),
+                        result.len()
                     );
                 }
                 spilled += u64::from(node.next_temp_file() > before + 1);
@@ -146,22 +150,22 @@ fn temporary_files_are_bounded_and_end_with_their_statement() {
         assert_eq!(client.run(sorted).await.expect("spills").len(), 20000);
 
         client.run("SET temp_file_limit = '1MB'").await.expect("sets");
-        let error = client.run(sorted).await.expect_err("it needs more");
+        let error = client.run(sorted).await.expect_err("sort exceeds the limit");
         assert_eq!(error.state(), SqlState::CONFIGURATION_LIMIT);
         assert_eq!(error.message(), "temporary file size exceeds temp_file_limit (1024kB)");
         assert_eq!(temporary_files(&node), [""; 0]);
-        // What was taken has been given back.
+        // The failed statement has released its share of the limit.
         client.run("SELECT DISTINCT g FROM generate_series(1, 20000) g").await.expect("fits");
 
         client.run("RESET temp_file_limit").await.expect("sets");
-        world.full.store(true, Ordering::SeqCst);
-        let error = client.run(sorted).await.expect_err("there is no space");
+        world.spill_disk_full.store(true, Ordering::SeqCst);
+        let error = client.run(sorted).await.expect_err("disk is full");
         assert_eq!(error.state(), SqlState::DISK_FULL);
         assert_eq!(temporary_files(&node), [""; 0]);
-        world.full.store(false, Ordering::SeqCst);
+        world.spill_disk_full.store(false, Ordering::SeqCst);
         assert_eq!(client.run(sorted).await.expect("spills").len(), 20000);
 
-        // A node that starts removes what the last one left.
+        // A starting node removes leftover spill files.
         let disk = node.db().store().env().disk.clone();
         disk.open("spill-7", true).expect("creates");
         let db = node.db().clone();
@@ -171,7 +175,7 @@ fn temporary_files_are_bounded_and_end_with_their_statement() {
 }
 
 #[test]
-fn a_chain_of_tables_is_not_copied_without_bound() {
+fn chained_ctes_are_not_inlined_without_bound() {
     with_client(1, |_, _, mut client| async move {
         let table =
             |n: u32| format!("c{} AS NOT MATERIALIZED (SELECT a.n + b.n AS n FROM c{n} a, c{n} b)", n + 1);
@@ -182,7 +186,7 @@ fn a_chain_of_tables_is_not_copied_without_bound() {
 }
 
 #[test]
-fn what_triggers_and_foreign_keys_look_at_need_not_fit_into_memory() {
+fn trigger_and_foreign_key_queues_spill() {
     with_client(1, |_, node, mut client| async move {
         let definitions = "
             CREATE TABLE parent (id int PRIMARY KEY, s text);
@@ -216,7 +220,7 @@ fn what_triggers_and_foreign_keys_look_at_need_not_fit_into_memory() {
         let whole = "SELECT was, s FROM log WHERE s <> 'UPDATE'";
         assert_eq!(client.run(whole).await.expect("reads"), ["2500|y999"]);
 
-        let error = client.run("DELETE FROM parent").await.expect_err("one row is referred to");
+        let error = client.run("DELETE FROM parent").await.expect_err("one row is still referenced");
         assert_eq!(error.state(), SqlState::FOREIGN_KEY_VIOLATION);
         client.run("DELETE FROM parent WHERE id <> 2400").await.expect("deletes");
         let gone = "SELECT count(DISTINCT was), (SELECT count(*) FROM owned) FROM log WHERE s = 'DELETE'";
@@ -226,20 +230,21 @@ fn what_triggers_and_foreign_keys_look_at_need_not_fit_into_memory() {
 }
 
 #[test]
-fn what_cannot_spill_is_bounded() {
+fn operators_that_cannot_spill_have_a_memory_limit() {
     with_client(1, |_, _, mut client| async move {
         client.run("SET work_mem = '64kB'").await.expect("sets");
-        let much = "SELECT repeat('x', 1000) || g FROM generate_series(1, 20000) g";
+        let large_query = "SELECT repeat('x', 1000) || g FROM generate_series(1, 20000) g";
         for query in [
-            format!("SELECT 'y' NOT IN ({much})"),
-            format!("SELECT cardinality(ARRAY({much}))"),
-            format!("SELECT cardinality(array_agg(DISTINCT s)) FROM ({much}) q (s)"),
-            format!("SELECT length(string_agg(s, ',') OVER ()) FROM ({much}) q (s)"),
+            format!("SELECT 'y' NOT IN ({large_query})"),
+            format!("SELECT cardinality(ARRAY({large_query}))"),
+            format!("SELECT cardinality(array_agg(DISTINCT s)) FROM ({large_query}) q (s)"),
+            format!("SELECT length(string_agg(s, ',') OVER ()) FROM ({large_query}) q (s)"),
         ] {
             let error = client.run(&query).await.expect_err(&query);
             assert_eq!(error.state(), SqlState::OUT_OF_MEMORY, "{query}: {error:?}");
         }
-        // Each value of a running aggregate may be as long as all rows before it: a few of them go on at a time.
+        // Each value of a running aggregate can be as large as all preceding rows, so the window
+        // operator emits only a few at a time.
         let sums = "SELECT sum(cardinality(a)), sum(n), count(*) FROM (
             SELECT array_agg(g) OVER (ORDER BY g) a, row_number() OVER (ORDER BY g) n FROM generate_series(1, 2000) g) q";
         assert_eq!(client.run(sums).await.expect("sums"), ["2001000|2001000|2000"]);
@@ -247,7 +252,7 @@ fn what_cannot_spill_is_bounded() {
 }
 
 #[test]
-fn keys_that_are_looked_at_late_need_not_fit_into_memory() {
+fn deferred_unique_checks_spill() {
     with_client(1, |_, node, mut client| async move {
         client
             .run("CREATE TABLE t (id int UNIQUE DEFERRABLE); SET work_mem = '64kB'")
@@ -257,9 +262,9 @@ fn keys_that_are_looked_at_late_need_not_fit_into_memory() {
         client.run("INSERT INTO t SELECT g FROM generate_series(1, 3000) g").await.expect("inserts");
         assert!(node.next_temp_file() > before + 1, "nothing spilled");
         let twice = "INSERT INTO t SELECT g % 5000 FROM generate_series(4000, 9500) g";
-        let error = client.run(twice).await.expect_err("some come twice");
+        let error = client.run(twice).await.expect_err("duplicate keys");
         assert_eq!(error.state(), SqlState::UNIQUE_VIOLATION, "{error:?}");
-        client.run("UPDATE t SET id = id + 1").await.expect("no two are the same in the end");
+        client.run("UPDATE t SET id = id + 1").await.expect("keys are unique at the end of the statement");
         assert_eq!(
             client.run("SELECT count(*), min(id), max(id) FROM t").await.expect("reads"),
             ["3000|2|3001"]

@@ -1,11 +1,11 @@
-//! The format of stored rows and index entries: what goes in comes out, across changes of the
-//! table's columns, and keys order as values do.
+//! Tests of the storage format of rows and index entries. Rows must round-trip, also after columns
+//! are added or dropped, and keys must sort like their values.
 
 use std::sync::Arc;
 
 use cairn_sql::catalog::{ColumnDesc, DroppedColumn, IndexColumn, IndexDesc, TableDesc, codec};
-use cairn_sql::storage::entry::{EntryKind, TableLayout};
 use cairn_sql::storage::key::{PREFIX_LEN, describe_key};
+use cairn_sql::storage::layout::{EntryKind, TableLayout};
 use cairn_sql::types::{Datum, Type, TypeKind, compare};
 use proptest::prelude::*;
 
@@ -23,7 +23,8 @@ fn index(id: u32, name: &str, unique: bool, columns: &[usize]) -> IndexDesc {
     }
 }
 
-/// Key of a char(n) and an int, so that one key column is stored in the value too.
+/// Returns a table whose primary key is a `char(n)` and an `int`, so that one key column is also
+/// stored in the value.
 fn table() -> TableDesc {
     TableDesc {
         id: 20000,
@@ -90,7 +91,7 @@ proptest! {
         let layout = TableLayout::new(&old);
         layout.row_key(&row, &mut key).unwrap();
         layout.row_value(&row, 7, &mut value).unwrap();
-        // Drops "d", adds "g" with a value for old rows and "h" without.
+        // Drop "d", add "g" with a default for existing rows, and add "h" without one.
         let mut new = old.clone();
         new.columns.remove(3);
         new.indexes[1].columns[0] = IndexColumn::new(4);
@@ -150,12 +151,12 @@ fn unique_entries_hold_the_primary_key_unless_a_column_is_null() {
     layout.row.encode_key(&row, &mut primary_key).unwrap();
     let unique = &layout.indexes[1];
     let mut key = Vec::new();
-    assert_eq!(unique.entry(&row, &primary_key, &mut key).unwrap(), EntryKind::Unique);
+    assert_eq!(unique.encode_entry(&row, &primary_key, &mut key).unwrap(), EntryKind::Unique);
     assert_eq!(describe_key(&key), "/data/20002/9");
     assert_eq!(unique.primary_key(&key[PREFIX_LEN..], &primary_key).unwrap(), &primary_key[..]);
     row[5] = Datum::Null;
     key.clear();
-    assert_eq!(unique.entry(&row, &primary_key, &mut key).unwrap(), EntryKind::Plain);
+    assert_eq!(unique.encode_entry(&row, &primary_key, &mut key).unwrap(), EntryKind::Plain);
     assert_eq!(describe_key(&key), "/data/20002/NULL/\"c\"/7");
     assert_eq!(unique.primary_key(&key[PREFIX_LEN..], &[]).unwrap(), &primary_key[..]);
 }
@@ -164,7 +165,7 @@ fn unique_entries_hold_the_primary_key_unless_a_column_is_null() {
 fn descriptors_of_a_newer_format_are_refused() {
     let table: Arc<TableDesc> = Arc::new(table());
     let mut bytes = codec::encode(&table).unwrap();
-    // Field 1, the format, comes first: tag and value.
+    // The encoding starts with the tag and value of field 1, the format version.
     assert_eq!(bytes[..2], [0x08, 1]);
     bytes[1] = codec::FORMAT as u8 + 1;
     let error = codec::decode(&bytes).unwrap_err();

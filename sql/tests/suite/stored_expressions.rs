@@ -1,4 +1,4 @@
-//! Expressions that the catalog holds as text are read back as what they were.
+//! Tests that an expression stored as text in the catalog parses back to the same expression.
 
 use crate::support::TestCatalog;
 use cairn_sql::expr::Scalar;
@@ -6,23 +6,26 @@ use cairn_sql::expr::deparse::deparse;
 use cairn_sql::func::{self, Body, Builtin, CastMethod, Volatility};
 use cairn_sql::parse::parse;
 use cairn_sql::plan::physical::Op;
-use cairn_sql::plan::{PlanSettings, Planned, Utility, plan};
+use cairn_sql::plan::{PlanSettings, PlannedStatement, Utility, plan};
 use cairn_sql::types::{Datum, Type, TypeKind};
 
-fn planned(sql: &str) -> cairn_sql::Result<Planned> {
+fn plan_sql(sql: &str) -> cairn_sql::Result<PlannedStatement> {
     plan(&parse(sql)?[0].statement, &TestCatalog::default(), &[], &PlanSettings::default())
 }
 
-/// The text that a column's default is stored as.
-fn stored(ty: &str, default: &str) -> cairn_sql::Result<Option<String>> {
-    let Planned::Utility(utility) = planned(&format!("CREATE TABLE t (a {ty} DEFAULT ({default}))"))? else {
-        panic!("CREATE TABLE is no query")
+/// Returns the text stored for a column default.
+fn stored_default(ty: &str, default: &str) -> cairn_sql::Result<Option<String>> {
+    let PlannedStatement::Utility(utility) =
+        plan_sql(&format!("CREATE TABLE t (a {ty} DEFAULT ({default}))"))?
+    else {
+        panic!("expected a utility statement")
     };
-    let Utility::CreateTable(new) = *utility else { panic!("CREATE TABLE makes a table") };
+    let Utility::CreateTable(new) = *utility else { panic!("expected CREATE TABLE") };
     Ok(new.columns[0].default.clone())
 }
 
-/// All forms of expressions, over what is not folded: a default without a type is text.
+/// Column defaults that cover every form of expression, mostly with operands that constant folding
+/// cannot evaluate. The first word of each entry is the column type.
 const DEFAULTS: &[&str] = &[
     "numeric extract(year FROM now())",
     "numeric extract('epoch' FROM current_date)",
@@ -83,23 +86,26 @@ const DEFAULTS: &[&str] = &[
 ];
 
 #[test]
-fn defaults_are_read_back() {
+fn defaults_round_trip() {
     cairn_sql::system::install();
     for line in DEFAULTS {
         let (ty, default) = line.split_once(' ').unwrap();
-        let text = stored(ty, default).unwrap_or_else(|e| panic!("{line}: {e}")).expect("it is not NULL");
-        let again = stored(ty, &text).unwrap_or_else(|e| panic!("{line}: {text}: {e}"));
+        let text = stored_default(ty, default)
+            .unwrap_or_else(|e| panic!("{line}: {e}"))
+            .expect("default is not NULL");
+        let again = stored_default(ty, &text).unwrap_or_else(|e| panic!("{line}: {text}: {e}"));
         assert_eq!(again.as_deref(), Some(text.as_str()), "{line}");
     }
 }
 
-/// An expression of a type that is not folded.
+/// Builds an expression of type `kind` that constant folding cannot evaluate.
 fn argument(kind: TypeKind) -> Option<Scalar> {
     let version = func::lookup_function("version")[0];
     let text = Scalar::Call { function: version, args: Vec::new(), ty: TypeKind::Text.into(), position: 0 };
     let kind = match kind {
-        // Only a session resolves the row types of system catalogs; schema_inspection.sql covers them.
-        kind if cairn_sql::catalog::system::described(kind.oid()).is_some() => return None,
+        // Only a session resolves the row types of system catalogs; schema_inspection.sql covers
+        // them.
+        kind if cairn_sql::catalog::system::descriptor(kind.oid()).is_some() => return None,
         TypeKind::Any | TypeKind::AnyElement | TypeKind::AnyNonArray | TypeKind::AnyCompatible => {
             TypeKind::Int4
         }
@@ -114,11 +120,13 @@ fn argument(kind: TypeKind) -> Option<Scalar> {
     })
 }
 
-/// A call of a function, as the binder makes it.
+/// Builds a call of `function` as the binder would. Returns `None` if the function cannot be tested
+/// this way.
 fn call(function: &'static Builtin) -> Option<Scalar> {
-    // A constant is not a call when it is read, nor what has to be waited for.
+    // Skip immutable functions without arguments, which are folded to constants, and functions that
+    // wait. Neither is read back as a plain call.
     if function.args.is_empty() && function.volatility == Volatility::Immutable
-        || matches!(function.body, Body::Waits(_))
+        || matches!(function.body, Body::Async(_))
     {
         return None;
     }
@@ -139,41 +147,42 @@ fn call(function: &'static Builtin) -> Option<Scalar> {
 }
 
 #[test]
-fn every_function_is_read_back() {
+fn every_function_call_round_trips() {
     cairn_sql::system::install();
-    let mut wrong = Vec::new();
+    let mut mismatches = Vec::new();
     let mut count = 0;
     for function in func::all_functions().map(|(_, function)| function) {
         // Users cannot call internal functions, so no stored expression contains one.
         let Some(scalar) = call(function).filter(|_| !function.is_internal()) else { continue };
         count += 1;
         let text = deparse(&scalar, &|_| unreachable!("there are no columns"));
-        match planned(&format!("SELECT {text}")) {
-            Ok(Planned::Query(query)) => {
-                let Op::Values { rows } = &query.root.op else { panic!("{text} is computed from nothing") };
+        match plan_sql(&format!("SELECT {text}")) {
+            Ok(PlannedStatement::Query(query)) => {
+                let Op::Values { rows } = &query.root.op else { panic!("{text} is not planned as VALUES") };
                 let same =
                     matches!(&rows[0][0], Scalar::Call { function: f, .. } if std::ptr::eq(*f, function));
                 let again = deparse(&rows[0][0], &|_| unreachable!("there are no columns"));
                 if !same || again != text {
-                    wrong.push(format!("{}{:?}: {text} is read as {again}", function.name, function.args));
+                    mismatches
+                        .push(format!("{}{:?}: {text} is read as {again}", function.name, function.args));
                 }
             }
             Ok(_) => unreachable!("SELECT is a query"),
-            Err(error) => wrong.push(format!("{}{:?}: {text}: {error}", function.name, function.args)),
+            Err(error) => mismatches.push(format!("{}{:?}: {text}: {error}", function.name, function.args)),
         }
     }
     assert!(count > 500, "{count} functions");
-    assert!(wrong.is_empty(), "{} of {count}:\n{}", wrong.len(), wrong.join("\n"));
+    assert!(mismatches.is_empty(), "{} of {count}:\n{}", mismatches.len(), mismatches.join("\n"));
 }
 
-/// They had `array[1][2]` as `(array[1])[2]`.
+/// Older catalogs stored `array[1][2]` as `(array[1])[2]`.
 #[test]
-fn brackets_of_older_catalogs_belong_together() {
+fn nested_subscripts_from_older_catalogs_are_merged() {
     cairn_sql::system::install();
     let read = |expression: &str| {
-        let planned = planned(&format!("SELECT {expression}"));
-        let Ok(Planned::Query(query)) = planned else { panic!("{expression}: {planned:?}") };
-        let Op::Values { rows } = &query.root.op else { panic!("{expression} is computed from nothing") };
+        let planned = plan_sql(&format!("SELECT {expression}"));
+        let Ok(PlannedStatement::Query(query)) = planned else { panic!("{expression}: {planned:?}") };
+        let Op::Values { rows } = &query.root.op else { panic!("{expression} is not planned as VALUES") };
         deparse(&rows[0][0], &|_| unreachable!("there are no columns"))
     };
     let now = read("(string_to_array(version(), ' '))[1][2][3]");
@@ -181,9 +190,9 @@ fn brackets_of_older_catalogs_belong_together() {
 }
 
 #[test]
-fn null_is_no_default() {
+fn null_default_is_not_stored() {
     cairn_sql::system::install();
-    assert_eq!(stored("int", "NULL").unwrap(), None);
+    assert_eq!(stored_default("int", "NULL").unwrap(), None);
     let null = Scalar::Const { value: Datum::Null, ty: TypeKind::Int4.into() };
     assert_eq!(deparse(&null, &|_| String::new()), "NULL::integer");
 }

@@ -1,4 +1,4 @@
-//! A catalog in memory for tests of the planner.
+//! An in-memory catalog for planner tests.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,7 +23,8 @@ impl Default for TestCatalog {
 }
 
 impl TestCatalog {
-    /// Applies CREATE TABLE, CREATE INDEX and ANALYZE; tells what was done.
+    /// Applies CREATE TABLE or CREATE INDEX and returns the output for a golden script. Returns
+    /// `None` for any other statement.
     pub fn apply(&mut self, utility: &Utility) -> Option<String> {
         match utility {
             Utility::CreateTable(new) => {
@@ -42,8 +43,9 @@ impl TestCatalog {
                         ..ColumnDesc::default()
                     })
                     .collect();
-                let position =
-                    |name: &str| new.columns.iter().position(|c| c.name == name).expect("it was checked");
+                let position = |name: &str| {
+                    new.columns.iter().position(|c| c.name == name).expect("binder checked the column")
+                };
                 let mut indexes = Vec::new();
                 for constraint in &new.keys {
                     let keys: Vec<String> = constraint.columns.iter().map(|c| c.name.clone()).collect();
@@ -103,7 +105,7 @@ impl TestCatalog {
                     return Some("no such table".into());
                 };
                 let settings = PlanSettings::default();
-                let index = match Binder::new(self, &settings, &[]).new_index(&table, new) {
+                let index = match Binder::new(self, &settings, &[]).bind_create_index(&table, new) {
                     Ok(index) => index,
                     Err(error) => return Some(format!("ERROR {}", error.message())),
                 };
@@ -131,14 +133,14 @@ impl CatalogReader for TestCatalog {
     }
 }
 
-/// A catalog with tables.
+/// Builds a catalog from DDL statements.
 #[allow(dead_code, reason = "not every test needs it")]
 pub fn with_tables(statements: &[&str]) -> TestCatalog {
     let mut catalog = TestCatalog::default();
     for sql in statements {
-        for parsed in cairn_sql::parse::parse(sql).expect("tests write SQL") {
+        for parsed in cairn_sql::parse::parse(sql).expect("test SQL parses") {
             let planned = cairn_sql::plan::plan(&parsed.statement, &catalog, &[], &Default::default());
-            if let Ok(cairn_sql::plan::Planned::Utility(utility)) = planned {
+            if let Ok(cairn_sql::plan::PlannedStatement::Utility(utility)) = planned {
                 catalog.apply(&utility);
             }
         }

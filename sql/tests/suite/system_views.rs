@@ -1,4 +1,5 @@
-//! System views over a small catalog: rows fit their columns, and definitions read as PostgreSQL's.
+//! Tests of the system views over a small mock catalog. Rows must match the declared column types,
+//! and object definitions must be formatted as in PostgreSQL.
 
 use std::sync::Arc;
 
@@ -10,11 +11,11 @@ use cairn_sql::catalog::system::{
 use cairn_sql::catalog::{ColumnDesc, IndexColumn, IndexDesc, RelationKind, SequenceDesc, TableDesc, oids};
 use cairn_sql::expr::{EvalContext, ServiceRequest, SessionView};
 use cairn_sql::func;
-use cairn_sql::settings::{Context, Described};
+use cairn_sql::settings::{SettingContext, SettingInfo};
 use cairn_sql::system::{constraint_oid, definition};
 use cairn_sql::types::{Datum, TextContext, Type, TypeKind, modifier, parse_text, text_of};
 
-struct Sample;
+struct SampleCatalog;
 
 fn column(name: &str, attnum: i16, ty: Type, default: Option<&str>) -> ColumnDesc {
     ColumnDesc {
@@ -65,7 +66,7 @@ fn table(
     })
 }
 
-impl CatalogSource for Sample {
+impl CatalogSource for SampleCatalog {
     fn relations(&self) -> Vec<Arc<TableDesc>> {
         let varchar =
             Type { kind: TypeKind::Varchar, modifier: modifier::parse(TypeKind::Varchar, &[20]).unwrap() };
@@ -115,17 +116,17 @@ impl CatalogSource for Sample {
     }
 
     fn settings(&self) -> Vec<SettingEntry> {
-        let zone = Described {
+        let zone = SettingInfo {
             name: "TimeZone",
-            about: "zone",
+            description: "zone",
             unit: None,
             kind: "string",
             bounds: None,
             values: &[],
             default: "UTC".into(),
-            context: Context::User,
+            context: SettingContext::User,
         };
-        vec![SettingEntry { described: zone, value: "UTC".into(), reset: "UTC".into() }]
+        vec![SettingEntry { info: zone, value: "UTC".into(), reset: "UTC".into() }]
     }
 
     fn index_size(&self, index: u32) -> Option<u64> {
@@ -142,7 +143,7 @@ impl CatalogSource for Sample {
             ty: TypeKind::Int8,
             cache: 1,
             owned_by: None,
-            state: 1,
+            state_id: 1,
         };
         Some(SequenceEntry { sequence, last_value: None })
     }
@@ -180,14 +181,14 @@ impl SessionView for SampleSession {
     }
 
     fn provide(&self, request: &mut ServiceRequest<'_>) {
-        request.provide_with::<Arc<dyn CatalogSource>>(|| Arc::new(Sample));
+        request.provide_with::<Arc<dyn CatalogSource>>(|| Arc::new(SampleCatalog));
     }
 }
 
 fn context() -> EvalContext {
     EvalContext {
         text: Arc::new(TextContext {
-            names: Some(Arc::new(definition::Names(Arc::new(Sample)))),
+            names: Some(Arc::new(definition::CatalogNames(Arc::new(SampleCatalog)))),
             ..TextContext::default()
         }),
         session: Arc::new(SampleSession),
@@ -207,7 +208,7 @@ fn call(name: &str, args: &[(TypeKind, Datum)]) -> String {
 
 fn rows(view: &SystemView) -> Vec<Row> {
     match view.rows {
-        Rows::Catalog(rows) => rows(&Sample),
+        Rows::Catalog(rows) => rows(&SampleCatalog),
         Rows::Objects { .. } => Vec::new(),
         Rows::Store(_) => panic!("{} is not made from the catalog", view.name),
     }
@@ -222,7 +223,8 @@ fn every_view_yields_rows_that_fit_its_columns() {
         for row in rows(view) {
             assert_eq!(row.len(), view.columns.len(), "{}", view.name);
             for ((name, kind), value) in view.columns.iter().zip(&row) {
-                // A column of the declared type refuses another representation.
+                // Building a column of the declared type panics on a value of another
+                // representation.
                 let pushed = std::panic::catch_unwind(|| Column::from_datums(*kind, [value]));
                 assert!(pushed.is_ok(), "{}.{name}", view.name);
             }
@@ -278,9 +280,9 @@ fn regclass_reads_and_writes_names() {
     assert_eq!(error.to_string(), "42P01: relation \"nothing\" does not exist");
 }
 
-/// sqlx finds out by these names what may be NULL.
+/// sqlx uses these names to infer which result columns are nullable.
 #[test]
-fn the_sides_of_a_join_of_a_table_with_itself_are_told_apart() {
+fn explain_distinguishes_the_sides_of_a_self_join() {
     cairn_sql::system::install();
     with_node(1, |_, node| async move {
         let mut client = Client::new(&node, 1);
@@ -290,7 +292,8 @@ fn the_sides_of_a_join_of_a_table_with_itself_are_told_apart() {
                 "SELECT s.name, b.name FROM staff s LEFT JOIN staff b ON b.id = s.boss WHERE {filter}"
             );
             let plan = client.sql(&format!("EXPLAIN (VERBOSE, FORMAT JSON) {query}")).await.concat();
-            let output = plan.lines().find(|line| line.contains("Output")).expect("it is verbose");
+            let output =
+                plan.lines().find(|line| line.contains("Output")).expect("verbose plan has an Output line");
             assert!(output.contains("staff.name") && output.contains("staff_1.name"), "{plan}");
         }
         client.0.close().await;

@@ -42,7 +42,7 @@ fn unbound_definitions_ignore_the_callers_namespace() {
         .await;
 
         // The first node does not reload descriptors that it wrote itself.
-        other.catch_up(&CancelToken::default()).await.expect("reload the catalog");
+        other.refresh_catalog(&CancelToken::default()).await.expect("reload the catalog");
         let mut client = Client::new(&other, 2);
         client
             .sql("CREATE TEMP VIEW numbers AS SELECT 666 AS n; CREATE TEMP SEQUENCE counter START 666")

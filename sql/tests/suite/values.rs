@@ -1,11 +1,11 @@
-//! Order, hash and keys of values; aggregates in one piece and merged from parts.
+//! Property tests of value ordering, hashing and key encoding, and of merging partial aggregates.
 
 use cairn_kv::encoding::Direction;
 use cairn_sql::batch::Column;
 use cairn_sql::expr::EvalContext;
 use cairn_sql::func::aggregate::{Aggregate, AggregateKind, all_aggregates};
-use cairn_sql::storage::inverted::{Kept, Search, terms, wanted};
-use cairn_sql::storage::value::{bytes_of, datum_of};
+use cairn_sql::storage::inverted::{SearchStrategy, TermKind, extract_query_terms, extract_terms};
+use cairn_sql::storage::value::{decode_datum, encode_datum};
 use cairn_sql::types::jsonb::contains;
 use cairn_sql::types::key::{key_is_exact, put_key, take_key};
 use cairn_sql::types::{
@@ -25,7 +25,7 @@ fn numeric_value() -> impl Strategy<Value = Datum> {
     text.prop_map(|t| Datum::numeric(numeric::parse(&t).unwrap().unwrap()))
 }
 
-/// Values of a type, close together so that equal ones occur.
+/// Generates values of type `kind` from a narrow range, so that equal values occur.
 fn values(kind: TypeKind) -> BoxedStrategy<Datum> {
     match kind {
         TypeKind::Bool => any::<bool>().prop_map(Datum::Bool).boxed(),
@@ -54,10 +54,10 @@ fn values(kind: TypeKind) -> BoxedStrategy<Datum> {
             let item = prop_oneof![Just(Datum::Null), (-2..2i32).prop_map(Datum::Int4)];
             proptest::collection::vec(item, 0..3).prop_map(|i| Datum::array(TypeKind::Int4, i)).boxed()
         }
-        TypeKind::Jsonb => json().prop_map(move |text| parsed(&text, kind)).boxed(),
+        TypeKind::Jsonb => json().prop_map(move |text| parse_value(&text, kind)).boxed(),
         TypeKind::Inet => {
             prop_oneof!["(10|9)\\.[01]\\.0\\.[0-3]/(8|9|31|32)", "(::|1::|::1:)[0-3]/(0|64|127|128)"]
-                .prop_map(|text| parsed(&text, TypeKind::Inet))
+                .prop_map(|text| parse_value(&text, TypeKind::Inet))
                 .boxed()
         }
         TypeKind::MacAddr => any::<[u8; 6]>().prop_map(Datum::MacAddr).boxed(),
@@ -65,23 +65,25 @@ fn values(kind: TypeKind) -> BoxedStrategy<Datum> {
             .prop_map(|(hour, zone)| Datum::TimeTz(hour * 3_600_000_000, zone * 3600))
             .boxed(),
         TypeKind::Money | TypeKind::PgLsn => any::<i64>().prop_map(Datum::Int8).boxed(),
-        TypeKind::Point => {
-            (-2..2i32, -2..2i32).prop_map(|(x, y)| parsed(&format!("({x},{y})"), TypeKind::Point)).boxed()
+        TypeKind::Point => (-2..2i32, -2..2i32)
+            .prop_map(|(x, y)| parse_value(&format!("({x},{y})"), TypeKind::Point))
+            .boxed(),
+        TypeKind::VarBit => "[01]{0,18}".prop_map(|text| parse_value(&text, TypeKind::VarBit)).boxed(),
+        TypeKind::Int4Range | TypeKind::NumRange => {
+            range().prop_map(move |text| parse_value(&text, kind)).boxed()
         }
-        TypeKind::VarBit => "[01]{0,18}".prop_map(|text| parsed(&text, TypeKind::VarBit)).boxed(),
-        TypeKind::Int4Range | TypeKind::NumRange => range().prop_map(move |text| parsed(&text, kind)).boxed(),
         TypeKind::Int4Multirange => proptest::collection::vec(range(), 0..3)
-            .prop_map(move |ranges| parsed(&format!("{{{}}}", ranges.join(",")), kind))
+            .prop_map(move |ranges| parse_value(&format!("{{{}}}", ranges.join(",")), kind))
             .boxed(),
         other => panic!("no values of {other:?}"),
     }
 }
 
-fn parsed(text: &str, kind: TypeKind) -> Datum {
+fn parse_value(text: &str, kind: TypeKind) -> Datum {
     parse_text(text, kind.into(), &TextContext::default()).unwrap()
 }
 
-/// Texts of JSON, close together.
+/// Generates small JSON documents from a narrow range of values.
 fn json() -> impl Strategy<Value = String> {
     let scalar = prop_oneof!["null|true|false", "\"[a\u{e9}]{0,2}\"", "-?[0-2](\\.[05]0?)?(e1)?"];
     scalar.prop_recursive(3, 12, 3, |part| {
@@ -149,14 +151,14 @@ fn key(value: &Datum, kind: TypeKind, direction: Direction) -> Vec<u8> {
     out
 }
 
-fn shown(value: &Datum, kind: TypeKind) -> String {
+fn format_value(value: &Datum, kind: TypeKind) -> String {
     text_of(value, kind.into(), &EvalContext::constant().text).map_or("NULL".into(), |s| s.to_string())
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(4_000))]
 
-    /// The order of keys is the order of values, both ways; equal values have equal keys and hashes.
+    /// Keys sort like their values in both directions, and equal values have equal keys and hashes.
     #[test]
     fn keys_order_like_values((kind, a, b) in pair()) {
         let order = compare(&a, &b, kind);
@@ -170,32 +172,34 @@ proptest! {
         prop_assert!(key(&a, kind, Direction::Asc) < null);
     }
 
-    /// What a row stores, and what is sent in binary, reads back as it was.
+    /// Values round-trip through the storage format and the binary wire format.
     #[test]
     fn bytes_read_back((kind, a, _) in pair()) {
-        let stored = datum_of(&bytes_of(&a, kind).unwrap(), kind).unwrap();
-        prop_assert_eq!(shown(&stored, kind), shown(&a, kind));
+        let stored = decode_datum(&encode_datum(&a, kind).unwrap(), kind).unwrap();
+        prop_assert_eq!(format_value(&stored, kind), format_value(&a, kind));
         let (context, mut sent) = (TextContext::default(), Vec::new());
         write_binary(&a, kind.into(), &context, &mut sent);
         if let Ok(received) = read_binary(&sent, kind.into(), &context) {
-            prop_assert_eq!(shown(&received, kind), shown(&a, kind));
+            prop_assert_eq!(format_value(&received, kind), format_value(&a, kind));
         }
     }
 
-    /// An inverted index has every term of what a document contains.
+    /// If a document contains another, its inverted index terms include every term that a search
+    /// for the other needs.
     #[test]
     fn terms_find_documents(whole in json(), part in json()) {
         let kind = TypeKind::Jsonb;
-        let (whole, part) = (parsed(&whole, kind), parsed(&part, kind));
-        let (Datum::Jsonb(a), Datum::Jsonb(b)) = (&whole, &part) else { unreachable!("they are documents") };
+        let (whole, part) = (parse_value(&whole, kind), parse_value(&part, kind));
+        let (Datum::Jsonb(a), Datum::Jsonb(b)) = (&whole, &part) else { unreachable!("both values are jsonb") };
         if contains(a.root(), b.root()) {
-            let wanted = wanted(&part, kind, Search::Contains);
-            prop_assert!(wanted.is_subset(&terms(&whole, Kept::Values)));
-            prop_assert!(wanted.is_subset(&terms(&whole, Kept::ValuesAndKeys)));
+            let wanted = extract_query_terms(&part, kind, SearchStrategy::Contains);
+            prop_assert!(wanted.is_subset(&extract_terms(&whole, TermKind::Values)));
+            prop_assert!(wanted.is_subset(&extract_terms(&whole, TermKind::ValuesAndKeys)));
         }
     }
 
-    /// Keys give back the value: the same where they are exact, else an equal one.
+    /// A key decodes to the identical value if its encoding is exact, and to an equal value
+    /// otherwise.
     #[test]
     fn keys_decode((kind, a, _) in pair(), descending in any::<bool>()) {
         prop_assume!(!matches!(kind.repr(), Repr::Range | Repr::Multirange | Repr::Geometry));
@@ -206,15 +210,17 @@ proptest! {
         prop_assert!(input.is_empty());
         prop_assert!(compare(&a, &back, kind).is_eq());
         if key_is_exact(kind) {
-            prop_assert_eq!(shown(&a, kind), shown(&back, kind));
+            prop_assert_eq!(format_value(&a, kind), format_value(&back, kind));
         }
     }
 
-    /// An aggregate over parts, merged, is the aggregate over the whole, for every signature.
+    /// For every aggregate signature, merging partial states gives the same result as aggregating
+    /// all rows at once.
     #[test]
     fn aggregates_merge(rows in proptest::collection::vec(-20..20i64, 0..20), cut in 0..20usize, null in 0..5i64) {
         let context = EvalContext::constant();
-        // Those of enums are those of numbers, NULL is no key of an object, and what takes sorted rows is no merger's work.
+        // Skip enum aggregates, which are the same as those of numbers; `json_object_agg`, which
+        // rejects NULL keys; and ordered-set aggregates, which are never merged.
         let taken = |aggregate: &&Aggregate| {
             aggregate.direct.is_none()
                 && !aggregate.args.contains(&TypeKind::AnyEnum)
@@ -222,7 +228,7 @@ proptest! {
         };
         for aggregate in all_aggregates().filter(taken) {
             let datum = |v: i64, kind: TypeKind| -> Datum {
-                // array_agg refuses arrays that are NULL.
+                // `array_agg` rejects NULL arrays.
                 if v % 5 == null && kind != TypeKind::AnyArray { return Datum::Null; }
                 match kind {
                     TypeKind::Bool => Datum::Bool(v > 0),
@@ -232,10 +238,10 @@ proptest! {
                         Datum::Int8(v)
                     }
                     TypeKind::TimeTz => Datum::TimeTz(v + 100, 0),
-                    TypeKind::Bit => parsed(&format!("{:08b}", v as u8), kind),
-                    TypeKind::AnyRange => parsed(&format!("[{v},{})", v + 5), TypeKind::Int4Range),
+                    TypeKind::Bit => parse_value(&format!("{:08b}", v as u8), kind),
+                    TypeKind::AnyRange => parse_value(&format!("[{v},{})", v + 5), TypeKind::Int4Range),
                     TypeKind::AnyMultirange => {
-                        parsed(&format!("{{[{v},{})}}", v + 5), TypeKind::Int4Multirange)
+                        parse_value(&format!("{{[{v},{})}}", v + 5), TypeKind::Int4Multirange)
                     }
                     // Small whole numbers add up exactly in any order.
                     TypeKind::Float4 => Datum::Float4(v as f32),
@@ -248,7 +254,7 @@ proptest! {
                     TypeKind::Timestamp | TypeKind::TimestampTz => Datum::Timestamp(v),
                     TypeKind::Interval => Datum::Interval(Interval { days: v as i32, ..Interval::default() }),
                     TypeKind::Oid => Datum::Oid((v + 100) as u32),
-                    TypeKind::Inet => parsed(&format!("10.0.0.{}", v + 100), kind),
+                    TypeKind::Inet => parse_value(&format!("10.0.0.{}", v + 100), kind),
                     TypeKind::AnyArray => Datum::array(TypeKind::Int4, vec![Datum::Int4(v as i32)]),
                     other => panic!("no argument of {other:?}"),
                 }
@@ -273,15 +279,16 @@ proptest! {
                     })
                     .collect();
                 let columns: Vec<&Column> = columns.iter().collect();
-                state.update_one(&context, &columns, part.len(), 0).unwrap();
+                state.update_group(&context, &columns, part.len(), 0).unwrap();
                 state
             };
             let cut = cut.min(rows.len());
             let whole = run(&rows).finish(0).unwrap();
             let mut merged = run(&rows[..cut]);
-            merged.merge(0, &run(&rows[cut..]).partial(0)).unwrap();
+            merged.merge(0, &run(&rows[cut..]).partial_state(0)).unwrap();
             let merged = merged.finish(0).unwrap();
-            // Deviations of floats may differ in the last digits.
+            // Floating-point statistics such as the standard deviation may differ in the last
+            // digits.
             let close = match (&whole, &merged) {
                 (Datum::Float8(a), Datum::Float8(b)) => (a - b).abs() <= a.abs() * 1e-12 + 1e-9,
                 (Datum::Null, Datum::Null) => true,

@@ -1,17 +1,17 @@
-//! SQL errors: what a client is told.
+//! SQL errors and notices, with the SQLSTATE codes and fields of PostgreSQL's `ErrorResponse`, and
+//! the mapping from transaction errors to them.
 
 use std::borrow::Cow;
 use std::fmt;
 
 use bytes::Bytes;
-use cairn_txn_types::{CONCURRENT_UPDATE, Cycle};
+use cairn_txn_types::{CONCURRENT_UPDATE, DeadlockCycle};
 
-/// A SQLSTATE: five characters (PostgreSQL appendix A).
+/// A five-character SQLSTATE code (PostgreSQL manual, appendix A).
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct SqlState(pub [u8; 5]);
 
 impl SqlState {
-    /// The state written as text.
     pub fn as_str(&self) -> &str {
         std::str::from_utf8(&self.0).expect("states are ASCII")
     }
@@ -108,7 +108,7 @@ states! {
     INVALID_PASSWORD = b"28P01";
     /// invalid_cursor_name
     INVALID_CURSOR_NAME = b"34000";
-    /// A cursor that stands on no row.
+    /// invalid_cursor_state
     INVALID_CURSOR_STATE = b"24000";
     /// invalid_catalog_name
     INVALID_CATALOG_NAME = b"3D000";
@@ -216,25 +216,27 @@ states! {
     DATA_CORRUPTED = b"XX001";
 }
 
-/// An error (or notice) as PostgreSQL's protocol shows it.
+/// An error or notice, as sent to the client. The fields are boxed to keep `Result` small.
 #[derive(Clone, Debug)]
-pub struct SqlError(Box<Fields>);
+pub struct SqlError(Box<ErrorFields>);
 
-/// The fields of an error.
+/// The fields of an error: those of the wire protocol, and internal ones for retry handling.
 #[derive(Clone, Debug)]
-pub struct Fields {
+pub struct ErrorFields {
     /// SQLSTATE.
     pub state: SqlState,
-    /// The message.
+    /// The primary message.
     pub message: Cow<'static, str>,
     /// DETAIL.
     pub detail: Option<String>,
     /// HINT.
     pub hint: Option<String>,
-    /// Byte offset (from 0) in the statement's text; the connection turns it into characters from 1.
+    /// 0-based byte offset in the statement text. The connection converts it to a 1-based character
+    /// position.
     pub position: Option<usize>,
-    /// A byte offset in a text that the server made, and that text: a statement of a function.
-    pub inner: Option<(usize, String)>,
+    /// The internal position and internal query: a byte offset in a statement that the server ran
+    /// itself, such as one in a function, and that statement.
+    pub internal_query: Option<(usize, String)>,
     /// CONTEXT.
     pub context: Option<String>,
     /// Schema name of the object.
@@ -247,45 +249,46 @@ pub struct Fields {
     pub datatype: Option<String>,
     /// Constraint name.
     pub constraint: Option<String>,
-    /// PostgreSQL's function that raises it, where drivers know the error by that.
+    /// The PostgreSQL source function that raises this error. Set only where drivers identify the
+    /// error by it.
     pub routine: Option<&'static str>,
-    /// Whether running the statement (or transaction) again inside the server may succeed: set
-    /// only from `TxnError::Retry` and `TxnError::Stale`.
+    /// Whether retrying the statement or transaction on the server may succeed. Set only for
+    /// `TxnError::Retry` and `TxnError::StaleCatalog`.
     pub retryable: bool,
-    /// Whether it was planned by a catalog that has changed: it may go well once that is caught up with.
+    /// The plan was built from an outdated catalog, so a retry may succeed after the catalog is
+    /// refreshed.
     pub stale: bool,
-    /// Whether it is of a conflict that PostgreSQL does not have, and that no client is to see where it can be got past.
-    pub is_needless: bool,
-    /// What was lost, and against whom: set only from `TxnError::Retry`.
+    /// The error is a conflict that PostgreSQL would not report. It is retried if possible, even if
+    /// the client has asked to see conflicts.
+    pub is_spurious: bool,
+    /// The conflicting key and session. Set only for `TxnError::Retry`.
     pub conflict: Option<Conflict>,
-    /// Who waits for what: set only from `TxnError::Deadlock`.
-    pub cycle: Option<Cycle>,
+    /// The deadlock cycle. Set only for `TxnError::Deadlock`.
+    pub cycle: Option<DeadlockCycle>,
 }
 
-/// A key over which a transaction has lost against another one.
+/// The key on which a transaction conflicted with another one.
 #[derive(Clone, Debug)]
 pub struct Conflict {
-    /// The key.
     pub key: Bytes,
-    /// The session that has changed it, where that is known.
+    /// The session that changed the key, if known.
     pub session: Option<u64>,
-    /// The transaction wants to change it, too.
-    pub is_of_change: bool,
+    /// This transaction also tried to write the key (a concurrent update).
+    pub is_write_conflict: bool,
 }
 
-/// Result of SQL work.
 pub type Result<T, E = SqlError> = std::result::Result<T, E>;
 
 impl SqlError {
-    /// An error with a state and a message in PostgreSQL's words.
+    /// Creates an error. The message should use PostgreSQL's wording if it has the same error.
     pub fn new(state: SqlState, message: impl Into<Cow<'static, str>>) -> SqlError {
-        SqlError(Box::new(Fields {
+        SqlError(Box::new(ErrorFields {
             state,
             message: message.into(),
             detail: None,
             hint: None,
             position: None,
-            inner: None,
+            internal_query: None,
             context: None,
             schema: None,
             table: None,
@@ -295,18 +298,18 @@ impl SqlError {
             routine: None,
             retryable: false,
             stale: false,
-            is_needless: false,
+            is_spurious: false,
             conflict: None,
             cycle: None,
         }))
     }
 
-    /// The error for a statement that has run for longer than `statement_timeout`.
+    /// Returns the error for a statement that has exceeded `statement_timeout`.
     pub fn statement_timeout() -> SqlError {
         SqlError::new(SqlState::QUERY_CANCELED, "canceling statement due to statement timeout")
     }
 
-    /// `0A000`, naming the feature: "<feature> is not supported".
+    /// Returns the error "`feature` is not supported" (SQLSTATE 0A000).
     pub fn unsupported(feature: impl fmt::Display) -> SqlError {
         SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, format!("{feature} is not supported"))
     }
@@ -339,29 +342,25 @@ impl SqlError {
         self
     }
 
-    /// Names the function of PostgreSQL's that raises it.
+    /// Sets the name of the PostgreSQL source function that raises this error.
     #[must_use]
     pub fn routine(mut self, name: &'static str) -> SqlError {
         self.0.routine = Some(name);
         self
     }
 
-    /// The fields.
-    pub fn fields(&self) -> &Fields {
+    pub fn fields(&self) -> &ErrorFields {
         &self.0
     }
 
-    /// The fields, to change.
-    pub fn fields_mut(&mut self) -> &mut Fields {
+    pub fn fields_mut(&mut self) -> &mut ErrorFields {
         &mut self.0
     }
 
-    /// The state.
     pub fn state(&self) -> SqlState {
         self.0.state
     }
 
-    /// The message.
     pub fn message(&self) -> &str {
         &self.0.message
     }
@@ -381,19 +380,21 @@ impl From<cairn_txn_types::TxnError> for SqlError {
         let message = error.to_string();
         match error {
             E::Retry { key, other_session: session, .. } => {
-                let is_of_change = message == CONCURRENT_UPDATE;
+                let is_write_conflict = message == CONCURRENT_UPDATE;
                 let mut e = SqlError::new(SqlState::SERIALIZATION_FAILURE, message);
-                if !is_of_change {
+                if !is_write_conflict {
                     e = e.hint("The transaction might succeed if retried.");
                 }
                 e.0.retryable = true;
-                e.0.conflict = key.map(|key| Conflict { key, session, is_of_change });
+                e.0.conflict = key.map(|key| Conflict { key, session, is_write_conflict });
                 e
             }
             E::Exists { .. } => SqlError::new(SqlState::UNIQUE_VIOLATION, message),
             E::Deadlock { cycle } => {
-                // A routine that catches it sees this. Keys may have values that the role must not read: its session names them.
-                let detail = cycle.tell(|_| "a row or an object".to_owned());
+                // A routine that catches the error sees this generic detail. Keys may contain
+                // values that the role must not read, so it is left to the session to describe
+                // them.
+                let detail = cycle.describe(|_| "a row or an object".to_owned());
                 let mut e = SqlError::new(SqlState::DEADLOCK, message).detail(detail);
                 e.0.cycle = Some(cycle);
                 e
@@ -405,8 +406,9 @@ impl From<cairn_txn_types::TxnError> for SqlError {
             E::TooLarge(_) => SqlError::new(SqlState::PROGRAM_LIMIT, message),
             E::ReadOnly => SqlError::new(SqlState::READ_ONLY_TRANSACTION, message),
             E::Unsupported(_) => SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message),
-            // Nothing was read yet: with a plan from the present catalog the statement may go well.
-            E::Stale => {
+            // Nothing has been read yet, so the statement can be replanned with the current catalog
+            // and retried.
+            E::StaleCatalog => {
                 let mut e = SqlError::new(SqlState::SERIALIZATION_FAILURE, message);
                 (e.0.retryable, e.0.stale) = (true, true);
                 e

@@ -1,13 +1,13 @@
 //! Interrupts synchronous computation on cancellation, timeout or memory exhaustion.
 //!
 //! This is the counterpart of PostgreSQL's `CHECK_FOR_INTERRUPTS`. Code whose time or memory grows
-//! with its input calls [`checkpoint`] in its loops, and [`reserve`] before a single allocation that
-//! can be much larger than its input. Neither takes a context or returns a `Result`, so both work in
-//! comparators, iterators and `Display` implementations: they unwind to the outermost [`catch`],
-//! which returns the error. Outside of `catch` they do nothing.
+//! with its input calls [`checkpoint`] in its loops, and [`reserve`] before a single allocation
+//! that can be much larger than its input. Neither takes a context or returns a `Result`, so both
+//! work in comparators, iterators and `Display` implementations: they unwind to the outermost
+//! [`catch`], which returns the error. Outside of `catch` they do nothing.
 //!
-//! `catch` takes a synchronous closure, so an interrupt never unwinds through a future or through the
-//! transaction layer. Asynchronous code calls [`check`]. Code that runs inside `catch` must
+//! `catch` takes a synchronous closure, so an interrupt never unwinds through a future or through
+//! the transaction layer. Asynchronous code calls [`check`]. Code that runs inside `catch` must
 //!
 //! - restore state that outlives the statement in a destructor, and
 //! - reach no checkpoint while it initializes a `LazyLock`, which unwinding would poison.
@@ -119,7 +119,8 @@ pub fn postpone_cancel() {
     POSTPONED_POLLS.set(4);
 }
 
-/// Splits the input of a library routine that cannot be interrupted, with a checkpoint before each chunk.
+/// Splits the input of a library routine that cannot be interrupted, with a checkpoint before each
+/// chunk.
 pub fn chunks(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     bytes.chunks(1 << 20).interruptible()
 }

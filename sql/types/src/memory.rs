@@ -104,7 +104,8 @@ pub fn thread_balance() -> isize {
     COUNTERS.with(|c| c.balance.get() + c.allocated.get().cast_signed() - c.freed.get().cast_signed())
 }
 
-/// Fails with 53200 if `additional` more bytes would exceed both the budget and this thread's allowance.
+/// Fails with 53200 if `additional` more bytes would exceed both the budget and this thread's
+/// allowance.
 pub fn check(additional: usize) -> Result<()> {
     let (needed, budget) = (used().saturating_add(additional), budget());
     let is_allowed = |counters: &Counters| {

@@ -1,8 +1,8 @@
-//! A transaction's buffered writes (R13).
+//! The write buffer of a transaction (invariant `write-sequence-numbers`).
 //!
-//! Each key holds its values by sequence number, so that a statement reads what was written before
-//! it and a savepoint can take back what came after. Sequence numbers say which statement (or step
-//! of one) wrote; several writes of one key under one number keep the last.
+//! Each key keeps its values by sequence number, so that a statement sees only earlier writes and a
+//! savepoint can undo later ones. A sequence number identifies a statement, or one command within
+//! it. If a key is written several times under one number, the last write wins.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -13,36 +13,36 @@ use smallvec::SmallVec;
 
 use crate::leaseholder::slot::KeyHash;
 
-/// What a transaction wrote to a key, as one of its reads sees it.
+/// A value or deletion written by the transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Written {
-    /// A value.
+pub enum BufferedValue {
     Value(Bytes),
-    /// A deletion.
     Deleted,
 }
 
-impl Written {
-    /// The value, if it is one.
+impl BufferedValue {
+    /// Returns the value, or `None` for a deletion.
     pub fn value(&self) -> Option<&Bytes> {
         match self {
-            Written::Value(value) => Some(value),
-            Written::Deleted => None,
+            BufferedValue::Value(value) => Some(value),
+            BufferedValue::Deleted => None,
         }
     }
 }
 
 /// A key's values, ascending by sequence number.
-pub type Values = SmallVec<[(SeqNum, Written); 1]>;
+pub type Values = SmallVec<[(SeqNum, BufferedValue); 1]>;
 
-/// Where a transaction's own writes are still looked at, or may be gone back to: the running statement, savepoints,
-/// suspended portals; ascending. What a key has beside its newest value can go as soon as none of these shows it.
+/// The sequence numbers, ascending, at which the transaction can still read its own writes or roll
+/// back to: those of running statements, savepoints and suspended portals. An older value of a key
+/// can be discarded once it is visible at none of them.
 #[derive(Clone, Debug, Default)]
-pub struct Points(pub SmallVec<[SeqNum; 4]>);
+pub struct ReadPoints(pub SmallVec<[SeqNum; 4]>);
 
-impl Points {
-    /// Whether a value written at `from` is shown at one of them, if the next one was written at `next`.
-    pub fn show(&self, from: SeqNum, next: SeqNum) -> bool {
+impl ReadPoints {
+    /// Returns whether a value written at `from` and overwritten at `next` is visible at any of the
+    /// points.
+    pub fn is_visible(&self, from: SeqNum, next: SeqNum) -> bool {
         let first = self.0.partition_point(|point| *point < from);
         self.0.get(first).is_some_and(|point| *point < next)
     }
@@ -50,40 +50,47 @@ impl Points {
 
 /// One key's buffered writes.
 #[derive(Clone, Debug)]
-pub struct Entry {
-    /// Hash of the key.
+pub struct BufferEntry {
     pub hash: KeyHash,
     /// Never empty.
     pub values: Values,
 }
 
-impl Entry {
-    /// The value a read at `seq` sees.
-    pub fn at(&self, seq: SeqNum) -> Option<&Written> {
+impl BufferEntry {
+    /// Returns the value that a read at `seq` sees.
+    pub fn at(&self, seq: SeqNum) -> Option<&BufferedValue> {
         self.values.iter().rev().find(|(written, _)| *written <= seq).map(|(_, value)| value)
     }
 }
 
-/// Bytes counted for a write beside its key and value: its frame in a command.
+/// Framing bytes per write in a Raft command, in addition to the key and value.
 const ENTRY_OVERHEAD: usize = 32;
 
 /// Buffered writes in key order.
 #[derive(Default)]
 pub struct WriteBuffer {
-    entries: BTreeMap<Bytes, Entry>,
+    entries: BTreeMap<Bytes, BufferEntry>,
     bytes: usize,
 }
 
 impl WriteBuffer {
-    /// Buffers a write. Of what the key had before only what `points` show is kept.
-    pub fn write(&mut self, key: Bytes, hash: KeyHash, seq: SeqNum, value: Written, points: &Points) {
+    /// Buffers a write, and discards older values of the key that are not visible at any of
+    /// `points`.
+    pub fn write(
+        &mut self,
+        key: Bytes,
+        hash: KeyHash,
+        seq: SeqNum,
+        value: BufferedValue,
+        points: &ReadPoints,
+    ) {
         self.bytes += size(&key, &value);
         let key_len = key.len();
         match self.entries.entry(key) {
             std::collections::btree_map::Entry::Vacant(vacant) => {
                 let mut values = SmallVec::new();
                 values.push((seq, value));
-                vacant.insert(Entry { hash, values });
+                vacant.insert(BufferEntry { hash, values });
             }
             std::collections::btree_map::Entry::Occupied(mut occupied) => {
                 let values = &mut occupied.get_mut().values;
@@ -95,7 +102,7 @@ impl WriteBuffer {
                     values.push((seq, value));
                     let mut at = 0;
                     while let Some((next, _)) = values.get(at + 1) {
-                        if points.show(values[at].0, *next) {
+                        if points.is_visible(values[at].0, *next) {
                             at += 1;
                         } else {
                             let (_, hidden) = values.remove(at);
@@ -107,7 +114,7 @@ impl WriteBuffer {
         }
     }
 
-    /// Forgets every write with a sequence number above `seq`.
+    /// Discards every write with a sequence number above `seq`.
     pub fn rollback_to(&mut self, seq: SeqNum) {
         let mut bytes = 0;
         self.entries.retain(|key, entry| {
@@ -120,18 +127,18 @@ impl WriteBuffer {
         self.bytes = bytes;
     }
 
-    /// What a read of `key` at `seq` sees of the buffer.
-    pub fn get(&self, key: &[u8], seq: SeqNum) -> Option<&Written> {
+    /// Returns the buffered write of `key` that a read at `seq` sees.
+    pub fn get(&self, key: &[u8], seq: SeqNum) -> Option<&BufferedValue> {
         self.entries.get(key)?.at(seq)
     }
 
-    /// Keys in `[start, end)` with what a read at `seq` sees of them.
+    /// Returns the buffered writes in `[start, end)` that a read at `seq` sees.
     pub fn range<'a>(
         &'a self,
         start: &'a [u8],
         end: &'a [u8],
         seq: SeqNum,
-    ) -> impl DoubleEndedIterator<Item = (&'a Bytes, &'a Written)> {
+    ) -> impl DoubleEndedIterator<Item = (&'a Bytes, &'a BufferedValue)> {
         let upper = if end.is_empty() { Bound::Unbounded } else { Bound::Excluded(end) };
         let empty = !end.is_empty() && start >= end;
         let bounds = if empty {
@@ -143,20 +150,20 @@ impl WriteBuffer {
         self.entries.range::<[u8], _>(bounds).filter_map(move |(key, entry)| Some((key, entry.at(seq)?)))
     }
 
-    /// All entries in key order.
-    pub fn iter(&self) -> impl ExactSizeIterator<Item = (&Bytes, &Entry)> {
+    /// Returns all entries in key order.
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = (&Bytes, &BufferEntry)> {
         self.entries.iter()
     }
 
-    /// Takes everything out.
-    pub fn take(&mut self) -> BTreeMap<Bytes, Entry> {
+    /// Removes and returns all entries.
+    pub fn take(&mut self) -> BTreeMap<Bytes, BufferEntry> {
         self.bytes = 0;
         std::mem::take(&mut self.entries)
     }
 
-    /// Puts back what [`WriteBuffer::take`] took, when it could not be written.
-    pub fn put_back(&mut self, entries: BTreeMap<Bytes, Entry>) {
-        assert!(self.entries.is_empty(), "nothing is written meanwhile");
+    /// Restores entries from [`WriteBuffer::take`] after a failed flush.
+    pub fn put_back(&mut self, entries: BTreeMap<Bytes, BufferEntry>) {
+        assert!(self.entries.is_empty(), "the buffer was written during a flush");
         self.bytes = entries
             .iter()
             .flat_map(|(key, entry)| entry.values.iter().map(move |(_, value)| size(key, value)))
@@ -164,18 +171,17 @@ impl WriteBuffer {
         self.entries = entries;
     }
 
-    /// Whether nothing is buffered.
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
-    /// About the size of a command with everything buffered.
+    /// Returns the approximate size of a Raft command that contains the whole buffer.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 }
 
-fn size(key: &Bytes, value: &Written) -> usize {
+fn size(key: &Bytes, value: &BufferedValue) -> usize {
     key.len() + value.value().map_or(0, Bytes::len) + ENTRY_OVERHEAD
 }
 
@@ -185,10 +191,11 @@ mod tests {
 
     fn put(buffer: &mut WriteBuffer, key: &'static str, seq: SeqNum, value: Option<&'static str>) {
         let key = Bytes::from_static(key.as_bytes());
-        let value =
-            value.map_or(Written::Deleted, |value| Written::Value(Bytes::from_static(value.as_bytes())));
+        let value = value.map_or(BufferedValue::Deleted, |value| {
+            BufferedValue::Value(Bytes::from_static(value.as_bytes()))
+        });
         let hash = KeyHash::of(&key);
-        buffer.write(key, hash, seq, value, &Points(SmallVec::from_slice(&[0, 1, 2])));
+        buffer.write(key, hash, seq, value, &ReadPoints(SmallVec::from_slice(&[0, 1, 2])));
     }
 
     fn show(buffer: &WriteBuffer, seq: SeqNum) -> String {
@@ -222,13 +229,13 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_can_see_any_more_goes() {
+    fn invisible_values_are_discarded() {
         let mut buffer = WriteBuffer::default();
         put(&mut buffer, "a", 1, Some("long value"));
         let one = buffer.bytes();
         for seq in 3..100 {
             put(&mut buffer, "a", seq, Some("long again"));
-            assert_eq!(buffer.bytes(), 2 * one, "the first is shown at 1 and 2");
+            assert_eq!(buffer.bytes(), 2 * one, "the first value is visible at points 1 and 2");
         }
         assert_eq!((show(&buffer, 2), show(&buffer, 99)), ("a=long value ".into(), "a=long again ".into()));
         buffer.rollback_to(2);
@@ -236,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_of_the_same_number_is_replaced() {
+    fn write_with_same_seq_replaces_value() {
         let mut buffer = WriteBuffer::default();
         put(&mut buffer, "a", 1, Some("long value"));
         let bytes = buffer.bytes();

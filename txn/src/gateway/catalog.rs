@@ -1,40 +1,61 @@
-//! The catalog where there are several crews (R16): locks on its objects, and the watch, at every crew's leaseholder.
+//! Catalog consistency across shards (invariant `catalog-freshness`): object locks and catalog
+//! versions at every leaseholder.
 //!
-//! With one crew a statement learns with the request that it sends anyway that nobody changes its tables, and that its plan is current
-//! ([`crate::leaseholder::watched`]). So it is with several: statements are many and ask one leaseholder, schema changes are few and ask all.
+//! With one shard, the requests that a statement sends anyway confirm that its tables are not being
+//! altered and that its plan is current ([`crate::leaseholder::catalog_version`]). This module
+//! preserves that with several shards. Ordinary statements are frequent and contact one
+//! leaseholder; schema changes are rare and contact all.
 //!
 //! # Locks
 //!
-//! Reading and writing rows takes *weak* locks on a table, which do not exclude one another: any leaseholder grants them, the one that the transaction
-//! deals with. A *strong* lock, one that excludes some weak one, is taken at all, in the order of their captains. So two that
-//! exclude each other meet in some lock table, or in the first crew's, which alone has the strength between them. A commit confirms each of its locks where it is held,
-//! as any other (R12, [`crate::leaseholder::prepared`]), and circles are found as any others ([`super::circles`]).
+//! Reading and writing rows takes *weak* table locks, which do not conflict with each other. Any
+//! leaseholder can grant them, so the transaction uses its current participant. A *strong* lock is
+//! one that conflicts with some weak lock. It is taken at all shards, in order of shard id. SHARE
+//! UPDATE EXCLUSIVE, which lies between the two groups, is taken at the first shard only. Any two
+//! conflicting locks therefore meet in at least one lock table.
 //!
-//! # The watch
+//! A commit confirms each lock at the shard that granted it (invariant `validate-locks`,
+//! [`crate::leaseholder::two_phase_commit`]). Deadlocks are detected as for any other lock
+//! ([`super::deadlock`]).
 //!
-//! A commit into the watched span is in flight at the first crew's leaseholder from when it is prepared. *Then* it **warns** all others: each counts
-//! it in its own watch, and draws a timestamp which the commit will not lie below. Only then is it settled.
+//! # Catalog versions
 //!
-//! A gateway that asks the first crew for its watch is answered when nothing is in flight. What it had heard of the other crews' watches *before* it asked is
-//! **covered** by the answer: each warning that they count was of a commit in flight or over, which the answer counts. Now let a leaseholder
-//! say, behind a lock or a snapshot, that its watch is one that is covered. A commit that the answer does not count has not warned it yet.
-//! So it has not taken effect, and will lie above the snapshot: the plan is as current as if the first crew had said so.
+//! A catalog commit is in flight at the first shard's leaseholder from the moment it is prepared.
+//! *After that*, it **notifies** all other leaseholders. Each increments its own catalog version
+//! and returns a timestamp, which becomes a lower bound for the commit. Only then does the commit
+//! enter the validate phase.
 //!
-//! # Leases that move, and crews that are born
+//! The first shard answers a request for its catalog version only when no catalog commit is in
+//! flight. The response **covers** the versions of other shards that the gateway had seen *before*
+//! it sent the request: each notification counted in those came from a commit that was in flight or
+//! finished, and the response includes such commits.
 //!
-//! A new tenure's watch is covered by nothing. So the gateway asks the first crew once, which covers all that the tenures before it
-//! were warned of. It reads the catalog only if that has changed. Nothing has to be handed over, and no time to pass: a node that is
-//! paused or cut off has no lease, and so neither confirms locks nor draws snapshots.
+//! Now suppose that a leaseholder reports a covered version after granting a lock or a snapshot. A
+//! commit that the first shard's response does not include cannot have notified this leaseholder
+//! yet. It has therefore not taken effect, and its timestamp will be above the snapshot. The plan
+//! is as current as if the first shard had confirmed it.
 //!
-//! A crew may be split from another one at any time, and a gateway may not know yet. So a warning is for *keys*, and refused
-//! by who does not have them all; together they are all keys. Who has strong locks names the keys as they were when it took the first. As no lock outlives
-//! a gain of keys ([`crate::apart`]), none was born since: else the commit fails, as that one may have granted weak locks. One that is born behind the warning
-//! is a new tenure. A gateway that knows of one crew only warns nobody, and is refused by a leaseholder who knows better.
+//! # Lease changes and new shards
 //!
-//! # What it costs
+//! The catalog version of a new lease is not covered. The gateway therefore asks the first shard
+//! once, which covers all notifications that earlier leaseholders received, and rereads the catalog
+//! only if it has changed. No state is handed over and no timeout has to expire: a paused or
+//! partitioned node has no valid lease, so it neither confirms locks nor issues snapshots.
 //!
-//! A schema change needs all leaseholders, and fails with 40001 where a range is split apart under it. Who holds a weak lock and asks for a stronger one
-//! is not let ahead of another strong one that waits for him at a later crew: that is a deadlock, which one lock table would have avoided.
+//! A shard can be split off at any time without the gateway's knowledge. A notification therefore
+//! names a span of *keys*, and a leaseholder rejects it unless it owns them all. Together, the
+//! spans cover the whole key space. A transaction with strong locks uses the spans from when it
+//! took the first such lock. No lock survives a shard's gaining keys ([`crate::apart`]), so success
+//! proves that no shard has been created since. Otherwise the commit fails, as it must, because the
+//! new shard may have granted weak locks. A shard created after the notification starts with a new
+//! lease. A gateway that knows of only one shard sends no notifications, and a leaseholder that
+//! knows better rejects its commit.
+//!
+//! # Costs
+//!
+//! A schema change needs all leaseholders, and fails with 40001 if a shard is created concurrently.
+//! A transaction that upgrades a weak lock can deadlock with another strong request that is waiting
+//! for it at a later shard. A single lock table would have let the upgrade go first.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,309 +65,361 @@ use cairn_raft::RangeId;
 use cairn_raft::store::FIRST_RANGE;
 use futures_util::future::try_join_all;
 
-use super::circles::unless_in_circle;
-use super::held_locks::Released;
-use super::participant::{Asking, Participant, Parts};
-use crate::crews::parts_of;
+use super::deadlock::with_deadlock_detection;
+use super::held_locks::LockRelease;
+use super::participant::{Participant, RequestContext, TxnParts};
 use crate::db::Target;
-use crate::leaseholder::commit::changed_leaseholder;
+use crate::leaseholder::catalog_version::{CatalogVersion, overlaps_span};
+use crate::leaseholder::commit::leaseholder_changed;
 use crate::leaseholder::slot::KeyHash;
-use crate::leaseholder::watched::{Watch, touches};
-use crate::strength::Strengths;
+use crate::shards::split_by_shard;
+use crate::strength::StrengthSet;
 use crate::wire::convert::malformed;
-use crate::wire::{Body, Outcome, Span, Warn};
+use crate::wire::{NotifyCatalogRequest, RequestBody, ResponseBody, Span};
 use crate::{CancelToken, Db, Isolation, LockStrength, Txn, TxnError};
 
-/// No leaseholder's watch, and no catalog's.
-const UNKNOWN: Watch = Watch { lease: u64::MAX, count: u64::MAX };
+/// A version that matches no leaseholder and no cached catalog.
+const UNKNOWN: CatalogVersion = CatalogVersion { lease: u64::MAX, count: u64::MAX };
 
-/// All keys, in spans with the captains of their crews.
-pub(crate) type AllKeys = Vec<(RangeId, Bytes, Bytes)>;
+/// The whole key space, as spans with the id of the shard that owns each.
+pub(crate) type ShardSpans = Vec<(RangeId, Bytes, Bytes)>;
 
-/// Watches of other crews, and that of the first one which covers them. All only grow.
+/// Catalog versions of other shards, and the first shard's version that covers them. All only
+/// increase.
 #[derive(Default)]
-pub(crate) struct Covered {
-    by: Watch,
-    watches: BTreeMap<RangeId, Watch>,
+pub(crate) struct CoveredVersions {
+    first_shard: CatalogVersion,
+    other_shards: BTreeMap<RangeId, CatalogVersion>,
 }
 
-/// Weak locks that are taken where the next row is locked.
-pub(crate) struct PutOff {
+/// Weak object locks that will be taken at the shard of the next row lock.
+pub(crate) struct DeferredLocks {
     locks: Vec<(Bytes, LockStrength)>,
-    /// The first crew's watch that it was planned under.
-    planned: Watch,
+    /// The first shard's catalog version under which the statement was planned.
+    planned: CatalogVersion,
 }
 
-/// What a commit tells all leaseholders between being prepared and being settled; mostly nothing, and nobody.
+/// The notification that a commit sends to all leaseholders between its prepare and validate
+/// phases. Empty for most commits.
 #[derive(Default)]
-pub(crate) struct Warning {
-    keys: AllKeys,
-    /// It writes into the watched span; else it has strong locks, and only makes sure that they were at all crews.
-    changes: bool,
+pub(crate) struct CatalogNotification {
+    spans: ShardSpans,
+    /// Whether the commit writes to the catalog. If not, it holds strong locks and only checks that
+    /// they were taken at every shard.
+    writes_catalog: bool,
 }
 
 impl Db {
-    /// What other gateways have committed into the watched span by now; what is in flight is waited for.
-    pub async fn ask_watch(&self) -> Result<Watch, TxnError> {
-        let heard: Vec<(RangeId, Watch)> =
-            self.others.read().values().map(|crew| (crew.captain, crew.watch(self.node))).collect();
-        let watch = self.ask_first_for_watch().await?;
-        let mut covered = self.covered.lock();
-        covered.by = covered.by.max(watch);
-        for (captain, heard) in heard {
-            let known = covered.watches.entry(captain).or_default();
-            *known = heard.max(*known);
+    /// Fetches the current catalog version, waiting for catalog commits in flight. The result
+    /// covers all versions seen from other shards so far.
+    pub async fn fetch_catalog_version(&self) -> Result<CatalogVersion, TxnError> {
+        let reported: Vec<(RangeId, CatalogVersion)> = self
+            .other_shards
+            .read()
+            .values()
+            .map(|shard| (shard.id, shard.catalog_version(self.node)))
+            .collect();
+        let version = self.fetch_first_shard_version().await?;
+        let mut covered = self.covered_versions.lock();
+        covered.first_shard = covered.first_shard.max(version);
+        for (shard_id, reported) in reported {
+            let known = covered.other_shards.entry(shard_id).or_default();
+            *known = reported.max(*known);
         }
-        Ok(watch)
+        Ok(version)
     }
 
-    /// What a crew's watch has to be for a plan that was made under the first crew's `planned`.
+    /// Returns the version that a shard must report for a plan built under the first shard's
+    /// version `planned` to be current.
     #[inline]
-    pub(crate) fn expected_at(&self, captain: RangeId, planned: Watch) -> Watch {
-        if captain == FIRST_RANGE {
+    pub(crate) fn expected_version_at(&self, shard_id: RangeId, planned: CatalogVersion) -> CatalogVersion {
+        if shard_id == FIRST_RANGE {
             return planned;
         }
-        let covered = self.covered.lock();
-        covered.watches.get(&captain).copied().filter(|_| covered.by <= planned).unwrap_or(UNKNOWN)
+        let covered = self.covered_versions.lock();
+        covered
+            .other_shards
+            .get(&shard_id)
+            .copied()
+            .filter(|_| covered.first_shard <= planned)
+            .unwrap_or(UNKNOWN)
     }
 
-    /// The other way round: a watch of the first crew that covers what was `heard` of a crew.
-    fn covering(&self, captain: RangeId, heard: Watch) -> Watch {
-        if captain == FIRST_RANGE {
-            return heard;
+    /// The inverse of [`Db::expected_version_at`]: returns a version of the first shard that covers
+    /// the version `reported` by a shard.
+    fn covering_version(&self, shard_id: RangeId, reported: CatalogVersion) -> CatalogVersion {
+        if shard_id == FIRST_RANGE {
+            return reported;
         }
-        let covered = self.covered.lock();
-        if heard <= covered.watches.get(&captain).copied().unwrap_or_default() { covered.by } else { UNKNOWN }
+        let covered = self.covered_versions.lock();
+        if reported <= covered.other_shards.get(&shard_id).copied().unwrap_or_default() {
+            covered.first_shard
+        } else {
+            UNKNOWN
+        }
     }
 
-    /// Whether a key stands for an object of the catalog.
-    pub(crate) fn is_of_catalog(&self, key: &[u8]) -> bool {
-        touches(self.config.catalog_locks.as_ref(), key, key)
+    /// Returns whether a lock key identifies a catalog object.
+    pub(crate) fn is_catalog_lock(&self, key: &[u8]) -> bool {
+        overlaps_span(self.config.catalog_locks.as_ref(), key, key)
     }
 
-    /// Whether a lock is one that is taken at all crews.
-    pub(crate) fn is_strong(&self, key: &[u8], strength: LockStrength) -> bool {
-        strength >= LockStrength::Share && self.is_of_catalog(key)
+    /// Returns whether a lock must be taken at all shards.
+    pub(crate) fn is_strong_lock(&self, key: &[u8], strength: LockStrength) -> bool {
+        strength >= LockStrength::Share && self.is_catalog_lock(key)
     }
 
-    /// Fails unless the leaseholders say that they serve all keys, as they are known here.
-    pub(crate) async fn confirm_all_keys(&self) -> Result<(), TxnError> {
-        let warning = Warning { keys: self.all_keys()?, changes: false };
-        warning.give_by(self, &CancelToken::default()).await.map(|_| ())
+    /// Fails unless the leaseholders confirm the shard boundaries in this node's range cache.
+    pub(crate) async fn confirm_shard_spans(&self) -> Result<(), TxnError> {
+        let notification = CatalogNotification { spans: self.shard_spans()?, writes_catalog: false };
+        notification.send_from(self, &CancelToken::default()).await.map(|_| ())
     }
 
-    /// Whose all keys are, as far as is known here.
-    fn all_keys(&self) -> Result<AllKeys, TxnError> {
-        if !self.is_apart() {
+    /// Returns the shard boundaries according to the range cache.
+    fn shard_spans(&self) -> Result<ShardSpans, TxnError> {
+        if !self.is_multi_shard() {
             return Ok(vec![(FIRST_RANGE, Bytes::new(), Bytes::new())]);
         }
-        parts_of(&self.store().known(), &Bytes::new(), &Bytes::new()).ok_or_else(changed_leaseholder)
+        split_by_shard(&self.store().cached_ranges(), &Bytes::new(), &Bytes::new())
+            .ok_or_else(leaseholder_changed)
     }
 }
 
 impl Txn {
-    /// What follows is likely to work with keys near this one: weak locks are taken at its leaseholder, unless the transaction
-    /// has something where it is.
+    /// Hints that the next operations use keys near `key`, so that weak locks are taken at that
+    /// key's shard. Ignored if the transaction already has state at its current participant.
     #[inline]
-    pub fn approach(&mut self, key: impl FnOnce() -> Option<Bytes>) -> Result<(), TxnError> {
-        if !self.db.is_apart() || self.locks.iter().next().is_some() || self.participant.has_begun() {
+    pub fn prefer_shard_of(&mut self, key: impl FnOnce() -> Option<Bytes>) -> Result<(), TxnError> {
+        if !self.db.is_multi_shard() || self.locks.iter().next().is_some() || self.participant.has_begun() {
             return Ok(());
         }
-        key().map_or(Ok(()), |key| self.turn_to(&key))
+        key().map_or(Ok(()), |key| self.route_to_key(&key))
     }
 
-    /// Whether it is worth it to put locks off ([`Txn::lock_later`]).
-    pub fn locks_later(&self) -> bool {
-        if self.db.is_apart() {
-            // Its snapshot would be drawn before the locks are taken, and could not be drawn again.
-            return self.options.isolation != Isolation::RepeatableRead || self.drawn().is_some();
+    /// Returns whether the caller should use [`Txn::defer_locks`].
+    pub fn should_defer_locks(&self) -> bool {
+        if self.db.is_multi_shard() {
+            // A REPEATABLE READ snapshot would be acquired before the locks are taken, and could
+            // not be replaced.
+            return self.options.isolation != Isolation::RepeatableRead || self.current_snapshot().is_some();
         }
-        self.participant.is_there()
+        self.participant.is_remote()
     }
 
-    /// Has objects locked weakly with the next row, by its leaseholder: what is done then was
-    /// planned under the watch `planned`, and fails if others have committed into the watched span since
-    /// ([`TxnError::Stale`]). So the lock costs no round trip. [`Txn::lock_now`] has to follow before anything relies
-    /// on it that locks no row.
-    pub fn lock_later(&mut self, objects: impl IntoIterator<Item = (Bytes, LockStrength)>, planned: Watch) {
-        match self.participant.there().filter(|_| !self.db.is_apart()) {
-            Some(there) => there.lock_later(objects, planned),
+    /// Takes weak locks on `objects` together with the next row lock, at that row's leaseholder,
+    /// which saves a round trip. That request fails with [`TxnError::StaleCatalog`] if the catalog
+    /// version is no longer `planned`.
+    ///
+    /// The caller must call [`Txn::take_deferred_locks`] before relying on the locks in an
+    /// operation that locks no row.
+    pub fn defer_locks(
+        &mut self,
+        objects: impl IntoIterator<Item = (Bytes, LockStrength)>,
+        planned: CatalogVersion,
+    ) {
+        match self.participant.as_remote().filter(|_| !self.db.is_multi_shard()) {
+            Some(remote) => remote.defer_locks(objects, planned),
             None => {
-                let put_off = self.put_off.get_or_insert(PutOff { locks: Vec::new(), planned });
-                put_off.locks.extend(objects);
-                put_off.planned = planned;
+                let deferred =
+                    self.deferred_locks.get_or_insert(DeferredLocks { locks: Vec::new(), planned });
+                deferred.locks.extend(objects);
+                deferred.planned = planned;
             }
         }
     }
 
-    /// Locks what [`Txn::lock_later`] has put off, if it is not locked yet. `is_planned`: what was planned under the
-    /// watch that was named there has been done.
-    pub async fn lock_now(&mut self, is_planned: bool) -> Result<(), TxnError> {
-        let is_due = self.put_off.is_some()
-            || self.participant.has_put_off()
-            || self.aside.iter().any(|side| side.participant.has_put_off());
-        if is_due { Box::pin(self.lock_all_now(is_planned)).await } else { Ok(()) }
+    /// Takes the locks from [`Txn::defer_locks`] that are still pending. `check_version` indicates
+    /// that the plan has been executed, so its catalog version must still be current.
+    pub async fn take_deferred_locks(&mut self, check_version: bool) -> Result<(), TxnError> {
+        let is_due = self.deferred_locks.is_some()
+            || self.participant.has_deferred_locks()
+            || self.other_participants.iter().any(|state| state.participant.has_deferred_locks());
+        if is_due { Box::pin(self.take_all_deferred_locks(check_version)).await } else { Ok(()) }
     }
 
-    async fn lock_all_now(&mut self, is_planned: bool) -> Result<(), TxnError> {
-        self.hand_over(is_planned).await?;
-        let (asking, sides) = self.sides();
-        for side in sides {
-            if let Some(there) = side.participant.there() {
-                let locked = there.lock_now(&asking, side.locks, is_planned);
-                unless_in_circle(asking.db, asking.options, locked).await?;
+    async fn take_all_deferred_locks(&mut self, check_version: bool) -> Result<(), TxnError> {
+        self.assign_deferred_locks(check_version).await?;
+        let (ctx, participants) = self.all_participants();
+        for state in participants {
+            if let Some(remote) = state.participant.as_remote() {
+                let locked = remote.take_deferred_locks(&ctx, state.locks, check_version);
+                with_deadlock_detection(ctx.db, ctx.options, locked).await?;
             }
         }
         Ok(())
     }
 
-    /// What was put off is for the present side: one on this node locks it now, another one with its next step.
-    pub(crate) async fn hand_over(&mut self, is_planned: bool) -> Result<(), TxnError> {
-        let here = self.captain;
-        while let Some(PutOff { locks, planned }) = &self.put_off {
+    /// Assigns the deferred locks to the current participant. A local participant takes them now; a
+    /// remote one takes them with its next sequenced request.
+    pub(crate) async fn assign_deferred_locks(&mut self, check_version: bool) -> Result<(), TxnError> {
+        let current = self.shard_id;
+        while let Some(DeferredLocks { locks, planned }) = &self.deferred_locks {
             let Some((key, strength)) = locks.first().cloned() else { break };
             let (hash, planned) = (KeyHash::of(&key), *planned);
-            self.turn(self.place_of_weak(&key, hash))?;
-            let expected = self.db.expected_at(self.captain, planned);
-            match self.participant.there() {
-                Some(there) => there.lock_later([(key, strength)], expected),
-                None => self.lock_at_side(&key, hash, strength, 0, false).await?,
+            self.route_to_shard(self.shard_for_weak_lock(&key, hash))?;
+            let expected = self.db.expected_version_at(self.shard_id, planned);
+            match self.participant.as_remote() {
+                Some(remote) => remote.defer_locks([(key, strength)], expected),
+                None => self.lock_at_participant(&key, hash, strength, 0, false).await?,
             }
-            if let Some(local) = self.participant.here() {
-                local.leaseholder.expect(self.db.node, is_planned.then_some(expected))?;
+            if let Some(local) = self.participant.as_local() {
+                local.leaseholder.check_catalog_version(self.db.node, check_version.then_some(expected))?;
             }
-            self.put_off.as_mut().expect("it was there").locks.remove(0);
-            self.turn(here)?;
+            self.deferred_locks.as_mut().expect("deferred locks were present above").locks.remove(0);
+            self.route_to_shard(current)?;
         }
-        self.put_off = None;
+        self.deferred_locks = None;
         Ok(())
     }
 
-    /// Where an object is locked weakly. Who has it somewhere asks there, and so does not wait for those who wait for him.
-    fn place_of_weak(&self, key: &[u8], hash: KeyHash) -> RangeId {
-        let has_it = self.aside.iter().find(|side| side.locks.find(key, hash).is_some());
-        has_it.filter(|_| self.locks.find(key, hash).is_none()).map_or(self.captain, |side| side.captain)
+    /// Chooses the shard for a weak lock. If the transaction already holds a lock on the object, it
+    /// uses the same shard; elsewhere it might queue behind a request that is waiting for it.
+    fn shard_for_weak_lock(&self, key: &[u8], hash: KeyHash) -> RangeId {
+        let holder = self.other_participants.iter().find(|state| state.locks.find(key, hash).is_some());
+        holder.filter(|_| self.locks.find(key, hash).is_none()).map_or(self.shard_id, |state| state.shard_id)
     }
 
-    /// Locks an object of the catalog, wherever that has to be.
-    pub(crate) async fn lock_in_catalog(
+    /// Locks a catalog object at the shards that its strength requires.
+    pub(crate) async fn lock_catalog_object(
         &mut self,
         key: &[u8],
         strength: LockStrength,
     ) -> Result<(), TxnError> {
         self.check_may_lock(strength, 0)?;
-        let (hash, here) = (KeyHash::of(key), self.captain);
-        let mut captains = BTreeSet::new();
-        if self.db.is_strong(key, strength) {
-            if self.locked_over.is_none() {
-                self.locked_over = Some(self.db.all_keys()?);
+        let (hash, current) = (KeyHash::of(key), self.shard_id);
+        let mut shard_ids = BTreeSet::new();
+        if self.db.is_strong_lock(key, strength) {
+            if self.strong_lock_shards.is_none() {
+                self.strong_lock_shards = Some(self.db.shard_spans()?);
             }
-            captains.extend(self.locked_over.iter().flatten().map(|(captain, ..)| *captain));
+            shard_ids.extend(self.strong_lock_shards.iter().flatten().map(|(shard_id, ..)| *shard_id));
         } else if strength == LockStrength::ShareUpdateExclusive {
-            captains.insert(FIRST_RANGE);
+            shard_ids.insert(FIRST_RANGE);
         } else {
-            captains.insert(self.place_of_weak(key, hash));
+            shard_ids.insert(self.shard_for_weak_lock(key, hash));
         }
         let (mut taken, mut outcome) = (Vec::new(), Ok(()));
-        for captain in captains {
-            self.turn(captain)?;
-            let before = self.locks.find(key, hash).map_or(Strengths::NONE, |lock| lock.strengths());
-            outcome = self.lock_at_side(key, hash, strength, 0, false).await;
+        for shard_id in shard_ids {
+            self.route_to_shard(shard_id)?;
+            let before = self.locks.find(key, hash).map_or(StrengthSet::NONE, |lock| lock.strengths());
+            outcome = self.lock_at_participant(key, hash, strength, 0, false).await;
             if outcome.is_err() {
                 break;
             }
-            taken.push((captain, before));
+            taken.push((shard_id, before));
         }
-        // Who was refused may go on from a savepoint, and must keep nobody out then.
-        for (captain, kept) in taken.into_iter().filter(|_| outcome.is_err()) {
-            self.turn(captain)?;
-            let released = [Released { key: Bytes::copy_from_slice(key), hash, was_seen: false, kept }];
-            let Parts { participant, asking, locks, reads, .. } = self.parts();
-            if participant.let_go(&asking, locks, &released, Timestamp::ZERO, reads).await.is_err() {
-                // It may have gone all the same, and has to be asked for anew. Else it goes with the transaction.
-                locks.let_go(&released);
+        // Undo a partial acquisition: the transaction may continue from a savepoint, and must not
+        // block others then.
+        for (shard_id, retained) in taken.into_iter().filter(|_| outcome.is_err()) {
+            self.route_to_shard(shard_id)?;
+            let released =
+                [LockRelease { key: Bytes::copy_from_slice(key), hash, was_observed: false, retained }];
+            let TxnParts { participant, ctx, locks, reads, .. } = self.parts();
+            if participant.release_locks(&ctx, locks, &released, Timestamp::ZERO, reads).await.is_err() {
+                // The lock may have been released despite the error, so forget it and request it
+                // again if needed. If it is still held, it is released when the transaction ends.
+                locks.record_release(&released);
             }
         }
-        self.turn(here)?;
+        self.route_to_shard(current)?;
         outcome
     }
 
     /// Marks the catalog versions received so far as possibly outdated. The SQL layer calls this
-    /// when a statement starts; see [`Txn::has_fresh_watch`].
-    pub fn expire_watch(&mut self) {
-        let others = self.aside.iter_mut().map(|side| &mut side.participant);
-        for remote in others.chain([&mut self.participant]).filter_map(Participant::there) {
-            remote.is_watch_fresh = false;
+    /// when a statement starts; see [`Txn::has_fresh_catalog_version`].
+    pub fn expire_catalog_version(&mut self) {
+        let others = self.other_participants.iter_mut().map(|state| &mut state.participant);
+        for remote in others.chain([&mut self.participant]).filter_map(Participant::as_remote) {
+            remote.is_catalog_version_fresh = false;
         }
     }
 
-    /// Returns whether [`Txn::watch`] reflects every catalog commit that was acknowledged before
-    /// the last [`Txn::expire_watch`]. One local leaseholder or one response is enough, because a
-    /// catalog commit notifies the leaseholders of all shards.
-    pub fn has_fresh_watch(&self) -> bool {
+    /// Returns whether [`Txn::catalog_version`] reflects every catalog commit that was acknowledged
+    /// before the last [`Txn::expire_catalog_version`]. One local leaseholder or one response is
+    /// enough, because a catalog commit notifies the leaseholders of all shards.
+    pub fn has_fresh_catalog_version(&self) -> bool {
         let is_fresh = |participant: &Participant| match participant {
-            Participant::Here(local) => !local.leaseholder.is_over(),
-            Participant::There(remote) => remote.is_watch_fresh,
+            Participant::Local(local) => !local.leaseholder.has_lost_lease(),
+            Participant::Remote(remote) => remote.is_catalog_version_fresh,
         };
-        is_fresh(&self.participant) || self.aside.iter().any(|side| is_fresh(&side.participant))
+        is_fresh(&self.participant)
+            || self.other_participants.iter().any(|state| is_fresh(&state.participant))
     }
 
-    /// A watch of the first crew that covers all that the transaction's leaseholders have said.
-    pub(crate) fn watch_over_crews(&self) -> Watch {
-        let covering =
-            |captain, participant: &Participant| self.db.covering(captain, participant.watch(&self.db));
-        let aside = self.aside.iter().map(|side| covering(side.captain, &side.participant));
-        aside.fold(covering(self.captain, &self.participant), Watch::max)
+    /// Returns a version of the first shard that covers the versions reported by all participants.
+    pub(crate) fn combined_catalog_version(&self) -> CatalogVersion {
+        let covering = |shard_id, participant: &Participant| {
+            self.db.covering_version(shard_id, participant.catalog_version(&self.db))
+        };
+        let others = self.other_participants.iter().map(|state| covering(state.shard_id, &state.participant));
+        others.fold(covering(self.shard_id, &self.participant), CatalogVersion::max)
     }
 
-    /// Whether its strong locks, if it has any, were taken at all crews that are known by now.
-    pub(crate) fn has_locked_all(&self) -> bool {
-        self.locked_over.as_ref().is_none_or(|keys| self.db.all_keys().is_ok_and(|now| now == *keys))
+    /// Returns whether the transaction's strong locks, if any, were taken at all currently known
+    /// shards.
+    pub(crate) fn strong_locks_cover_all_shards(&self) -> bool {
+        self.strong_lock_shards
+            .as_ref()
+            .is_none_or(|keys| self.db.shard_spans().is_ok_and(|now| now == *keys))
     }
 
-    /// Whom a commit has to warn that writes in some spans, each from its first key to its last one.
-    pub(crate) fn warning<'k>(
+    /// Builds the notification for a commit that writes the given spans, each described by its
+    /// first and last key.
+    pub(crate) fn catalog_notification<'k>(
         &self,
         mut written: impl Iterator<Item = (&'k Bytes, &'k Bytes)>,
-    ) -> Result<Warning, TxnError> {
-        let changes = written.any(|(first, last)| touches(self.db.config.watched.as_ref(), first, last));
-        let keys = match &self.locked_over {
-            _ if !self.db.is_apart() => return Ok(Warning::default()),
-            Some(keys) => keys.clone(),
-            None if changes => self.db.all_keys()?,
-            None => return Ok(Warning::default()),
+    ) -> Result<CatalogNotification, TxnError> {
+        let writes_catalog =
+            written.any(|(first, last)| overlaps_span(self.db.config.catalog_span.as_ref(), first, last));
+        let spans = match &self.strong_lock_shards {
+            _ if !self.db.is_multi_shard() => return Ok(CatalogNotification::default()),
+            Some(spans) => spans.clone(),
+            None if writes_catalog => self.db.shard_spans()?,
+            None => return Ok(CatalogNotification::default()),
         };
-        Ok(Warning { keys, changes: changes && !injected!(self.db.faults(), unwarned_crews) })
+        Ok(CatalogNotification {
+            spans,
+            writes_catalog: writes_catalog && !injected!(self.db.faults(), unwarned_shards),
+        })
     }
 }
 
-impl Warning {
-    /// Whether nobody has to be warned.
-    pub(crate) fn is_none(&self) -> bool {
-        self.keys.is_empty()
+impl CatalogNotification {
+    /// Returns whether there is nothing to send.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.spans.is_empty()
     }
 
-    /// Warns; returns a timestamp below which nothing may be committed.
-    pub(crate) async fn give(&self, asking: &Asking<'_>) -> Result<Timestamp, TxnError> {
-        self.give_by(asking.db, &asking.options.cancel).await
+    /// Notifies all leaseholders, and returns a lower bound for the commit timestamp.
+    pub(crate) async fn send(&self, ctx: &RequestContext<'_>) -> Result<Timestamp, TxnError> {
+        self.send_from(ctx.db, &ctx.options.cancel).await
     }
 
-    async fn give_by(&self, db: &Db, cancel: &CancelToken) -> Result<Timestamp, TxnError> {
-        let warned = self.keys.iter().map(|(captain, start, end)| async move {
-            // The first crew counts the commit itself.
-            let counts = self.changes && *captain != FIRST_RANGE;
-            let warn = Warn { span: Span { start: start.clone(), end: end.clone() }, counts };
-            match db.crew(*captain).target() {
-                Target::Local(leaseholder) => leaseholder.heed(db.node, &warn, cancel).await,
-                Target::Remote(link) => {
-                    match link.look(None, Body::Warn(warn), None, cancel).await?.outcome {
-                        Outcome::Drawn(drawn) => Ok(Timestamp(drawn)),
+    async fn send_from(&self, db: &Db, cancel: &CancelToken) -> Result<Timestamp, TxnError> {
+        let responses = self.spans.iter().map(|(shard_id, start, end)| async move {
+            // The first shard counts the commit when it prepares it.
+            let increments_version = self.writes_catalog && *shard_id != FIRST_RANGE;
+            let request = NotifyCatalogRequest {
+                span: Span { start: start.clone(), end: end.clone() },
+                increments_version,
+            };
+            match db.shard(*shard_id).target() {
+                Target::Local(leaseholder) => {
+                    leaseholder.handle_catalog_notification(db.node, &request, cancel).await
+                }
+                Target::Remote(client) => {
+                    match client
+                        .send_idempotent(None, RequestBody::NotifyCatalog(request), None, cancel)
+                        .await?
+                        .body
+                    {
+                        ResponseBody::Timestamp(ts) => Ok(Timestamp(ts)),
                         _ => Err(malformed()),
                     }
                 }
             }
         });
-        let warned: Vec<_> = warned.collect();
-        Ok(try_join_all(warned).await?.into_iter().fold(Timestamp::ZERO, Timestamp::max))
+        let responses: Vec<_> = responses.collect();
+        Ok(try_join_all(responses).await?.into_iter().fold(Timestamp::ZERO, Timestamp::max))
     }
 }

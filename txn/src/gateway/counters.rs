@@ -34,8 +34,8 @@ impl Txn {
 
     /// Merges increments of a counter that no rollback can separate.
     fn compact_increments(&mut self) {
-        self.see_points();
-        let points = &self.points.0;
+        self.update_read_points();
+        let points = &self.read_points.0;
         let group = |of: &Increment| (points.partition_point(|point| *point < of.seq), of.counter);
         self.increments.sort_unstable_by_key(group);
         self.increments.dedup_by(|next, kept| {

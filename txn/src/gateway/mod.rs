@@ -1,46 +1,49 @@
-//! The gateway's side of a transaction: what its handle keeps, and how it goes about its requests.
+//! The gateway side of a transaction: the state in its handle, and how it sends requests to
+//! leaseholders.
 //!
-//! - [`buffer`]: writes until the commit (R13)
+//! - [`buffer`]: writes buffered until the commit (invariant `write-sequence-numbers`)
 //! - [`counters`]: counters that roll back with savepoints
-//! - [`read_set`]: what was read and must stay true
-//! - [`held_locks`]: locks, and what was seen under them
-//! - [`read`]: reads and scans, own writes included
-//! - [`span_reader`]: large spans, read beside the transaction
-//! - [`references`]: keys that must go on to exist
-//! - [`foresight`]: commits that are known to fail
-//! - [`intents`]: transactions that outgrow one command
-//! - [`follower`]: reads of the past from a replica without the lease
-//! - [`participant`]: who does what a transaction asks for, [`here`] or [`there`]
-//! - [`sides`], [`over_crews`], [`circles`]: several of them
-//! - [`catalog`]: locks on objects, and the watch, at each of them
-//! - [`snapshots`]: those that last are kept at each of them
-//! - [`remote`]: the way to a leaseholder on another node
-//! - [`rest`]: what a commit leaves to do behind its answer
-//! - [`turns`]: who reads a row that its client will write back
-//! - [`open_sessions`]: what the next leaseholder will have to know
-//! - [`lasting`]: how a transaction of the leaseholder's own node comes among those
+//! - [`read_set`]: reads that must be refreshed or validated
+//! - [`held_locks`]: held locks and the versions observed under them
+//! - [`read`]: point reads and scans, merged with the transaction's own writes
+//! - [`span_reader`]: parallel scans of large spans
+//! - [`references`]: existence checks for foreign keys
+//! - [`early_conflict`]: early detection of serialization failures
+//! - [`intents`]: transactions too large for one Raft command
+//! - [`follower`]: reads from a replica without the lease
+//! - [`participant`]: the interface to one leaseholder, either [`local_participant`] or
+//!   [`remote_participant`]
+//! - [`multi_shard`], [`commit_coordinator`], [`deadlock`]: routing, two-phase commit and deadlock
+//!   detection across shards
+//! - [`catalog`]: catalog locks and catalog versions across shards
+//! - [`snapshots`]: protects long-lived snapshots from garbage collection in all shards
+//! - [`client`]: the RPC client for a leaseholder on another node
+//! - [`post_commit`]: work that a commit finishes after the client's acknowledgement
+//! - [`contention_queue`]: contention queues for read-modify-write transactions
+//! - [`open_txns`]: the state that a new leaseholder needs to resume transactions
+//! - [`resumable`]: makes a local transaction resumable
 
 pub mod buffer;
 pub(crate) mod catalog;
-pub(crate) mod circles;
+pub mod client;
+pub(crate) mod commit_coordinator;
+pub mod commit_hook;
+pub mod contention_queue;
 pub(crate) mod counters;
+pub(crate) mod deadlock;
+mod early_conflict;
 pub mod follower;
-mod foresight;
 pub mod held_locks;
-mod here;
 pub mod intents;
-mod lasting;
-pub mod open_sessions;
-pub(crate) mod over_crews;
+mod local_participant;
+pub(crate) mod multi_shard;
+pub mod open_txns;
 pub(crate) mod participant;
-pub mod progress;
+pub mod post_commit;
 pub mod read;
 pub mod read_set;
 pub(crate) mod references;
-pub mod remote;
-pub mod rest;
-pub(crate) mod sides;
+mod remote_participant;
+mod resumable;
 pub(crate) mod snapshots;
 pub mod span_reader;
-mod there;
-pub mod turns;

@@ -1,10 +1,10 @@
-//! Who does what a transaction asks for: the leaseholder of the keys that it works with. Where there are several, it turns from one
-//! to the other ([`super::sides`]).
+//! The interface between a transaction and the leaseholder of one shard. A multi-shard transaction
+//! has one participant per shard ([`super::sides`]).
 //!
-//! There is one interface and two implementations: on this node the leaseholder is called as functions on plain arguments
-//! ([`Here`]), on another one it is sent messages ([`There`]). What a transaction does with the answers is the same: [`Txn`]
-//! knows of no difference but that a leaseholder elsewhere draws the snapshot with the first read, which spares a round trip.
-//! Such a read is asked for at zero.
+//! There are two implementations: [`LocalParticipant`] calls a leaseholder on this node directly,
+//! and [`RemoteParticipant`] sends RPCs. [`Txn`] treats them alike, with one exception: a remote
+//! leaseholder acquires the snapshot as part of the first read, which saves a round trip. Such a
+//! read is requested at timestamp zero.
 
 use std::sync::Arc;
 
@@ -13,62 +13,62 @@ use cairn_kv::Timestamp;
 use cairn_kv::mvcc::SeqNum;
 use cairn_kv::mvcc::block::Row as BlockRow;
 
-use super::buffer::{Entry, Points, WriteBuffer};
-use super::held_locks::{HeldLocks, Released};
-use super::here::Here;
+use super::buffer::{BufferEntry, ReadPoints, WriteBuffer};
+use super::held_locks::{HeldLocks, LockRelease};
 use super::intents::Intents;
+use super::local_participant::LocalParticipant;
+use super::post_commit::PostCommit;
 use super::read_set::ReadSet;
-use super::rest::Rest;
-use super::there::There;
+use super::remote_participant::RemoteParticipant;
 use crate::db::Target;
+use crate::leaseholder::catalog_version::CatalogVersion;
 use crate::leaseholder::commit::{KeyWrite, TxnIdentity};
-use crate::leaseholder::live::LiveTxns;
-use crate::leaseholder::lock::{Patience, Wanted};
-use crate::leaseholder::prepared::Manner;
-use crate::leaseholder::read::Row;
-use crate::leaseholder::slot::{KeyHash, Stamp};
-use crate::leaseholder::watched::Watch;
-use crate::wire::Staging;
+use crate::leaseholder::lock::{SkipLockedParams, WaitPolicy};
+use crate::leaseholder::read::RowCallback;
+use crate::leaseholder::slot::{KeyHash, SlotVersion};
+use crate::leaseholder::snapshot_registry::SnapshotRegistry;
+use crate::leaseholder::two_phase_commit::PrepareMode;
+use crate::wire::StagingInfo;
 use crate::{Db, Isolation, LockStrength, Scan, Txn, TxnError, TxnOptions};
 
-/// A transaction's side towards the leaseholder of its keys.
+/// A transaction's connection to the leaseholder of one shard.
 pub(crate) enum Participant {
-    /// It is on this node.
-    Here(Here),
-    /// It is on another one, or nobody knows where; or it is asked as if it were ([`TxnOptions::is_lasting`]).
-    There(Box<There>),
+    /// The leaseholder is on this node.
+    Local(LocalParticipant),
+    /// The leaseholder is on another node or unknown, or the transaction is resumable
+    /// ([`TxnOptions::is_resumable`]).
+    Remote(Box<RemoteParticipant>),
 }
 
-/// What a request says of its transaction.
-pub(crate) struct Asking<'a> {
+/// The transaction state that every request needs.
+pub(crate) struct RequestContext<'a> {
     pub(crate) db: &'a Db,
     pub(crate) options: &'a TxnOptions,
-    /// What it has written as intents.
     pub(crate) intents: Option<&'a Intents>,
-    /// It sees own writes up to this number.
+    /// The request sees the transaction's own writes up to this sequence number.
     pub(crate) seq: SeqNum,
-    /// What others may have committed into the watched span before a snapshot that is drawn or moved with this.
-    pub(crate) expected: Option<Watch>,
-    /// It searches for rows to lock ([`crate::leaseholder::search`]).
-    pub(crate) searches: bool,
-    /// Its snapshot has to lie above the clocks of all leaseholders ([`super::sides`]).
-    pub(crate) draws_at_all: bool,
+    /// The catalog version that the leaseholder must have if this request acquires or moves the
+    /// snapshot.
+    pub(crate) expected_catalog: Option<CatalogVersion>,
+    /// Whether the request is a SKIP LOCKED scan ([`crate::leaseholder::skip_locked_scan`]).
+    pub(crate) is_skip_locked_scan: bool,
+    /// Whether the snapshot must be above the clocks of all leaseholders ([`super::sides`]).
+    pub(crate) needs_global_snapshot: bool,
 }
 
-impl<'a> Asking<'a> {
-    /// How long it may wait.
+impl<'a> RequestContext<'a> {
     #[inline]
-    pub(crate) fn patience(&self) -> Patience<'a> {
-        Patience { cancel: &self.options.cancel, timeout: self.options.lock_timeout }
+    pub(crate) fn wait_policy(&self) -> WaitPolicy<'a> {
+        WaitPolicy { cancel: &self.options.cancel, timeout: self.options.lock_timeout }
     }
 }
 
-/// A transaction taken apart for a request.
-pub(crate) struct Parts<'a> {
+/// Disjoint borrows of a transaction's fields, for making a request.
+pub(crate) struct TxnParts<'a> {
     pub(crate) participant: &'a mut Participant,
-    pub(crate) asking: Asking<'a>,
+    pub(crate) ctx: RequestContext<'a>,
     pub(crate) buffer: &'a WriteBuffer,
-    pub(crate) points: &'a Points,
+    pub(crate) read_points: &'a ReadPoints,
     pub(crate) locks: &'a mut HeldLocks,
     pub(crate) earlier_reads: &'a mut ReadSet,
     pub(crate) reads: &'a mut ReadSet,
@@ -77,21 +77,23 @@ pub(crate) struct Parts<'a> {
 
 impl Txn {
     #[inline]
-    pub(crate) fn parts(&mut self) -> Parts<'_> {
-        let asking = Asking {
+    pub(crate) fn parts(&mut self) -> TxnParts<'_> {
+        let ctx = RequestContext {
             db: &self.db,
             options: &self.options,
             intents: self.intents.as_deref(),
             seq: self.read_seq,
-            expected: self.expected.map(|planned| self.db.expected_at(self.captain, planned)),
-            searches: self.passes_over(),
-            draws_at_all: self.draws_at_all(),
+            expected_catalog: self
+                .expected_catalog
+                .map(|planned| self.db.expected_version_at(self.shard_id, planned)),
+            is_skip_locked_scan: self.is_skip_locked_scan(),
+            needs_global_snapshot: self.needs_global_snapshot(),
         };
-        Parts {
+        TxnParts {
             participant: &mut self.participant,
-            asking,
+            ctx,
             buffer: &self.buffer,
-            points: &self.points,
+            read_points: &self.read_points,
             locks: &mut self.locks,
             earlier_reads: &mut self.earlier_reads,
             reads: &mut self.reads,
@@ -100,553 +102,569 @@ impl Txn {
     }
 }
 
-/// What a read of a key found that the buffer lacks; the value is in the caller's buffer.
+/// The result of reading a key that is not in the write buffer. The value is in the caller's
+/// buffer.
 #[derive(Clone, Copy)]
-pub(crate) struct Point {
-    /// Whether there is one.
+pub(crate) struct PointResult {
     pub(crate) exists: bool,
-    /// What to remember of the read.
-    pub(crate) stamp: Stamp,
-    /// The transaction itself has written it, as an intent.
+    /// The slot version to record in the read set.
+    pub(crate) slot_version: SlotVersion,
+    /// Whether the result is the transaction's own intent.
     pub(crate) is_own: bool,
-    /// Where it was read.
     pub(crate) read_ts: Timestamp,
 }
 
-/// The read of a key that goes with its lock.
+/// Parameters of a read that is combined with a lock request.
 #[derive(Clone, Copy)]
 pub(crate) struct LockingRead {
-    /// The snapshot; zero: one is drawn behind the lock.
+    /// The snapshot. Zero means that one is acquired after the lock is granted.
     pub(crate) at: Timestamp,
-    /// One is drawn, too, if the key has a newer version.
+    /// Whether to acquire a new snapshot if the key has a newer version.
     pub(crate) may_move: bool,
 }
 
-/// The newest version of a locked key; the value is in the caller's buffer.
+/// The newest version of a locked key. The value is in the caller's buffer.
 #[derive(Clone, Copy)]
-pub(crate) struct LockedPoint {
-    /// Its timestamp, a tombstone's, too; zero: there is none.
+pub(crate) struct LockedReadResult {
+    /// The version's timestamp, even for a tombstone; zero if there is no version.
     pub(crate) ts: Timestamp,
-    /// Whether there is a value.
     pub(crate) exists: bool,
-    /// What to remember of the read.
-    pub(crate) stamp: Stamp,
-    /// It was written after the snapshot.
+    /// The slot version before the read.
+    pub(crate) slot_version: SlotVersion,
+    /// Whether the version is newer than the snapshot.
     pub(crate) newer: bool,
-    /// By this SQL session then, if that is known.
+    /// The SQL session that wrote the newer version, if known.
     pub(crate) writer: Option<u64>,
-    /// The transaction itself has written it, as an intent.
+    /// Whether the result is the transaction's own intent.
     pub(crate) is_own: bool,
-    /// The snapshot.
     pub(crate) read_ts: Timestamp,
-    /// Where it is newer it has to be read again at a later snapshot: only then does the leaseholder note what was seen.
-    pub(crate) is_noted: bool,
+    /// Whether the read is final. A remote leaseholder does not record a newer version as observed,
+    /// so the key must then be read again at a later snapshot.
+    pub(crate) is_recorded: bool,
 }
 
-/// A part of a span that was shown.
-pub(crate) struct Shown {
+/// The result of scanning one chunk.
+pub(crate) struct ScanResult {
     pub(crate) rows: usize,
-    /// Where to go on; `None`: it was the last part.
+    /// The key at which to continue, or `None` at the end of the span.
     pub(crate) resume: Option<Bytes>,
-    /// Where it was read.
     pub(crate) read_ts: Timestamp,
 }
 
-/// What must hold of keys that are written out as intents.
-pub(crate) struct Terms {
+/// The conditions under which keys are written as intents.
+pub(crate) struct IntentConditions {
     pub(crate) isolation: Isolation,
     pub(crate) read_ts: Timestamp,
-    /// None exists.
+    /// Whether the keys must not exist.
     pub(crate) absent: bool,
-    /// Number of what is written now.
+    /// The sequence number of these writes.
     pub(crate) write_seq: SeqNum,
 }
 
-impl Terms {
-    /// Of the transaction's own intents those up to here may be in the way of new keys. What has this write's number was laid
-    /// by the same request, under a lease that was over before it was answered.
-    pub(super) fn earlier(&self) -> SeqNum {
+impl IntentConditions {
+    /// Returns the sequence number up to which the transaction's own intents count as duplicates.
+    /// An intent with this write's number comes from the same request, executed under a lease that
+    /// ended before it responded.
+    pub(super) fn previous_seq(&self) -> SeqNum {
         self.write_seq - 1
     }
 }
 
-/// Where a commit over several crews is settled.
-pub(crate) struct Settling {
+/// Parameters of the validate phase of a multi-shard commit.
+pub(crate) struct ValidateParams {
     pub(crate) read_ts: Timestamp,
     pub(crate) commit_ts: Timestamp,
-    /// What was prepared is laid as intents.
-    pub(crate) lays: bool,
-    /// The anchor is there, and a staging record goes with them.
-    pub(crate) staging: Option<Staging>,
+    /// Whether to write the prepared values as intents.
+    pub(crate) writes_intents: bool,
+    /// The staging record to write with them. Set only for the anchor's shard.
+    pub(crate) staging: Option<StagingInfo>,
 }
 
-/// Writes to commit by one command.
+/// Writes that are committed by a single Raft command.
 #[derive(Clone)]
-pub(crate) struct Writes {
+pub(crate) struct CommitWrites {
     pub(crate) identity: TxnIdentity,
     pub(crate) read_ts: Timestamp,
     /// The commit timestamp must exceed this; zero if there is no such bound.
     pub(crate) floor: Timestamp,
-    /// Ascending by key, and not none.
+    /// Ascending by key; never empty.
     pub(crate) keys: Vec<KeyWrite>,
 }
 
-/// What one of several leaseholders prepares.
+/// What one participant of a multi-shard commit prepares.
 #[derive(Clone)]
-pub(crate) enum Preparing {
-    /// New values.
-    Writes(Writes),
-    /// The intents that it has.
+pub(crate) enum PrepareInput {
+    /// Buffered writes.
+    Writes(CommitWrites),
+    /// The intents that it already has.
     Intents,
 }
 
 impl Participant {
-    /// Where the first crew's leaseholder is now.
+    /// Creates a participant for the first shard.
     #[inline]
     pub(crate) fn new(db: &Db, options: &TxnOptions) -> Participant {
         Participant::at(db.target(), db, options)
     }
 
-    /// The leaseholder at `target`.
+    /// Creates a participant for the leaseholder at `target`.
     pub(crate) fn at(target: Target, db: &Db, options: &TxnOptions) -> Participant {
         match target {
-            Target::Local(leaseholder) if options.is_lasting && !db.store().is_alone() => {
-                let link = Arc::clone(&db.crew(leaseholder.captain).link);
-                Participant::There(Box::new(There::new(link, options)))
+            Target::Local(leaseholder) if options.is_resumable && !db.store().is_alone() => {
+                let client = Arc::clone(&db.shard(leaseholder.shard_id).client);
+                Participant::Remote(Box::new(RemoteParticipant::new(client, options)))
             }
-            Target::Local(leaseholder) => Participant::Here(Here::new(leaseholder, db.node, options)),
-            Target::Remote(link) => Participant::There(Box::new(There::new(link, options))),
-        }
-    }
-
-    /// The one on this node, if it is there.
-    #[inline]
-    pub(crate) fn here(&self) -> Option<&Here> {
-        match self {
-            Participant::Here(here) => Some(here),
-            Participant::There(_) => None,
-        }
-    }
-
-    /// The one on another node, if it is there.
-    pub(crate) fn there(&mut self) -> Option<&mut There> {
-        match self {
-            Participant::Here(_) => None,
-            Participant::There(there) => Some(there),
+            Target::Local(leaseholder) => {
+                Participant::Local(LocalParticipant::new(leaseholder, db.node, options))
+            }
+            Target::Remote(client) => Participant::Remote(Box::new(RemoteParticipant::new(client, options))),
         }
     }
 
     #[inline]
-    pub(crate) fn is_there(&self) -> bool {
-        matches!(self, Participant::There(_))
+    pub(crate) fn as_local(&self) -> Option<&LocalParticipant> {
+        match self {
+            Participant::Local(local) => Some(local),
+            Participant::Remote(_) => None,
+        }
     }
 
-    /// Whether it has something of the transaction, or soon will.
+    pub(crate) fn as_remote(&mut self) -> Option<&mut RemoteParticipant> {
+        match self {
+            Participant::Local(_) => None,
+            Participant::Remote(remote) => Some(remote),
+        }
+    }
+
+    #[inline]
+    pub(crate) fn is_remote(&self) -> bool {
+        matches!(self, Participant::Remote(_))
+    }
+
+    /// Returns whether the leaseholder has, or is about to have, state of this transaction.
     pub(crate) fn has_begun(&self) -> bool {
         match self {
-            Participant::Here(here) => here.holder().is_some(),
-            Participant::There(there) => there.has_begun(),
+            Participant::Local(local) => local.holder().is_some(),
+            Participant::Remote(remote) => remote.has_begun(),
         }
     }
 
-    /// Whether it is to lock objects with its next step.
+    /// Returns whether object locks are waiting to be sent with the next sequenced request.
     #[inline]
-    pub(crate) fn has_put_off(&self) -> bool {
-        matches!(self, Participant::There(there) if there.has_put_off())
+    pub(crate) fn has_deferred_locks(&self) -> bool {
+        matches!(self, Participant::Remote(remote) if remote.has_deferred_locks())
     }
 
-    /// Whether what it had of the transaction is gone.
+    /// Returns whether the leaseholder has lost the transaction's state.
     pub(crate) fn is_lost(&self) -> bool {
         match self {
-            Participant::Here(here) => here.leaseholder.check_tenure().is_err(),
-            Participant::There(there) => there.is_lost(),
+            Participant::Local(local) => local.leaseholder.check_lease().is_err(),
+            Participant::Remote(remote) => remote.is_lost(),
         }
     }
 
-    /// The transaction begins anew, with the locks that it has; false: they are gone.
-    pub(crate) fn start_over(&mut self) -> bool {
+    /// Resets for a retry that keeps the locks. Returns false if the locks are lost.
+    pub(crate) fn restart(&mut self) -> bool {
         match self {
-            Participant::Here(here) => here.leaseholder.check_tenure().is_ok(),
-            Participant::There(there) => there.start_over(),
+            Participant::Local(local) => local.leaseholder.check_lease().is_ok(),
+            Participant::Remote(remote) => remote.restart(),
         }
     }
 
-    /// Read timestamps in use.
+    /// Returns the registry in which snapshots for this participant are pinned.
     #[inline]
-    pub(crate) fn live(&self) -> &LiveTxns {
+    pub(crate) fn snapshot_registry(&self) -> &SnapshotRegistry {
         match self {
-            Participant::Here(here) => &here.leaseholder.live,
-            Participant::There(there) => &there.link().live,
+            Participant::Local(local) => &local.leaseholder.snapshots,
+            Participant::Remote(remote) => &remote.client().snapshots,
         }
     }
 
-    /// What others have committed into the watched span, as it said last.
-    pub(crate) fn watch(&self, db: &Db) -> Watch {
+    /// Returns the catalog version that the leaseholder reported last.
+    pub(crate) fn catalog_version(&self, db: &Db) -> CatalogVersion {
         match self {
-            Participant::Here(here) => here.leaseholder.watched.watch(db.node),
-            Participant::There(there) => there.watch(),
+            Participant::Local(local) => local.leaseholder.catalog_commits.version(db.node),
+            Participant::Remote(remote) => remote.catalog_version(),
         }
     }
 
-    /// Whether the transaction may have an intent on a key, as far as that is known here.
+    /// Returns whether the transaction may have an intent on `key`. False positives are possible.
     pub(crate) fn may_hold(&self, key: &[u8]) -> bool {
         match self {
-            Participant::Here(here) => here.holder().is_some_and(|holder| holder.may_hold(key)),
-            Participant::There(there) => there.has_intents(),
+            Participant::Local(local) => local.holder().is_some_and(|holder| holder.may_hold(key)),
+            Participant::Remote(remote) => remote.has_intents(),
         }
     }
 
-    /// Reads a key at `at`. `following` are likely to be read next.
+    /// Reads a key at `at`. `following` are keys that are likely to be read next and may be
+    /// prefetched.
     #[inline]
     pub(crate) async fn read(
         &mut self,
-        asking: &Asking<'_>,
+        ctx: &RequestContext<'_>,
         (key, hash): (&[u8], KeyHash),
         at: Timestamp,
         following: &[Bytes],
         out: &mut Vec<u8>,
-    ) -> Result<Point, TxnError> {
+    ) -> Result<PointResult, TxnError> {
         match self {
-            Participant::Here(here) => here.read(asking, key, hash, at, out).await,
-            Participant::There(there) => Box::pin(there.read(asking, key, at, following, out)).await,
+            Participant::Local(local) => local.read(ctx, key, hash, at, out).await,
+            Participant::Remote(remote) => Box::pin(remote.read(ctx, key, at, following, out)).await,
         }
     }
 
-    /// Shows rows of a span as of `at`, with own writes merged in, until `row` has enough or a part is done.
+    /// Passes the rows of a span at `at` to `row`, merged with the transaction's own writes, until
+    /// `row` returns false or the chunk ends.
     pub(crate) async fn scan(
         &mut self,
-        asking: &Asking<'_>,
+        ctx: &RequestContext<'_>,
         scan: &Scan,
         at: Timestamp,
         buffer: &WriteBuffer,
-        row: &mut Row<'_>,
-    ) -> Result<Shown, TxnError> {
+        row: &mut RowCallback<'_>,
+    ) -> Result<ScanResult, TxnError> {
         match self {
-            Participant::Here(here) => here.scan(asking, scan, at, buffer, row).await,
-            Participant::There(there) => Box::pin(there.scan(asking, scan, at, buffer, row)).await,
+            Participant::Local(local) => local.scan(ctx, scan, at, buffer, row).await,
+            Participant::Remote(remote) => Box::pin(remote.scan(ctx, scan, at, buffer, row)).await,
         }
     }
 
-    /// Locks a key, waiting for others. `reads`: [`Participant::read_locked`] follows; it may be read with
-    /// the lock. Returns the snapshot at which it was.
+    /// Locks a key, waiting for conflicting holders.
+    ///
+    /// `reads` is set if [`Participant::read_locked`] follows. A remote leaseholder then reads the
+    /// key in the same request, and this returns the snapshot that it used.
     pub(crate) async fn lock(
         &mut self,
-        asking: &Asking<'_>,
+        ctx: &RequestContext<'_>,
         locks: &mut HeldLocks,
         (key, hash): (&Bytes, KeyHash),
         strength: LockStrength,
         reads: Option<LockingRead>,
     ) -> Result<Timestamp, TxnError> {
         match self {
-            Participant::Here(here) => {
-                here.lock(asking, key, hash, strength).await?;
+            Participant::Local(local) => {
+                local.lock(ctx, key, hash, strength).await?;
                 Ok(Timestamp::ZERO)
             }
-            Participant::There(there) => Box::pin(there.lock(asking, locks, key, strength, reads)).await,
+            Participant::Remote(remote) => Box::pin(remote.lock(ctx, locks, key, strength, reads)).await,
         }
     }
 
-    /// Locks those of some keys that nobody else has; returns their positions.
-    pub(crate) async fn lock_some(
+    /// Locks those of `keys` that no other transaction holds, and returns their positions.
+    pub(crate) async fn lock_skip_locked(
         &mut self,
-        asking: &Asking<'_>,
+        ctx: &RequestContext<'_>,
         locks: &mut HeldLocks,
         keys: &[Bytes],
-        wanted: Wanted,
+        request: SkipLockedParams,
     ) -> Result<Vec<u32>, TxnError> {
         match self {
-            Participant::Here(here) => here.lock_some(asking, locks, keys, wanted).await,
-            Participant::There(there) => Box::pin(there.lock_some(asking, locks, keys, wanted)).await,
+            Participant::Local(local) => local.lock_skip_locked(ctx, locks, keys, request).await,
+            Participant::Remote(remote) => Box::pin(remote.lock_skip_locked(ctx, locks, keys, request)).await,
         }
     }
 
     /// Locks objects until the transaction ends.
     pub(crate) async fn lock_objects(
         &mut self,
-        asking: &Asking<'_>,
+        ctx: &RequestContext<'_>,
         locks: &mut HeldLocks,
         objects: Vec<(Bytes, LockStrength)>,
     ) -> Result<(), TxnError> {
         match self {
-            Participant::Here(here) => {
+            Participant::Local(local) => {
                 for (key, strength) in objects {
                     let hash = KeyHash::of(&key);
-                    if locks.are_enough(&key, hash, strength) {
+                    if locks.covers(&key, hash, strength) {
                         continue;
                     }
-                    here.lock(asking, &key, hash, strength).await?;
-                    locks.took(key, hash, strength, 0);
+                    local.lock(ctx, &key, hash, strength).await?;
+                    locks.record_lock(key, hash, strength, 0);
                 }
                 Ok(())
             }
-            Participant::There(there) => Box::pin(there.lock_objects(asking, locks, objects)).await,
+            Participant::Remote(remote) => Box::pin(remote.lock_objects(ctx, locks, objects)).await,
         }
     }
 
-    /// Locks objects, and returns when `keys` can be read behind these locks; it may read them at once.
+    /// Locks objects, and returns a timestamp at which `keys` can be read under these locks. May
+    /// prefetch the keys.
     pub(crate) async fn lock_to_read(
         &mut self,
-        asking: &Asking<'_>,
+        ctx: &RequestContext<'_>,
         locks: &mut HeldLocks,
         objects: Vec<(Bytes, LockStrength)>,
         keys: &[Bytes],
     ) -> Result<Timestamp, TxnError> {
-        if let Participant::There(there) = self {
-            return Box::pin(there.lock_to_read(asking, locks, objects, keys)).await;
+        if let Participant::Remote(remote) = self {
+            return Box::pin(remote.lock_to_read(ctx, locks, objects, keys)).await;
         }
-        self.lock_objects(asking, locks, objects).await?;
-        // Above whatever was committed by those who had the locks before.
-        asking.db.now().await
+        self.lock_objects(ctx, locks, objects).await?;
+        // The current time is above every commit of the previous lock holders.
+        ctx.db.now().await
     }
 
-    /// Reads what is newest of a key that is locked, for someone whose snapshot is `at`.
+    /// Reads the newest version of a locked key, and compares it with the snapshot `at`.
     pub(crate) async fn read_locked(
         &mut self,
-        asking: &Asking<'_>,
+        ctx: &RequestContext<'_>,
         locks: &mut HeldLocks,
         (key, hash): (&[u8], KeyHash),
         at: Timestamp,
         out: &mut Vec<u8>,
-    ) -> Result<LockedPoint, TxnError> {
+    ) -> Result<LockedReadResult, TxnError> {
         match self {
-            Participant::Here(here) => here.read_locked(asking, key, hash, at, out).await,
-            Participant::There(there) => {
-                Box::pin(there.read_locked(asking, locks, (key, hash), at, out)).await
+            Participant::Local(local) => local.read_locked(ctx, key, hash, at, out).await,
+            Participant::Remote(remote) => {
+                Box::pin(remote.read_locked(ctx, locks, (key, hash), at, out)).await
             }
         }
     }
 
-    /// Lets go of locks. What was seen under them is added to `reads`, as read at `read_ts`, unless that is zero.
-    pub(crate) async fn let_go(
+    /// Releases or downgrades locks. Unless `read_ts` is zero, the versions observed under them are
+    /// added to `reads`.
+    pub(crate) async fn release_locks(
         &mut self,
-        asking: &Asking<'_>,
+        ctx: &RequestContext<'_>,
         locks: &mut HeldLocks,
-        released: &[Released],
+        released: &[LockRelease],
         read_ts: Timestamp,
         reads: &mut ReadSet,
     ) -> Result<(), TxnError> {
         match self {
-            Participant::Here(here) => here.let_go(asking, locks, released, read_ts, reads).await,
-            Participant::There(there) => {
-                Box::pin(there.let_go(asking, locks, released, read_ts, reads)).await
+            Participant::Local(local) => local.release_locks(ctx, locks, released, read_ts, reads).await,
+            Participant::Remote(remote) => {
+                Box::pin(remote.release_locks(ctx, locks, released, read_ts, reads)).await
             }
         }
     }
 
-    /// Finds what was read at the first timestamp unchanged at the second one.
+    /// Checks that `reads`, made at the first timestamp, are unchanged at the second.
     pub(crate) async fn refresh<const N: usize>(
         &mut self,
-        asking: &Asking<'_>,
+        ctx: &RequestContext<'_>,
         reads: [&mut ReadSet; N],
         span: (Timestamp, Timestamp),
     ) -> Result<(), TxnError> {
         match self {
-            Participant::Here(here) => here.refresh(asking, reads, span).await,
-            Participant::There(there) => Box::pin(there.refresh(asking, reads, span)).await,
+            Participant::Local(local) => local.refresh(ctx, reads, span).await,
+            Participant::Remote(remote) => Box::pin(remote.refresh(ctx, reads, span)).await,
         }
     }
 
-    /// The transaction has intents from here on.
-    pub(crate) fn enter_intents(&mut self, identity: &TxnIdentity) {
-        if let Participant::Here(here) = self {
-            here.enter_intents(identity);
+    /// Registers the transaction as having intents.
+    pub(crate) fn register_intents(&mut self, identity: &TxnIdentity) {
+        if let Participant::Local(local) = self {
+            local.register_intents(identity);
         }
     }
 
-    /// Writes a part of the transaction as intents, ascending by key. The locks in memory go where these suffice.
+    /// Writes a batch of intents, ascending by key, and releases the in-memory locks that they make
+    /// redundant.
     pub(crate) async fn write_intents(
         &mut self,
-        asking: &Asking<'_>,
+        ctx: &RequestContext<'_>,
         locks: &mut HeldLocks,
-        part: &[(Bytes, Entry)],
-        points: &Points,
-        terms: Terms,
+        part: &[(Bytes, BufferEntry)],
+        points: &ReadPoints,
+        conditions: IntentConditions,
     ) -> Result<(), TxnError> {
         match self {
-            Participant::Here(here) => here.write_intents(asking, locks, part, points, terms).await,
-            Participant::There(there) => {
-                Box::pin(there.write_intents(asking, locks, part, points, terms)).await
+            Participant::Local(local) => local.write_intents(ctx, locks, part, points, conditions).await,
+            Participant::Remote(remote) => {
+                Box::pin(remote.write_intents(ctx, locks, part, points, conditions)).await
             }
         }
     }
 
-    /// Writes many rows of one table or index at once, as blocks of intents. False: they have to go one by one.
+    /// Writes many rows of one table or index as intent blocks. Returns false if they need
+    /// individual intents instead.
     pub(crate) async fn write_blocks(
         &mut self,
-        asking: &Asking<'_>,
+        ctx: &RequestContext<'_>,
         locks: &mut HeldLocks,
         rows: &[BlockRow],
-        terms: Terms,
+        conditions: IntentConditions,
     ) -> Result<bool, TxnError> {
         match self {
-            Participant::Here(here) => here.write_blocks(asking, rows, terms).await,
-            Participant::There(there) => Box::pin(there.write_blocks(asking, locks, rows, terms)).await,
+            Participant::Local(local) => local.write_blocks(ctx, rows, conditions).await,
+            Participant::Remote(remote) => Box::pin(remote.write_blocks(ctx, locks, rows, conditions)).await,
         }
     }
 
-    /// Commits writes that fit a command; returns the commit timestamp.
+    /// Commits writes that fit in one Raft command, and returns the commit timestamp.
     pub(crate) async fn commit(
         &mut self,
-        asking: &Asking<'_>,
+        ctx: &RequestContext<'_>,
         locks: &mut HeldLocks,
         reads: &mut ReadSet,
-        writes: Writes,
+        writes: CommitWrites,
     ) -> Result<Timestamp, TxnError> {
         match self {
-            Participant::Here(here) => here.commit(asking, locks, reads, writes).await,
-            Participant::There(there) => Box::pin(there.commit(asking, locks, reads, writes)).await,
+            Participant::Local(local) => local.commit(ctx, locks, reads, writes).await,
+            Participant::Remote(remote) => Box::pin(remote.commit(ctx, locks, reads, writes)).await,
         }
     }
 
-    /// Commits a transaction all of whose writes are intents.
+    /// Commits a transaction whose writes are all intents.
     pub(crate) async fn commit_intents(
         &mut self,
-        asking: &Asking<'_>,
+        ctx: &RequestContext<'_>,
         locks: &mut HeldLocks,
         reads: &mut ReadSet,
         read_ts: Timestamp,
     ) -> Result<Timestamp, TxnError> {
         match self {
-            Participant::Here(here) => here.commit_intents(asking, locks, reads, read_ts).await,
-            Participant::There(there) => Box::pin(there.commit_intents(asking, locks, reads, read_ts)).await,
+            Participant::Local(local) => local.commit_intents(ctx, locks, reads, read_ts).await,
+            Participant::Remote(remote) => Box::pin(remote.commit_intents(ctx, locks, reads, read_ts)).await,
         }
     }
 
-    /// Prepares writes for a commit over several crews: the lowest timestamp at which they can be committed. `None`: others are in the way.
-    /// `waits`: then they are waited for.
+    /// Runs the prepare phase of a multi-shard commit, and returns the lowest timestamp at which
+    /// the writes can commit. If other transactions block it, waits for them if `waits` is set, and
+    /// otherwise returns `None`.
     pub(crate) async fn prepare(
         &mut self,
-        asking: &Asking<'_>,
+        ctx: &RequestContext<'_>,
         locks: &mut HeldLocks,
         reads: &ReadSet,
-        what: Preparing,
+        input: PrepareInput,
         waits: bool,
     ) -> Result<Option<Timestamp>, TxnError> {
         match self {
-            Participant::Here(here) => {
-                here.prepare(asking, reads, what, if waits { Manner::Waiting } else { Manner::AtOnce }).await
+            Participant::Local(local) => {
+                local
+                    .prepare(ctx, reads, input, if waits { PrepareMode::Wait } else { PrepareMode::NoWait })
+                    .await
             }
-            Participant::There(there) => there.prepare(asking, locks, reads, what, waits, None).await,
+            Participant::Remote(remote) => remote.prepare(ctx, locks, reads, input, waits, None).await,
         }
     }
 
-    /// Prepares writes at the timestamp on which they are settled then; false: they cannot be, and nothing was laid.
-    pub(crate) async fn try_to_settle(
+    /// Runs the prepare and validate phases together, at a given commit timestamp. Returns false,
+    /// without writing intents, if the writes cannot be prepared at that timestamp.
+    pub(crate) async fn prepare_and_validate(
         &mut self,
-        asking: &Asking<'_>,
+        ctx: &RequestContext<'_>,
         locks: &mut HeldLocks,
         reads: &mut ReadSet,
-        what: Preparing,
-        settling: Settling,
+        input: PrepareInput,
+        validation: ValidateParams,
     ) -> Result<bool, TxnError> {
         match self {
-            Participant::Here(here) => {
-                if here.prepare(asking, reads, what, Manner::At(settling.commit_ts)).await?.is_none() {
+            Participant::Local(local) => {
+                if local.prepare(ctx, reads, input, PrepareMode::At(validation.commit_ts)).await?.is_none() {
                     return Ok(false);
                 }
-                here.settle(asking, locks, reads, settling).await.map(|()| true)
+                local.validate(ctx, locks, reads, validation).await.map(|()| true)
             }
-            Participant::There(there) => {
-                Ok(there.prepare(asking, locks, reads, what, false, Some(settling)).await?.is_some())
+            Participant::Remote(remote) => {
+                Ok(remote.prepare(ctx, locks, reads, input, false, Some(validation)).await?.is_some())
             }
         }
     }
 
-    /// Makes sure that all that the transaction rests on here is true where it commits.
-    pub(crate) async fn settle(
+    /// Runs the validate phase: checks that the transaction's reads and locks at this shard hold at
+    /// the commit timestamp.
+    pub(crate) async fn validate(
         &mut self,
-        asking: &Asking<'_>,
+        ctx: &RequestContext<'_>,
         locks: &mut HeldLocks,
         reads: &mut ReadSet,
-        settling: Settling,
+        validation: ValidateParams,
     ) -> Result<(), TxnError> {
         match self {
-            Participant::Here(here) => here.settle(asking, locks, reads, settling).await,
-            Participant::There(there) => there.settle(asking, locks, reads, settling).await,
+            Participant::Local(local) => local.validate(ctx, locks, reads, validation).await,
+            Participant::Remote(remote) => remote.validate(ctx, locks, reads, validation).await,
         }
     }
 
-    /// Commits what has the anchor, and with it the transaction.
-    pub(crate) async fn decide(
+    /// Commits the anchor's writes, and thereby the transaction.
+    pub(crate) async fn commit_prepared(
         &mut self,
-        asking: &Asking<'_>,
+        ctx: &RequestContext<'_>,
         identity: &TxnIdentity,
-        elsewhere: Vec<(Bytes, Bytes)>,
+        remote_spans: Vec<(Bytes, Bytes)>,
     ) -> Result<Timestamp, TxnError> {
         match self {
-            Participant::Here(here) => here.decide(asking, identity, elsewhere).await,
-            Participant::There(there) => there.decide(asking, identity, elsewhere).await,
+            Participant::Local(local) => local.commit_prepared(ctx, identity, remote_spans).await,
+            Participant::Remote(remote) => remote.commit_prepared(ctx, identity, remote_spans).await,
         }
     }
 
-    /// What was prepared is not to be committed, or not now.
-    pub(crate) async fn give_up_prepared(&mut self, asking: &Asking<'_>, locks: &mut HeldLocks) {
+    /// Releases the prepared state without committing.
+    pub(crate) async fn abandon_prepared(&mut self, ctx: &RequestContext<'_>, locks: &mut HeldLocks) {
         match self {
-            Participant::Here(here) => here.give_up_prepared(),
-            Participant::There(there) => there.give_up_prepared(asking, locks).await,
+            Participant::Local(local) => local.abandon_prepared(),
+            Participant::Remote(remote) => remote.abandon_prepared(ctx, locks).await,
         }
     }
 
-    /// The transaction has committed elsewhere: what was prepared here takes effect.
-    pub(crate) async fn has_committed(&mut self, at: Timestamp) {
+    /// Reports that the anchor has committed the transaction, so that the writes prepared here take
+    /// effect.
+    pub(crate) async fn notify_committed(&mut self, at: Timestamp) {
         match self {
-            Participant::Here(here) => here.has_committed(at).await,
-            Participant::There(there) => there.has_committed(at),
+            Participant::Local(local) => local.notify_committed(at).await,
+            Participant::Remote(remote) => remote.notify_committed(at),
         }
     }
 
-    /// Ends a transaction that has written nothing. What was seen under its locks was not recorded as read, which would
-    /// have pushed its own writes: `confirm_at` makes up for it before they go; zero: that does not matter.
+    /// Ends a transaction that has written nothing.
+    ///
+    /// Reads under locks were not recorded in the timestamp cache, because that would have pushed
+    /// the transaction's own writes. They are validated and recorded at `confirm_at` before the
+    /// locks are released. Zero skips this.
     pub(crate) async fn end(
         &mut self,
-        asking: &Asking<'_>,
+        ctx: &RequestContext<'_>,
         locks: &HeldLocks,
         confirm_at: Timestamp,
     ) -> Result<(), TxnError> {
         match self {
-            Participant::Here(_) if confirm_at.is_zero() => Ok(()),
-            Participant::Here(here) => {
-                here.leaseholder.confirm_locks(locks.iter(), confirm_at, &asking.options.cancel).await
+            Participant::Local(_) if confirm_at.is_zero() => Ok(()),
+            Participant::Local(local) => {
+                local.leaseholder.validate_locks(locks.iter(), confirm_at, &ctx.options.cancel).await
             }
-            Participant::There(there) => Box::pin(there.end(asking, confirm_at)).await,
+            Participant::Remote(remote) => Box::pin(remote.end(ctx, confirm_at)).await,
         }
     }
 
-    /// Removes the transaction's intents, unless a commit has decided about them. Where that fails it goes on behind the
-    /// transaction's back.
-    pub(crate) async fn abort(&mut self, asking: &Asking<'_>) {
+    /// Removes the transaction's intents, unless a commit has decided their outcome. If that fails,
+    /// cleanup continues in the background.
+    pub(crate) async fn abort(&mut self, ctx: &RequestContext<'_>) {
         match self {
-            Participant::Here(here) => here.abort(asking).await,
-            Participant::There(there) => {
-                let _ = Box::pin(there.end(asking, Timestamp::ZERO)).await;
+            Participant::Local(local) => local.abort(ctx).await,
+            Participant::Remote(remote) => {
+                let _ = Box::pin(remote.end(ctx, Timestamp::ZERO)).await;
             }
         }
     }
 
-    /// The transaction is over, or dropped: nothing of it is left, in the end. What its commit has left to do.
-    pub(crate) fn leave(&mut self, locks: &HeldLocks) -> Option<Rest> {
+    /// Releases all state of a finished or dropped transaction, possibly asynchronously. Returns
+    /// the work that its commit left over.
+    pub(crate) fn close(&mut self, locks: &HeldLocks) -> Option<PostCommit> {
         match self {
-            Participant::Here(here) => here.leave(locks),
-            Participant::There(there) => {
-                there.leave();
+            Participant::Local(local) => local.close(locks),
+            Participant::Remote(remote) => {
+                remote.close();
                 None
             }
         }
     }
 }
 
-/// What was seen under locks that have gone has become reads.
-pub(super) fn add_released(
+/// Adds the versions observed under released locks to the read set.
+pub(super) fn add_released_reads(
     reads: &mut ReadSet,
-    released: &[Released],
-    stamps: impl IntoIterator<Item = Stamp>,
+    released: &[LockRelease],
+    slot_versions: impl IntoIterator<Item = SlotVersion>,
 ) {
-    for (lock, stamp) in released.iter().zip(stamps).filter(|(lock, _)| lock.was_seen) {
-        reads.add_point(&lock.key, lock.hash, stamp);
+    for (lock, slot_version) in released.iter().zip(slot_versions).filter(|(lock, _)| lock.was_observed) {
+        reads.add_point(&lock.key, lock.hash, slot_version);
     }
 }
 
-/// Whoever has written keys as intents needs no exclusive locks on them in memory any more.
-pub(super) fn is_written_out(part: &[(Bytes, Entry)], key: &Bytes) -> bool {
+/// Returns whether `key` is in a flushed batch, and therefore needs no exclusive lock in memory.
+pub(super) fn is_in_batch(part: &[(Bytes, BufferEntry)], key: &Bytes) -> bool {
     part.binary_search_by(|(written, _)| written.cmp(key)).is_ok()
 }

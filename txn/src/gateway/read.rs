@@ -1,4 +1,5 @@
-//! Reads of a transaction: what it has buffered, merged with what its participant finds.
+//! Point reads, locking reads and scans. Each merges the transaction's write buffer with the
+//! participant's result, and records what must be validated later.
 
 use std::time::Duration;
 
@@ -6,18 +7,18 @@ use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_kv::mvcc::SeqNum;
 
-use super::buffer::Written;
-use super::held_locks::Seen;
-use super::participant::{Parts, Shown};
-use super::read_set::Look;
+use super::buffer::BufferedValue;
+use super::held_locks::ObservedVersion;
+use super::participant::{ScanResult, TxnParts};
+use super::read_set::CheckedSpan;
 use crate::leaseholder::commit::{as_concurrent_update, concurrent_update_by};
-use crate::leaseholder::read::{CHUNK_ROWS, Row};
-use crate::leaseholder::refresh::READ_WRITE;
+use crate::leaseholder::read::{CHUNK_ROWS, RowCallback};
+use crate::leaseholder::refresh::READ_WRITE_CONFLICT;
 use crate::leaseholder::slot::KeyHash;
 use crate::{Isolation, LockStrength, Scan, Txn, TxnError, Value};
 
 impl Txn {
-    /// Reads a key. The read is remembered for refresh and validation.
+    /// Reads a key, and records the read for refresh and validation.
     pub async fn get(&mut self, key: &[u8]) -> Result<Option<Value>, TxnError> {
         self.check_running()?;
         if let Some(written) = self.buffered(key) {
@@ -27,8 +28,8 @@ impl Txn {
         Ok(exists.then(|| Bytes::copy_from_slice(&self.scratch)))
     }
 
-    /// Reads several keys (an index join); `row` is called in order of `keys` with the position
-    /// and the value, until it returns false. Returns how many were read.
+    /// Reads several keys, as for an index join. Calls `row` with the position and value of each,
+    /// in order, until it returns false. Returns the number of keys read.
     pub async fn get_many(
         &mut self,
         keys: &[Bytes],
@@ -36,29 +37,30 @@ impl Txn {
     ) -> Result<usize, TxnError> {
         for (position, key) in keys.iter().enumerate() {
             self.check_running()?;
-            self.breathe(1).await;
-            let go_on = match self.buffered(key) {
+            self.maybe_yield(1).await;
+            let keep_going = match self.buffered(key) {
                 Some(written) => row(position, written.value().map(|value| &value[..])),
                 None => {
                     let exists = self.read_point(key, &keys[position + 1..]).await?;
                     row(position, exists.then_some(&self.scratch[..]))
                 }
             };
-            if !go_on {
+            if !keep_going {
                 return Ok(position + 1);
             }
         }
         Ok(keys.len())
     }
 
-    /// Locks a key exclusively, to write it, and reads it: [`Txn::get_locked`].
+    /// [`Txn::get_locked`] with an exclusive lock.
     #[inline]
     pub async fn get_for_update(&mut self, key: &[u8]) -> Result<Option<Value>, TxnError> {
         self.get_locked(key, LockStrength::Exclusive).await
     }
 
-    /// Locks a key to give it a value, and reads it with all that this transaction has written there, also what the running
-    /// statement does not see because statements inside of it wrote it. To delete it, it has to be locked more strongly.
+    /// Locks a key for an update and reads it. Sees all of the transaction's own writes, including
+    /// those of nested statements that the running statement does not see. Deleting the key needs a
+    /// stronger lock.
     pub async fn get_newest(&mut self, key: &[u8]) -> Result<Option<Value>, TxnError> {
         self.get_newest_locked(key, LockStrength::NO_KEY_UPDATE).await
     }
@@ -68,49 +70,53 @@ impl Txn {
         key: &[u8],
         strength: LockStrength,
     ) -> Result<Option<Value>, TxnError> {
-        // The lock may have the buffer written out, which must keep what the statement itself sees.
-        self.see_points();
+        // Taking the lock may flush the buffer, which must keep the values that the statement
+        // itself sees.
+        self.update_read_points();
         let read_seq = std::mem::replace(&mut self.read_seq, self.write_seq);
         let outcome = self.get_locked(key, strength).await;
         self.read_seq = read_seq;
         outcome
     }
 
-    /// Whether a key is taken that is to be inserted. It is locked.
-    pub async fn is_taken(&mut self, key: &[u8]) -> Result<bool, TxnError> {
-        // In PostgreSQL, too, a key is taken whatever the snapshot.
+    /// Locks a key that is about to be inserted, and returns whether it already exists.
+    pub async fn is_duplicate_key(&mut self, key: &[u8]) -> Result<bool, TxnError> {
+        // As in PostgreSQL, a duplicate is reported regardless of the snapshot.
         let is_strict = std::mem::take(&mut self.options.is_strict);
         let found = self.get_newest(key).await;
         self.options.is_strict = is_strict;
         match found {
-            // Nothing was there when it was read before: it is no row that the transaction wanted to change.
+            // The key was absent when it was read earlier, so report a read/write dependency rather
+            // than a concurrent update.
             Err(TxnError::Retry { key: Some(changed), other_session, .. })
                 if changed == key && self.options.isolation == Isolation::Serializable =>
             {
-                Err(TxnError::Retry { reason: READ_WRITE.into(), key: Some(changed), other_session })
+                Err(TxnError::Retry { reason: READ_WRITE_CONFLICT.into(), key: Some(changed), other_session })
             }
-            // There it is not run again, to find the key then.
+            // A strict transaction is not retried, so check for the duplicate now.
             Err(conflict @ TxnError::Retry { .. })
                 if is_strict && self.options.isolation != Isolation::Serializable =>
             {
-                if Box::pin(self.is_there_now(key)).await? { Ok(true) } else { Err(conflict) }
+                if Box::pin(self.exists_now(key)).await? { Ok(true) } else { Err(conflict) }
             }
             found => found.map(|value| value.is_some()),
         }
     }
 
-    /// Whether a key exists now, whatever the snapshot.
-    pub async fn is_there_now(&mut self, key: &[u8]) -> Result<bool, TxnError> {
-        Ok(self.refer_to(&[Bytes::copy_from_slice(key)], Vec::new()).await? == [true])
+    /// Returns whether a key exists now, regardless of the snapshot.
+    pub async fn exists_now(&mut self, key: &[u8]) -> Result<bool, TxnError> {
+        Ok(self.check_references(&[Bytes::copy_from_slice(key)], Vec::new()).await? == [true])
     }
 
-    /// [`Txn::get_newest`] of a key that is only written where nothing is there. What is there is not kept locked: others may
-    /// change it, but it has to be there when a SERIALIZABLE transaction commits. Nor are those waited for who have locked it and
-    /// leave it where it is.
+    /// Like [`Txn::get_newest`], for a key that is written only if it is absent.
+    ///
+    /// An existing row does not stay locked. Others may change it, but under SERIALIZABLE it must
+    /// still exist at commit. Does not wait for transactions that have locked the row without
+    /// deleting it.
     pub async fn get_to_insert(&mut self, key: &[u8]) -> Result<Option<Value>, TxnError> {
-        // Locks are counted where this one will be.
-        self.turn_to(key)?;
-        let held = self.locks.count();
+        // Route first, so that the locks are counted at the shard that gets this one.
+        self.route_to_key(key)?;
+        let held = self.locks.row_lock_count();
         let timeout = self.set_lock_timeout(Some(Duration::ZERO));
         let found = self.get_newest(key).await;
         self.set_lock_timeout(timeout);
@@ -119,8 +125,8 @@ impl Txn {
             Err(TxnError::LockTimeout) => {
                 let found = self.get_newest_locked(key, LockStrength::KEY_SHARE).await?;
                 if found.is_none() {
-                    // Somebody is adding it, and may think better of it.
-                    if self.locks.count() > held {
+                    // Another transaction is inserting the key, and may roll back.
+                    if self.locks.row_lock_count() > held {
                         self.unlock(key, None).await?;
                     }
                     self.get_newest(key).await?
@@ -131,22 +137,24 @@ impl Txn {
             found => found?,
         };
         let is_own = self.intents.is_some() || self.buffer.get(key, SeqNum::MAX).is_some();
-        // It may have been locked before, also by this statement, which runs again.
-        let lets_go = !is_own && self.locks.count() > held;
-        // Nothing is seen under a lock that is shared, and it may go before the end.
-        if found.is_some() && (lets_go || is_shared) {
-            if self.remembers_reads() {
-                self.refer_to(&[Bytes::copy_from_slice(key)], Vec::new()).await?;
+        // Keep a lock that was already held, possibly from an earlier attempt of this statement.
+        let should_unlock = !is_own && self.locks.row_lock_count() > held;
+        // A shared lock records no observed version, and it may be released early, so record the
+        // key's existence.
+        if found.is_some() && (should_unlock || is_shared) {
+            if self.tracks_reads() {
+                self.check_references(&[Bytes::copy_from_slice(key)], Vec::new()).await?;
             }
-            if lets_go {
+            if should_unlock {
                 self.unlock(key, None).await?;
             }
         }
         Ok(found)
     }
 
-    /// Whether this transaction has written to a key, which is locked, what the running statement does not see, as
-    /// statements inside of it have. `seen`: what it does see.
+    /// Returns whether the transaction has a write to the locked `key` that the running statement
+    /// does not see, because a nested statement made it. `seen` is the value that the statement
+    /// does see.
     pub async fn has_hidden_write(&mut self, key: &[u8], seen: Option<&Value>) -> Result<bool, TxnError> {
         if self.intents.is_none() {
             return Ok(self.buffer.get(key, SeqNum::MAX) != self.buffer.get(key, self.read_seq));
@@ -154,10 +162,11 @@ impl Txn {
         Ok(self.get_newest(key).await?.as_ref() != seen)
     }
 
-    /// Locks a key, waiting for its holders, and reads it. Where a newer version than
-    /// the transaction's snapshot has been committed meanwhile: SERIALIZABLE and READ COMMITTED
-    /// move the snapshot past it if nothing read before has changed, else [`TxnError::Retry`];
-    /// REPEATABLE READ gets `Retry`, as does SERIALIZABLE where it is strict.
+    /// Locks a key, waiting for its holders, and reads it.
+    ///
+    /// If the key has a version newer than the snapshot, SERIALIZABLE and READ COMMITTED advance
+    /// the snapshot past it, provided that earlier reads allow this. Otherwise, and always for
+    /// REPEATABLE READ and strict SERIALIZABLE, fails with [`TxnError::Retry`].
     pub async fn get_locked(
         &mut self,
         key: &[u8],
@@ -166,45 +175,53 @@ impl Txn {
         self.check_writable()?;
         let hash = KeyHash::of(key);
         if strength > LockStrength::Share {
-            self.prospects.will_write(hash);
+            self.write_candidates.will_write(hash);
         }
-        // The lock may have the buffer written out.
+        // Check the buffer first, because taking the lock may flush it.
         let written = self.buffered(key).map(|written| written.value().cloned());
-        // The lock before the snapshot: a transaction that begins with it reads above what it waited for.
+        // Lock before acquiring the snapshot, so that a transaction that starts here sees the
+        // commit that it waited for.
         self.lock_hashed(key, hash, strength, self.write_seq, written.is_none()).await?;
         if let Some(value) = written {
             self.snapshot().await?;
             return Ok(value);
         }
         let found = loop {
-            let at = self.next_read().await?;
-            let Parts { participant, asking, locks, scratch, .. } = self.parts();
-            let found = participant.read_locked(&asking, locks, (key, hash), at, scratch).await?;
+            let at = self.next_read_ts().await?;
+            let TxnParts { participant, ctx, locks, scratch, .. } = self.parts();
+            let found = participant.read_locked(&ctx, locks, (key, hash), at, scratch).await?;
             if at.is_zero() {
-                self.take_drawn(found.read_ts)?;
+                self.adopt_snapshot(found.read_ts)?;
             }
             if found.newer {
-                Box::pin(self.move_snapshot_past(key, found.ts, found.writer)).await?;
-                assert!(found.ts <= self.read_ts, "the snapshot has moved to it");
+                Box::pin(self.advance_snapshot_past(key, found.ts, found.writer)).await?;
+                assert!(found.ts <= self.read_ts, "the snapshot advanced past the version");
             }
-            if found.is_noted {
+            if found.is_recorded {
                 break found;
             }
         };
         let value = found.exists.then(|| Bytes::copy_from_slice(&self.scratch));
         if !found.is_own {
             self.statement_has_read = true;
-            // Of a key that only has to stay others may change the value.
+            // A KEY SHARE lock lets others change the value, so there is no version to validate.
             if strength != LockStrength::KEY_SHARE {
-                let seen = Seen { ts: found.ts, upto: self.read_ts, stamp: found.stamp, version: None };
-                self.locks.saw(key, hash, seen, value.as_ref());
+                let seen = ObservedVersion {
+                    ts: found.ts,
+                    upto: self.read_ts,
+                    slot_version: found.slot_version,
+                    version: None,
+                };
+                self.locks.record_observed(key, hash, seen, value.as_ref());
             }
         }
         Ok(value)
     }
 
-    /// A locked key has a version newer than the snapshot, of `ts`; zero: it is a deletion that is forgotten. `writer`: whose.
-    async fn move_snapshot_past(
+    /// Handles a locked key that has a version at `ts`, above the snapshot. A zero `ts` stands for
+    /// a deletion whose tombstone has been collected. `writer` is the session that wrote the
+    /// version.
+    async fn advance_snapshot_past(
         &mut self,
         key: &[u8],
         ts: Timestamp,
@@ -212,41 +229,43 @@ impl Txn {
     ) -> Result<(), TxnError> {
         match self.options.isolation {
             Isolation::Serializable if !self.options.is_strict => {
-                let moved = self.move_snapshot((!ts.is_zero()).then_some(ts)).await;
+                let moved = self.advance_snapshot((!ts.is_zero()).then_some(ts)).await;
                 moved.map_err(|error| {
-                    let is_of_key =
+                    let is_same_key =
                         matches!(&error, TxnError::Retry { key: Some(changed), .. } if changed == key);
-                    if is_of_key { as_concurrent_update(error) } else { error }
+                    if is_same_key { as_concurrent_update(error) } else { error }
                 })
             }
             Isolation::ReadCommitted if !self.statement_has_read => {
-                self.wants_snapshot = true;
+                self.needs_snapshot = true;
                 self.snapshot().await.map(|_| ())
             }
             _ => Err(concurrent_update_by(key, writer)),
         }
     }
 
-    /// Scans a span: calls `row` with each key and value, own writes included, until it returns
-    /// false or a chunk is full. Returns where to go on (the `start`, or for a reverse scan the
-    /// `end`, of the next call), `None` at the end of the span. Only what was passed to `row` is
-    /// remembered as read.
-    pub async fn scan(&mut self, scan: &Scan, row: &mut Row<'_>) -> Result<Option<Bytes>, TxnError> {
+    /// Scans a span, including the transaction's own writes. Calls `row` with each key and value
+    /// until it returns false or the chunk is full.
+    ///
+    /// Returns the resume key (the next call's `start`, or its `end` for a reverse scan), or `None`
+    /// at the end of the span. Only the part that was scanned is recorded as read.
+    pub async fn scan(&mut self, scan: &Scan, row: &mut RowCallback<'_>) -> Result<Option<Bytes>, TxnError> {
         self.check_running()?;
-        self.breathe(0).await;
+        self.maybe_yield(0).await;
         if !scan.end.is_empty() && scan.start >= scan.end {
             return Ok(None);
         }
-        let part = self.turn_to_scan(scan)?;
-        let at = self.next_read().await?;
-        let Parts { participant, asking, buffer, .. } = self.parts();
-        let of_crew = part.as_ref().unwrap_or(scan);
-        let Shown { rows, mut resume, read_ts } = participant.scan(&asking, of_crew, at, buffer, row).await?;
+        let part = self.route_scan(scan)?;
+        let at = self.next_read_ts().await?;
+        let TxnParts { participant, ctx, buffer, .. } = self.parts();
+        let shard_scan = part.as_ref().unwrap_or(scan);
+        let ScanResult { rows, mut resume, read_ts } =
+            participant.scan(&ctx, shard_scan, at, buffer, row).await?;
         if at.is_zero() {
-            self.take_drawn(read_ts)?;
+            self.adopt_snapshot(read_ts)?;
         }
         if let Some(part) = part.filter(|part| resume.is_none() && part != scan) {
-            // Where another crew's keys begin.
+            // Continue at the shard boundary.
             resume = Some(if scan.reverse { part.start } else { part.end });
         }
         self.rows_since_yield += rows;
@@ -256,43 +275,43 @@ impl Txn {
             Some(at) => (&scan.start, at),
             None => (&scan.start, &scan.end),
         };
-        if self.remembers_reads() {
+        if self.tracks_reads() {
             self.reads.add_span(start, end);
-        } else if self.remembers_looks {
+        } else if self.validates_scans {
             let (at, seq) = (self.read_ts, self.write_seq);
-            self.reads.add_look(Look { start: start.clone(), end: end.clone(), at, seq });
+            self.reads.add_checked_span(CheckedSpan { start: start.clone(), end: end.clone(), at, seq });
         }
         Ok(resume)
     }
 
-    /// Reads a key that is not buffered into the scratch buffer; true if there is a value. `following` are likely to be read
-    /// next.
+    /// Reads an unbuffered key into the scratch buffer, and returns whether it exists. `following`
+    /// are keys that are likely to be read next.
     async fn read_point(&mut self, key: &[u8], following: &[Bytes]) -> Result<bool, TxnError> {
-        self.turn_to(key)?;
-        let following = self.of_one_crew(following, self.captain);
-        let (hash, at) = (KeyHash::of(key), self.next_read().await?);
-        let Parts { participant, asking, scratch, .. } = self.parts();
-        let found = participant.read(&asking, (key, hash), at, following, scratch).await?;
+        self.route_to_key(key)?;
+        let following = self.prefix_in_shard(following, self.shard_id);
+        let (hash, at) = (KeyHash::of(key), self.next_read_ts().await?);
+        let TxnParts { participant, ctx, scratch, .. } = self.parts();
+        let found = participant.read(&ctx, (key, hash), at, following, scratch).await?;
         if at.is_zero() {
-            self.take_drawn(found.read_ts)?;
+            self.adopt_snapshot(found.read_ts)?;
         }
         if !found.is_own {
             self.statement_has_read = true;
-            if self.remembers_reads() {
-                self.reads.add_point(key, hash, found.stamp);
+            if self.tracks_reads() {
+                self.reads.add_point(key, hash, found.slot_version);
             }
         }
         Ok(found.exists)
     }
 
-    /// What the transaction itself wrote to `key` and did not write out yet, as its reads see it.
+    /// Returns the buffered write of `key` that the running statement sees.
     #[inline]
-    pub(crate) fn buffered(&self, key: &[u8]) -> Option<&Written> {
+    pub(crate) fn buffered(&self, key: &[u8]) -> Option<&BufferedValue> {
         if self.buffer.is_empty() { None } else { self.buffer.get(key, self.read_seq) }
     }
 
-    /// Lets others run now and then; `rows` were just read.
-    pub(super) async fn breathe(&mut self, rows: usize) {
+    /// Counts `rows` as read, and yields to the runtime after every chunk's worth.
+    pub(super) async fn maybe_yield(&mut self, rows: usize) {
         self.rows_since_yield += rows;
         if self.rows_since_yield >= CHUNK_ROWS {
             self.rows_since_yield = 0;

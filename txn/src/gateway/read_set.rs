@@ -1,55 +1,55 @@
-//! What a transaction has read and must find unchanged when its timestamp moves.
+//! The read set: what a transaction has read, and must find unchanged when its timestamp moves.
 //!
-//! Points are kept in one arena, with the stamp their slot had when they were read: an equal stamp
-//! later means that nothing was written, without a look at the engine. Spans that touch are merged,
-//! so a scan in many chunks is one span. Points beyond some ten thousands are merged into spans,
-//! which may find changes in between that were never read, but stays bounded.
+//! Point reads are stored in one arena, each with the version of its hash slot at the time of the
+//! read. If the slot version is unchanged later, the key was not written, and no engine lookup is
+//! needed. Adjacent spans are merged, so a scan in many chunks becomes one span. Beyond
+//! [`MAX_POINTS`], points are coalesced into spans. That bounds memory but may cause false
+//! conflicts.
 //!
-//! What foreign keys rest on is apart, as it counts at every isolation level: keys that something refers to, of which it
-//! matters only that they still exist, and spans in which nothing refers to a key that has gone.
+//! Foreign key dependencies are kept separately, because they are validated at every isolation
+//! level. They are referenced keys, which only have to keep existing, and spans that were found to
+//! contain no reference to a deleted key.
 
 use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_kv::mvcc::SeqNum;
 
-use crate::leaseholder::slot::{KeyHash, Stamp};
+use crate::leaseholder::slot::{KeyHash, SlotVersion};
 
-/// Points kept one by one.
+/// Maximum number of individual points.
 const MAX_POINTS: usize = 32_768;
 
-/// Spans that so many points become.
-const SPANS_OF_POINTS: usize = 256;
+/// Number of spans into which [`MAX_POINTS`] points are coalesced.
+const COALESCED_SPANS: usize = 256;
 
-/// Spans beyond which neighbours are merged.
+/// Above this many spans, neighbors are merged.
 const MAX_SPANS: usize = 4_096;
 
 /// A key that was read.
 pub struct PointRead<'a> {
-    /// The key.
     pub key: &'a [u8],
-    /// Its hash.
     pub hash: KeyHash,
-    /// Its slot's stamp before the read: while the slot still has it, the key has no version that
-    /// the read did not see.
-    pub stamp: Stamp,
+    /// The slot version before the read. While it is unchanged, the key has no version that the
+    /// read missed.
+    pub slot_version: SlotVersion,
 }
 
-struct Point {
+struct StoredPoint {
     offset: usize,
     len: u32,
-    stamp: Stamp,
+    slot_version: SlotVersion,
     hash: KeyHash,
 }
 
-/// Points with their keys.
+/// Point reads, with their keys stored in one buffer.
 #[derive(Default)]
-struct Points {
+struct PointArena {
     arena: Vec<u8>,
-    points: Vec<Point>,
+    points: Vec<StoredPoint>,
 }
 
-impl Points {
-    fn add(&mut self, key: &[u8], hash: KeyHash, stamp: Stamp) {
+impl PointArena {
+    fn add(&mut self, key: &[u8], hash: KeyHash, slot_version: SlotVersion) {
         if let Some(last) = self.points.last()
             && last.hash == hash
             && self.key(last) == key
@@ -59,15 +59,15 @@ impl Points {
         let offset = self.arena.len();
         self.arena.extend_from_slice(key);
         let len = u32::try_from(key.len()).expect("keys are far below 4 GiB");
-        self.points.push(Point { offset, len, stamp, hash });
+        self.points.push(StoredPoint { offset, len, slot_version, hash });
     }
 
     fn get(&self, index: usize) -> PointRead<'_> {
         let point = &self.points[index];
-        PointRead { key: self.key(point), hash: point.hash, stamp: point.stamp }
+        PointRead { key: self.key(point), hash: point.hash, slot_version: point.slot_version }
     }
 
-    fn key(&self, point: &Point) -> &[u8] {
+    fn key(&self, point: &StoredPoint) -> &[u8] {
         &self.arena[point.offset..point.offset + point.len as usize]
     }
 
@@ -80,49 +80,49 @@ impl Points {
 /// The keys and spans read.
 #[derive(Default)]
 pub struct ReadSet {
-    points: Points,
-    /// Keys that must go on to exist.
-    present: Points,
-    /// `[start, end)`; an empty end is no bound.
+    points: PointArena,
+    /// Keys that must still exist at commit.
+    referenced: PointArena,
+    /// Half-open spans. An empty end key means no upper bound.
     spans: Vec<(Bytes, Bytes)>,
-    /// Spans that were looked at by themselves, and when.
-    looks: Vec<Look>,
+    /// Spans scanned by foreign key checks.
+    checked_spans: Vec<CheckedSpan>,
 }
 
-/// A span that must be as it was found, at every isolation level.
+/// A span scanned by a foreign key check. It must be unchanged at commit, at every isolation level.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Look {
-    /// First key.
+pub struct CheckedSpan {
+    /// Inclusive.
     pub start: Bytes,
-    /// First key behind it.
+    /// Exclusive.
     pub end: Bytes,
-    /// When it was found so.
+    /// The timestamp of the scan.
     pub at: Timestamp,
-    /// The transaction's sequence number then: whoever goes back behind it does not care any more.
+    /// The transaction's sequence number at the time. Rolling back past it discards the entry.
     pub seq: SeqNum,
 }
 
 impl ReadSet {
-    /// A key was read.
-    pub fn add_point(&mut self, key: &[u8], hash: KeyHash, stamp: Stamp) {
+    /// Records a point read.
+    pub fn add_point(&mut self, key: &[u8], hash: KeyHash, slot_version: SlotVersion) {
         if self.points.points.len() >= MAX_POINTS {
             self.points_to_spans();
         }
-        self.points.add(key, hash, stamp);
+        self.points.add(key, hash, slot_version);
     }
 
-    /// A key exists, and must when the transaction commits.
-    pub fn add_present(&mut self, key: &[u8], hash: KeyHash, stamp: Stamp) {
-        self.present.add(key, hash, stamp);
+    /// Records that a key exists and must still exist at commit.
+    pub fn add_referenced(&mut self, key: &[u8], hash: KeyHash, slot_version: SlotVersion) {
+        self.referenced.add(key, hash, slot_version);
     }
 
-    /// `[start, end)` was read.
+    /// Records a read of `[start, end)`.
     pub fn add_span(&mut self, start: &[u8], end: &[u8]) {
         if !end.is_empty() && start >= end {
             return;
         }
         if let Some((last_start, last_end)) = self.spans.last_mut() {
-            // Chunks of a scan, ascending or descending, and repeated scans.
+            // Merge consecutive chunks of a forward or reverse scan, and repeated scans.
             let reaches = last_end.is_empty() || last_end.as_ref() >= start;
             if last_start.as_ref() <= start && reaches {
                 if !last_end.is_empty() && (end.is_empty() || last_end.as_ref() < end) {
@@ -141,19 +141,19 @@ impl ReadSet {
         }
     }
 
-    /// Adds everything `other` has, and empties it.
+    /// Moves all reads of `other` into this set.
     pub fn append(&mut self, other: &mut ReadSet) {
         if self.is_empty() {
             std::mem::swap(self, other);
             return;
         }
         for index in 0..other.point_count() {
-            let PointRead { key, hash, stamp } = other.point(index);
-            self.add_point(key, hash, stamp);
+            let PointRead { key, hash, slot_version } = other.point(index);
+            self.add_point(key, hash, slot_version);
         }
-        self.looks.append(&mut other.looks);
-        for PointRead { key, hash, stamp } in other.present() {
-            self.add_present(key, hash, stamp);
+        self.checked_spans.append(&mut other.checked_spans);
+        for PointRead { key, hash, slot_version } in other.referenced() {
+            self.add_referenced(key, hash, slot_version);
         }
         for (start, end) in &other.spans {
             self.add_span(start, end);
@@ -161,80 +161,74 @@ impl ReadSet {
         other.clear();
     }
 
-    /// Forgets everything.
     pub fn clear(&mut self) {
         self.points.clear();
-        self.present.clear();
+        self.referenced.clear();
         self.spans.clear();
-        self.looks.clear();
+        self.checked_spans.clear();
     }
 
-    /// Whether nothing was read.
     pub fn is_empty(&self) -> bool {
         self.points.points.is_empty()
-            && self.present.points.is_empty()
+            && self.referenced.points.is_empty()
             && self.spans.is_empty()
-            && self.looks.is_empty()
+            && self.checked_spans.is_empty()
     }
 
-    /// Whether nothing was read that a foreign key rests on.
+    /// Returns whether the set contains no foreign key dependencies.
     pub fn has_no_references(&self) -> bool {
-        self.present.points.is_empty() && self.looks.is_empty()
+        self.referenced.points.is_empty() && self.checked_spans.is_empty()
     }
 
-    /// The number of points.
     pub fn point_count(&self) -> usize {
         self.points.points.len()
     }
 
-    /// The point at `index`.
     pub fn point(&self, index: usize) -> PointRead<'_> {
         self.points.get(index)
     }
 
-    /// A span was looked at by itself.
-    pub fn add_look(&mut self, look: Look) {
-        match self.looks.last_mut() {
-            // The next chunk of a scan.
-            Some(last) if last.end == look.start && (last.at, last.seq) == (look.at, look.seq) => {
-                last.end = look.end;
+    /// Records a span scanned by a foreign key check.
+    pub fn add_checked_span(&mut self, checked: CheckedSpan) {
+        match self.checked_spans.last_mut() {
+            // The next chunk of the same scan.
+            Some(last) if last.end == checked.start && (last.at, last.seq) == (checked.at, checked.seq) => {
+                last.end = checked.end;
             }
-            _ => self.looks.push(look),
+            _ => self.checked_spans.push(checked),
         }
     }
 
-    /// The transaction goes back to `point`: what it has looked at by itself since does not matter.
-    pub fn forget_looks(&mut self, point: SeqNum) {
-        self.looks.retain(|look| look.seq <= point);
+    /// Discards the checked spans recorded after the savepoint `point`.
+    pub fn rollback_checked_spans(&mut self, point: SeqNum) {
+        self.checked_spans.retain(|checked| checked.seq <= point);
     }
 
-    /// Spans that were looked at by themselves.
-    pub fn looks(&self) -> &[Look] {
-        &self.looks
+    pub fn checked_spans(&self) -> &[CheckedSpan] {
+        &self.checked_spans
     }
 
-    /// The keys that must go on to exist.
-    pub fn present(&self) -> impl Iterator<Item = PointRead<'_>> {
-        (0..self.present.points.len()).map(|index| self.present.get(index))
+    /// Returns the keys that must still exist at commit.
+    pub fn referenced(&self) -> impl Iterator<Item = PointRead<'_>> {
+        (0..self.referenced.points.len()).map(|index| self.referenced.get(index))
     }
 
-    /// A point was read again, later.
-    pub fn restamp(&mut self, index: usize, stamp: Stamp) {
-        self.points.points[index].stamp = stamp;
+    /// Updates a point's slot version after a refresh.
+    pub fn set_slot_version(&mut self, index: usize, slot_version: SlotVersion) {
+        self.points.points[index].slot_version = slot_version;
     }
 
-    /// The spans.
     pub fn spans(&self) -> &[(Bytes, Bytes)] {
         &self.spans
     }
 
-    /// Replaces the points by few spans that cover them.
+    /// Replaces the points with a few spans that cover them.
     fn points_to_spans(&mut self) {
         let mut taken = std::mem::take(&mut self.points);
         let mut points = std::mem::take(&mut taken.points);
         points.sort_by(|a, b| taken.key(a).cmp(taken.key(b)));
-        for group in points.chunks(MAX_POINTS / SPANS_OF_POINTS) {
-            let [first, .., last] = group else { unreachable!("groups of many") };
+        for group in points.chunks(MAX_POINTS / COALESCED_SPANS) {
+            let [first, .., last] = group else { unreachable!("each group has at least two points") };
             let start = Bytes::copy_from_slice(taken.key(first));
             let mut end = taken.key(last).to_vec();
             end.push(0);
@@ -243,7 +237,7 @@ impl ReadSet {
         self.merge_spans();
     }
 
-    /// Sorts the spans and merges those that overlap, and neighbours while there are too many.
+    /// Sorts the spans and merges overlapping ones. If too many remain, merges neighbors as well.
     fn merge_spans(&mut self) {
         let mut spans = std::mem::take(&mut self.spans);
         spans.sort_unstable();
@@ -305,7 +299,7 @@ mod tests {
         let mut set = ReadSet::default();
         let key = |number: u32| number.wrapping_mul(2_654_435_761).to_be_bytes();
         for number in 0..100_000_u32 {
-            set.add_point(&key(number), KeyHash::of(&key(number)), Stamp(0));
+            set.add_point(&key(number), KeyHash::of(&key(number)), SlotVersion(0));
         }
         assert!(set.point_count() <= MAX_POINTS);
         assert!((0..100_000).step_by(997).all(|number| covers(&set, &key(number))));
@@ -317,8 +311,8 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever is added, in whatever order and split over two sets, stays covered, and few spans
-        /// cover nothing else.
+        /// Spans added in any order, across two sets, stay covered. With few spans, nothing else is
+        /// covered.
         #[test]
         fn covers_what_was_read(
             spans in prop::collection::vec((0_u8..40, 0_u8..42), 0..20),

@@ -1,8 +1,10 @@
-//! Snapshots that last are kept readable in all crews.
+//! Protects long-lived snapshots from garbage collection in all shards.
 //!
-//! A transaction pins its snapshot where it reads. But a store holds reads against the highest threshold of all its ranges
-//! ([`cairn_kv::thresholds`]), and so does a leaseholder that begins there: a VACUUM in any crew would fail it. So the oldest snapshot of
-//! a node's transactions is announced to every leaseholder, before one may collect beyond it. Short transactions cost nothing so.
+//! A transaction pins its snapshot at the shards that it reads. However, a store checks reads
+//! against the highest GC threshold of all its ranges ([`cairn_kv::thresholds`]), and so does a
+//! leaseholder that starts on it. A VACUUM in any shard could therefore invalidate the snapshot. To
+//! prevent this, each node reports its oldest snapshot to every leaseholder before any of them may
+//! collect past it. Short transactions end before that and cost nothing.
 
 use std::sync::Weak;
 use std::time::Duration;
@@ -11,28 +13,29 @@ use cairn_kv::Timestamp;
 
 use crate::Db;
 
-/// A snapshot of this age is announced to all, and this often it is looked for one.
-const LASTING: Duration = Duration::from_millis(250);
+/// The age at which a snapshot is reported to all shards, and the interval between checks.
+const LONG_SNAPSHOT_AGE: Duration = Duration::from_millis(250);
 
-/// For so long a snapshot that is read in another crew may not be known to a leaseholder: twice [`LASTING`], with room for clocks that
-/// differ and for an announcement that is sent again.
-pub const UNANNOUNCED: Duration = Duration::from_secs(1);
+/// How long a leaseholder may be unaware of a snapshot used at another shard: twice
+/// [`LONG_SNAPSHOT_AGE`], plus a margin for clock offset and a resent heartbeat.
+pub const MAX_REPORT_DELAY: Duration = Duration::from_secs(1);
 
-/// The background task of a node that knows of several crews, until its database is gone.
-pub async fn keep_announced(db: Weak<Db>) {
+/// Background task of a node in a multi-shard cluster. Ends when the [`Db`] is dropped.
+pub async fn report_long_snapshots(db: Weak<Db>) {
     loop {
         let Some(runtime) = db.upgrade().map(|db| db.store().env().runtime.clone()) else { return };
-        runtime.sleep(LASTING).await;
+        runtime.sleep(LONG_SNAPSHOT_AGE).await;
         let Some(db) = db.upgrade() else { return };
-        let (crews, leaseholders) = (db.crews(), db.leaseholders());
-        let there = crews.iter().map(|crew| &crew.link.live);
-        let here = leaseholders.iter().map(|leaseholder| &leaseholder.live);
-        // In this order: a pin that is handed over goes from here to there.
-        let oldest = here.chain(there).filter_map(|live| live.oldest_own()).min();
-        let before = db.store().hlc().reading().sub_micros(LASTING.as_micros() as u64);
+        let (shards, leaseholders) = (db.shards(), db.local_leaseholders());
+        let remote = shards.iter().map(|shard| &shard.client.snapshots);
+        let local = leaseholders.iter().map(|leaseholder| &leaseholder.snapshots);
+        // Check local registries first: a pin moves from local to remote when its transaction
+        // becomes resumable, so this order cannot miss it.
+        let oldest = local.chain(remote).filter_map(|live| live.oldest_own()).min();
+        let before = db.store().hlc().reading().sub_micros(LONG_SNAPSHOT_AGE.as_micros() as u64);
         let oldest = oldest.filter(|oldest| *oldest <= before).unwrap_or(Timestamp::ZERO);
-        for crew in &crews {
-            crew.link.keep_readable(oldest);
+        for shard in &shards {
+            shard.client.pin_long_snapshot(oldest);
         }
     }
 }

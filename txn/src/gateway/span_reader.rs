@@ -1,8 +1,10 @@
-//! Reading a large span beside its transaction: other tasks may do it, in parts, in any order.
+//! Reads a large span outside its transaction, so that parallel workers can scan parts of it in any
+//! order.
 //!
-//! The whole span counts as read by the transaction from the beginning, so no write below the snapshot comes in
-//! between, and where the snapshot moves later, the span was found unchanged up to there: what is read at the old one
-//! is right. What the transaction itself writes meanwhile is younger than the statement that reads, which does not see it.
+//! The whole span is recorded as read up front, so no write can commit in it below the snapshot. If
+//! the transaction's snapshot advances later, the refresh has proved the span unchanged, so results
+//! read at the old snapshot remain correct. The transaction's own later writes are invisible to the
+//! scanning statement anyway.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -12,142 +14,159 @@ use cairn_kv::Timestamp;
 use cairn_kv::engine::{Cf, Engine};
 use cairn_kv::version::in_span;
 
-use super::follower::Near;
-use super::participant::{Participant, Parts};
-use super::remote::RemoteLeaseholder;
-use crate::leaseholder::live::{LiveTxns, Pin};
-use crate::leaseholder::read::{Chunk, Row};
-use crate::leaseholder::{Leaseholder, Own};
+use super::client::LeaseholderClient;
+use super::follower::LocalScan;
+use super::participant::{Participant, TxnParts};
+use crate::leaseholder::read::{RowCallback, ScanChunk};
+use crate::leaseholder::snapshot_registry::{SnapshotPin, SnapshotRegistry};
+use crate::leaseholder::{Leaseholder, OwnWrites};
 use crate::{CancelToken, Scan, Txn, TxnError};
 
 /// Reads a span at a transaction's snapshot.
 pub struct SpanReader {
-    source: Source,
+    source: ReadSource,
     read_ts: Timestamp,
-    /// Keeps the snapshot readable, wherever that of the transaction moves. Absent only when dropped.
-    pin: Option<Pin>,
+    /// Protects the snapshot even if the transaction's own moves. `None` only during drop.
+    pin: Option<SnapshotPin>,
     cancel: CancelToken,
 }
 
-/// Where it is read.
-enum Source {
-    /// At the leaseholder.
-    Here(Arc<Leaseholder>),
-    /// That one is elsewhere, but this node's replicas have all of it.
-    Near(Arc<RemoteLeaseholder>, Near),
+/// Where the rows are read.
+enum ReadSource {
+    /// The leaseholder on this node.
+    Leaseholder(Arc<Leaseholder>),
+    /// This node's replicas, which have caught up with a remote leaseholder.
+    LocalReplicas(Arc<LeaseholderClient>, LocalScan),
 }
 
-impl Source {
+impl ReadSource {
     fn engine(&self) -> &dyn Engine {
         match self {
-            Source::Here(leaseholder) => leaseholder.engine(),
-            Source::Near(link, _) => &**link.store.engine(),
+            ReadSource::Leaseholder(leaseholder) => leaseholder.engine(),
+            ReadSource::LocalReplicas(client, _) => &**client.store.engine(),
         }
     }
 
-    fn live(&self) -> &LiveTxns {
+    fn snapshot_registry(&self) -> &SnapshotRegistry {
         match self {
-            Source::Here(leaseholder) => &leaseholder.live,
-            Source::Near(link, _) => &link.live,
+            ReadSource::Leaseholder(leaseholder) => &leaseholder.snapshots,
+            ReadSource::LocalReplicas(client, _) => &client.snapshots,
         }
     }
 }
 
 impl Txn {
-    /// What reads the rest of a scan apart. `None`: own writes have to be merged in, the leaseholder is elsewhere and has not
-    /// let go of it, or a foreign key rests on what is found.
-    pub async fn read_apart(&mut self, scan: &Scan) -> Result<Option<SpanReader>, TxnError> {
+    /// Creates a reader for the remainder of a scan. Returns `None` if the transaction must scan by
+    /// itself: its own writes must be merged in, the span crosses shards, local replicas cannot
+    /// serve it, or a foreign key check depends on the result.
+    pub async fn span_reader(&mut self, scan: &Scan) -> Result<Option<SpanReader>, TxnError> {
         self.check_running()?;
         let has_written = self.buffer.range(&scan.start, &scan.end, self.read_seq).next().is_some();
-        if has_written || self.remembers_looks {
+        if has_written || self.validates_scans {
             return Ok(None);
         }
-        if self.turn_to_scan(scan)?.is_some_and(|part| part != *scan) {
+        if self.route_scan(scan)?.is_some_and(|part| part != *scan) {
             return Ok(None);
         }
-        let Some(source) = self.source_of(scan).await? else { return Ok(None) };
+        let Some(source) = self.choose_read_source(scan).await? else { return Ok(None) };
         let read_ts = self.read_ts;
         self.statement_has_read = true;
-        if self.remembers_reads() {
+        if self.tracks_reads() {
             self.reads.add_span(&scan.start, &scan.end);
         }
-        let pin = source.live().pin_at(read_ts);
+        let pin = source.snapshot_registry().pin_at(read_ts);
         let pin = pin.map_err(|threshold| TxnError::SnapshotTooOld { read_ts, threshold })?;
         Ok(Some(SpanReader { source, read_ts, pin: Some(pin), cancel: self.options.cancel.clone() }))
     }
 
-    /// Where the rest of a scan can be read apart, at the snapshot that is there then.
-    async fn source_of(&mut self, scan: &Scan) -> Result<Option<Source>, TxnError> {
-        if let Some(here) = self.participant.here() {
-            if here.holder().is_some_and(|holder| holder.may_overlap(&scan.start, &scan.end)) {
+    /// Chooses where a [`SpanReader`] can read `scan`, acquiring the snapshot if necessary.
+    async fn choose_read_source(&mut self, scan: &Scan) -> Result<Option<ReadSource>, TxnError> {
+        if let Some(local) = self.participant.as_local() {
+            if local.holder().is_some_and(|holder| holder.may_overlap(&scan.start, &scan.end)) {
                 return Ok(None);
             }
-            let leaseholder = Arc::clone(&here.leaseholder);
+            let leaseholder = Arc::clone(&local.leaseholder);
             let read_ts = self.snapshot().await?;
-            let Parts { participant, asking, .. } = self.parts();
-            if let Participant::Here(here) = participant {
-                here.admit_scan(&asking, scan, read_ts).await?;
+            let TxnParts { participant, ctx, .. } = self.parts();
+            if let Participant::Local(local) = participant {
+                local.admit_scan(&ctx, scan, read_ts).await?;
             }
-            return Ok(Some(Source::Here(leaseholder)));
+            return Ok(Some(ReadSource::Leaseholder(leaseholder)));
         }
-        if let Some(leaseholder) = self.leaseholder_at_hand().map(Cow::into_owned)
-            && !self.has_laid(self.captain)
+        if let Some(leaseholder) = self.direct_leaseholder().map(Cow::into_owned)
+            && !self.has_intents_at(self.shard_id)
         {
             let read_ts = self.snapshot().await?;
-            // Its keys may have been elsewhere then, or be so now, which a request finds out.
-            if read_ts <= leaseholder.since || leaseholder.check_span(&scan.start, &scan.end).is_err() {
+            // The keys may have belonged to another shard at the snapshot, or may now. Leave that
+            // to a normal request.
+            if read_ts <= leaseholder.keys_gained_at
+                || leaseholder.check_span(&scan.start, &scan.end).is_err()
+            {
                 return Ok(None);
             }
             let cancel = &self.options.cancel;
-            return match leaseholder.admit_scan(&scan.start, &scan.end, read_ts, Own::default(), cancel).await
+            return match leaseholder
+                .admit_scan(&scan.start, &scan.end, read_ts, OwnWrites::default(), cancel)
+                .await
             {
-                Err(_) if self.outlives(&leaseholder) => Ok(None),
-                admitted => admitted.map(|()| Some(Source::Here(leaseholder))),
+                Err(_) if self.can_continue_without(&leaseholder) => Ok(None),
+                admitted => admitted.map(|()| Some(ReadSource::Leaseholder(leaseholder))),
             };
         }
-        if self.intents.is_some() || self.wants_snapshot || self.options.as_of.is_some() {
+        if self.intents.is_some() || self.needs_snapshot || self.options.as_of.is_some() {
             return Ok(None);
         }
         let read_ts = self.read_ts;
-        let Some(there) = self.participant.there() else { return Ok(None) };
-        let near = there.take_near(scan, read_ts)?;
-        Ok(near.map(|near| Source::Near(Arc::clone(there.link()), near)))
+        let Some(remote) = self.participant.as_remote() else { return Ok(None) };
+        let local_scan = remote.take_local_scan(scan, read_ts)?;
+        Ok(local_scan.map(|local_scan| ReadSource::LocalReplicas(Arc::clone(remote.client()), local_scan)))
     }
 }
 
 impl SpanReader {
-    /// Shows rows of a part of the span, as [`Txn::scan`] does; returns where to go on. Before anybody is told of them
-    /// they have to be confirmed.
-    pub fn scan(&self, start: &Bytes, end: &Bytes, row: &mut Row<'_>) -> Result<Option<Bytes>, TxnError> {
+    /// Scans part of the span like [`Txn::scan`], and returns the resume key. The caller must call
+    /// [`SpanReader::confirm`] before using the rows.
+    pub fn scan(
+        &self,
+        start: &Bytes,
+        end: &Bytes,
+        row: &mut RowCallback<'_>,
+    ) -> Result<Option<Bytes>, TxnError> {
         let leaseholder = match &self.source {
-            Source::Here(leaseholder) => leaseholder,
-            Source::Near(link, near) => return near.show(&link.store, (start, end), row),
+            ReadSource::Leaseholder(leaseholder) => leaseholder,
+            ReadSource::LocalReplicas(client, local_scan) => {
+                return local_scan.scan(&client.store, (start, end), row);
+            }
         };
         let chunk = leaseholder.scan_chunk((start, end), false, self.read_ts, None, std::iter::empty(), row);
-        chunk.map(|Chunk { resume, .. }| resume)
+        chunk.map(|ScanChunk { resume, .. }| resume)
     }
 
-    /// Whether what was read until now may be told, errors included. If not, the lease or the replicas that it was read from are gone: the
-    /// transaction itself has to read what was not confirmed before. Fails, too, once its statement is canceled.
+    /// Returns whether the results so far, including errors, are valid. If not, the lease or the
+    /// replicas are gone, and the transaction itself must reread everything since the last
+    /// confirmation. Fails if the statement is canceled.
     pub async fn confirm(&self) -> Result<bool, TxnError> {
         if self.cancel.is_canceled() {
             return Err(TxnError::Canceled);
         }
         match &self.source {
-            Source::Here(leaseholder) => match leaseholder.confirm_read(self.read_ts, &self.cancel).await {
-                Err(_) if leaseholder.is_over() => Ok(false),
-                confirmed => confirmed.map(|()| true),
-            },
-            Source::Near(link, near) => Ok(link.confirms_near(near)),
+            ReadSource::Leaseholder(leaseholder) => {
+                match leaseholder.confirm_read(self.read_ts, &self.cancel).await {
+                    Err(_) if leaseholder.has_lost_lease() => Ok(false),
+                    confirmed => confirmed.map(|()| true),
+                }
+            }
+            ReadSource::LocalReplicas(client, local_scan) => Ok(client.is_local_scan_valid(local_scan)),
         }
     }
 
-    /// A key of `[start, end)` near its start, deleted ones included: where a span may be cut.
+    /// Returns a key near the start of `[start, end)`, possibly a deleted one. Used to choose where
+    /// to split a span.
     pub fn first_key(&self, start: &[u8], end: &[u8]) -> Result<Option<Bytes>, TxnError> {
-        // Of new rows there may be no versions yet.
+        // New rows may exist only as unresolved intents so far.
         let unresolved = match &self.source {
-            Source::Here(leaseholder) => leaseholder.holders.next_block(start),
-            Source::Near(..) => None,
+            ReadSource::Leaseholder(leaseholder) => leaseholder.intent_holders.next_block(start),
+            ReadSource::LocalReplicas(..) => None,
         };
         let unresolved = unresolved.filter(|first| in_span(first, start, end));
         let mut iter = self.source.engine().iter(Cf::Data, start, end)?;
@@ -164,7 +183,7 @@ impl SpanReader {
 impl Drop for SpanReader {
     fn drop(&mut self) {
         if let Some(pin) = self.pin.take() {
-            self.source.live().unpin(pin);
+            self.source.snapshot_registry().unpin(pin);
         }
     }
 }

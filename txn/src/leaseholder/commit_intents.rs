@@ -1,12 +1,14 @@
-//! The end of a transaction with intents.
+//! Commit and abort of a transaction with intents.
 //!
-//! Its commit settles a timestamp, refreshes what was read, and then is one small command: the record,
-//! committed, with the marker by which a resend is recognized. Then the client has its answer, and
-//! reads take its intents for versions ([`super::intent_holder`]); the intents are resolved span by span, in each those
-//! of transactions that have committed before first, and the record is removed. From the record's proposal on the work
-//! is a task of its own, so that a client that goes away cannot stop it half way; so is an abort.
+//! The commit fixes a timestamp, refreshes the reads, and proposes one small command: the committed
+//! record, plus the marker by which a resend is recognized. The client is then acknowledged, and
+//! reads treat the intents as versions ([`super::intent_holder`]). Afterwards the intents are
+//! resolved span by span, in each span after those of earlier commits, and the record is removed.
 //!
-//! Where other leaseholders take part, the same steps are taken apart: [`super::prepared`].
+//! From the record's proposal on, the work runs in its own task, so that a disconnecting client
+//! cannot interrupt it. The same holds for an abort.
+//!
+//! A multi-shard commit runs the same steps in separate phases ([`super::prepared`]).
 
 use std::sync::Arc;
 
@@ -16,117 +18,114 @@ use cairn_kv::effects::{EFFECTS_FORMAT, Effects};
 use cairn_kv::mvcc::SeqNum;
 use tokio::sync::oneshot;
 
-use super::admit::behind;
-use super::commit::marker;
-use super::followed::Counting;
+use super::admit::next_key;
+use super::catalog_version::CatalogCommit;
+use super::commit::commit_marker;
 use super::intent_holder::IntentHolder;
-use super::lock::Patience;
-use super::propose::no_timestamp;
+use super::lock::WaitPolicy;
+use super::propose::store_unavailable;
 use super::record::{RecordSpan, TxnRecord};
-use super::watched::InFlight;
-use super::{Leaseholder, Own};
+use super::subscription::SubscribedCommit;
+use super::{Leaseholder, OwnWrites};
 use crate::gateway::held_locks::HeldLock;
 use crate::gateway::read_set::ReadSet;
 use crate::wire::NodeId;
-use crate::wire::convert::flatten;
+use crate::wire::convert::encode_seq_ranges;
 use crate::{CancelToken, Isolation, TxnError};
 
-/// Spans listed in a committed record; more are merged.
-const RECORD_SPANS: usize = 64;
+/// Maximum number of spans listed in a committed record. Further spans are merged.
+const MAX_RECORD_SPANS: usize = 64;
 
-/// A transaction with intents to commit; everything that it wrote is in them.
-pub struct CommitIntents<'a> {
-    /// The transaction.
+/// The arguments of [`Leaseholder::commit_intents`]. All writes of the transaction must be intents.
+pub struct CommitIntentsArgs<'a> {
     pub holder: &'a Arc<IntentHolder>,
-    /// The node of its gateway.
+    /// The gateway's node.
     pub node: NodeId,
-    /// Rolled-back sequence numbers, both ends included.
+    /// Inclusive ranges of rolled-back sequence numbers.
     pub ignored: &'a [(SeqNum, SeqNum)],
-    /// Its isolation level.
     pub isolation: Isolation,
-    /// Where it read.
     pub read_ts: Timestamp,
-    /// Its locks: those that were read are confirmed.
+    /// The transaction's locks. The versions observed under them are validated.
     pub locks: std::slice::Iter<'a, HeldLock>,
-    /// What it read.
     pub reads: &'a mut ReadSet,
-    /// How long it may wait for others.
-    pub patience: Patience<'a>,
+    pub wait_policy: WaitPolicy<'a>,
 }
 
-/// A commit into spans that others watch or follow is counted when this is dropped.
+/// Counts a commit to the catalog or the subscribed span when dropped.
 #[derive(Default)]
-pub(super) struct Counted {
-    pub(super) watched: Option<InFlight>,
-    _followed: Option<Counting>,
+pub(super) struct CommitCountGuards {
+    pub(super) catalog: Option<CatalogCommit>,
+    _subscription: Option<SubscribedCommit>,
 }
 
-/// What a transaction commits as.
+/// The contents of a commit record.
 #[derive(Clone, Copy)]
-pub(super) struct Decision<'a> {
-    /// When.
+pub(super) struct CommitDecision<'a> {
     pub(super) commit_ts: Timestamp,
-    /// Rolled-back sequence numbers, both ends included.
+    /// Inclusive ranges of rolled-back sequence numbers.
     pub(super) ignored: &'a [(SeqNum, SeqNum)],
-    /// Where it has intents that others look after.
-    pub(super) elsewhere: &'a [RecordSpan],
+    /// The spans of the transaction's intents in other shards.
+    pub(super) remote_spans: &'a [RecordSpan],
 }
 
 impl Leaseholder {
-    /// Commits; returns the commit timestamp. After an error the caller aborts, where
-    /// [`IntentHolder::take_charge`] still lets it.
+    /// Commits the transaction and returns the commit timestamp. After an error the caller must
+    /// abort it, unless [`IntentHolder::claim_ending`] shows that it is already being ended.
     pub async fn commit_intents(
         self: &Arc<Leaseholder>,
-        request: CommitIntents<'_>,
+        request: CommitIntentsArgs<'_>,
     ) -> Result<Timestamp, TxnError> {
-        let CommitIntents { holder, node, ignored, isolation, read_ts, locks, reads, patience } = request;
-        // Its first intents may have been refused for another crew's keys, where the record would have to be.
+        let CommitIntentsArgs { holder, node, ignored, isolation, read_ts, locks, reads, wait_policy } =
+            request;
+        // The first intents may have been rejected because they belong to another shard, and then
+        // so does the record.
         self.check_key(&holder.identity.anchor)?;
-        let (commit_ts, counted) = self.settle_intents(holder, node).await?;
-        let own = Own { holder: Some(holder), ..Own::default() };
-        self.confirm_locks(locks, commit_ts, patience.cancel).await?;
+        let (commit_ts, guards) = self.fix_commit_timestamp(holder, node).await?;
+        let own = OwnWrites { holder: Some(holder), ..OwnWrites::default() };
+        self.validate_locks(locks, commit_ts, wait_policy.cancel).await?;
         if isolation == Isolation::Serializable {
-            self.refresh(reads, (read_ts, commit_ts), own, patience.cancel, |_| false).await?;
+            self.refresh(reads, (read_ts, commit_ts), own, wait_policy.cancel, |_| false).await?;
         }
-        self.confirm_references(reads, commit_ts, own, patience.cancel).await?;
-        self.keep_locked(holder, ignored, commit_ts);
-        if !holder.take_charge() {
+        self.validate_references(reads, commit_ts, own, wait_policy.cancel).await?;
+        self.protect_locked_reads(holder, ignored, commit_ts);
+        if !holder.claim_ending() {
             return Err(TxnError::Canceled);
         }
-        let is_watched = counted.watched.is_some();
+        let writes_catalog = guards.catalog.is_some();
         let (sender, outcome) = oneshot::channel();
         let (leaseholder, holder, ignored) = (Arc::clone(self), Arc::clone(holder), ignored.to_vec());
         let task = async move {
-            let decision = Decision { commit_ts, ignored: &ignored, elsewhere: &[] };
-            // Nobody may wait any more.
-            let tell = |outcome| drop(sender.send(outcome));
-            decide(&leaseholder, &holder, decision, counted, tell).await;
+            let decision = CommitDecision { commit_ts, ignored: &ignored, remote_spans: &[] };
+            // The receiver may have been dropped.
+            let respond = |outcome| drop(sender.send(outcome));
+            commit_and_resolve(&leaseholder, &holder, decision, guards, respond).await;
         };
         self.store.env().runtime.spawn("commit of a large transaction", Box::pin(task));
-        let outcome = self.unless_given_up(is_watched, patience.cancel, outcome).await?;
+        let outcome = self.await_commit_outcome(writes_catalog, wait_policy.cancel, outcome).await?;
         outcome.unwrap_or_else(|_| Err(TxnError::Ambiguous("the node is stopping".into())))
     }
 
-    /// Settles when a transaction commits, if it does: above every read of its keys.
-    pub(super) async fn settle_intents(
+    /// Fixes the transaction's commit timestamp, above every read of its keys.
+    pub(super) async fn fix_commit_timestamp(
         &self,
         holder: &Arc<IntentHolder>,
         node: NodeId,
-    ) -> Result<(Timestamp, Counted), TxnError> {
+    ) -> Result<(Timestamp, CommitCountGuards), TxnError> {
         let bounds = holder.written_bounds();
-        let followed = bounds.as_ref().and_then(|(low, high)| self.followed.begin(low, high));
-        let watched = bounds.and_then(|(low, high)| self.watched.begin(node, &low, &high));
+        let subscription = bounds.as_ref().and_then(|(low, high)| self.subscription.begin(low, high));
+        let catalog = bounds.and_then(|(low, high)| self.catalog_commits.begin(node, &low, &high));
         loop {
-            if let Some(ts) = holder.settle(|_| self.store.hlc().try_now()) {
-                return Ok((ts, Counted { watched, _followed: followed }));
+            if let Some(ts) = holder.fix_commit_ts(|_| self.store.hlc().try_now()) {
+                return Ok((ts, CommitCountGuards { catalog, _subscription: subscription }));
             }
-            self.store.now().await.map_err(no_timestamp)?;
+            self.store.now().await.map_err(store_unavailable)?;
         }
     }
 
-    /// Of what was read under a lock, and not written or rolled back, the read is left. The intent has kept it true so far; from
-    /// the commit on the timestamp cache does.
-    pub(super) fn keep_locked(
+    /// Records the transaction's span as read if it has lock-only or rolled-back intents. Such an
+    /// intent protected a read but leaves no version, so the timestamp cache must protect the read
+    /// from the commit on.
+    pub(super) fn protect_locked_reads(
         &self,
         holder: &Arc<IntentHolder>,
         ignored: &[(SeqNum, SeqNum)],
@@ -135,30 +134,33 @@ impl Leaseholder {
         if (!ignored.is_empty() || holder.has_locks())
             && let Some((low, high)) = holder.written_bounds()
         {
-            self.record_span(&low, &behind(&high), commit_ts);
+            self.record_span(&low, &next_key(&high), commit_ts);
         }
     }
 
-    /// Leaves others time to meet intents that are not resolved ([`crate::DbConfig::resolve_lag_micros`]).
-    pub(super) async fn lag_behind_commit(&self) {
+    /// Delays intent resolution, so that tests can encounter unresolved intents
+    /// ([`crate::DbConfig::resolve_lag_micros`]).
+    pub(super) async fn delay_resolution(&self) {
         if !self.resolve_lag.is_zero() {
             self.store.env().runtime.sleep(self.resolve_lag).await;
         }
     }
 
-    /// Aborts a transaction with intents, unless it is being ended: removes them. Who awaits the answer
-    /// knows them gone; a closed channel means that the node is stopping, and recovery aborts.
+    /// Aborts a transaction by removing its intents. Returns `None` if it is already being ended.
+    ///
+    /// The receiver completes when the intents are gone. A closed channel means that the node is
+    /// stopping, and recovery will abort the transaction.
     pub fn abort_intents(
         self: &Arc<Leaseholder>,
         holder: &Arc<IntentHolder>,
     ) -> Option<oneshot::Receiver<()>> {
-        if !holder.take_charge() {
+        if !holder.claim_ending() {
             return None;
         }
         let (leaseholder, holder) = (Arc::clone(self), Arc::clone(holder));
         let (sender, done) = oneshot::channel();
         let task = async move {
-            end(&leaseholder, &holder, &holder.spans(), (Timestamp::ZERO, &[]), false).await;
+            resolve_and_finish(&leaseholder, &holder, &holder.spans(), (Timestamp::ZERO, &[]), false).await;
             let _ = sender.send(());
         };
         self.store.env().runtime.spawn("abort of a large transaction", Box::pin(task));
@@ -166,95 +168,104 @@ impl Leaseholder {
     }
 }
 
-/// Commits by the record, tells how that went, and resolves the intents.
-pub(super) async fn decide(
+/// Writes the commit record, passes the outcome to `respond`, and resolves the intents.
+pub(super) async fn commit_and_resolve(
     leaseholder: &Arc<Leaseholder>,
     holder: &Arc<IntentHolder>,
-    Decision { commit_ts, ignored, elsewhere }: Decision<'_>,
-    counted: Counted,
-    tell: impl FnOnce(Result<Timestamp, TxnError>),
+    CommitDecision { commit_ts, ignored, remote_spans }: CommitDecision<'_>,
+    guards: CommitCountGuards,
+    respond: impl FnOnce(Result<Timestamp, TxnError>),
 ) {
     let identity = &holder.identity;
-    let (spans, ignored_seqs) = (holder.spans(), flatten(ignored));
-    let merged = spans.len().div_ceil(RECORD_SPANS).max(1);
+    let (spans, ignored_seqs) = (holder.spans(), encode_seq_ranges(ignored));
+    let merged = spans.len().div_ceil(MAX_RECORD_SPANS).max(1);
     let own = spans
         .chunks(merged)
         .map(|group| RecordSpan { start: group[0].0.clone(), end: group[group.len() - 1].1.clone() });
-    let recorded = own.chain(elsewhere.iter().cloned()).collect();
+    let recorded = own.chain(remote_spans.iter().cloned()).collect();
     let record = TxnRecord::committed(identity, commit_ts, recorded, ignored_seqs.clone());
-    // Also where every flush had failed and was rolled back: this one must go again.
+    // The record must be removed later, even if every earlier flush failed and wrote none.
     holder.will_record();
     let effects = Effects {
         format: EFFECTS_FORMAT,
-        local: vec![record.store(identity), marker(identity, commit_ts)],
+        local: vec![record.to_write(identity), commit_marker(identity, commit_ts)],
         ..Effects::default()
     };
     let decided = async {
-        let never = CancelToken::default();
-        // A pending record may be on its way.
-        leaseholder.unless_over(&never, holder.has_laid()).await?;
-        leaseholder.propose(leaseholder.lease()?, effects, None, &never).await
+        let no_cancel = CancelToken::default();
+        // The pending record may still be in flight, and must not overwrite this one.
+        leaseholder.while_leased(&no_cancel, holder.wait_for_writes()).await?;
+        leaseholder.propose(leaseholder.lease()?, effects, None, &no_cancel).await
     };
     match decided.await {
         Ok(()) => {
-            // Decided and durable.
-            leaseholder.committers.note(commit_ts, holder.who.session);
+            // The commit is durable.
+            leaseholder.committers.record(commit_ts, holder.requester.session);
             holder.commit(commit_ts, ignored.to_vec());
-            leaseholder.committed(commit_ts);
-            drop(counted);
-            tell(Ok(commit_ts));
-            leaseholder.lag_behind_commit().await;
-            end(leaseholder, holder, &spans, (commit_ts, &ignored_seqs), !elsewhere.is_empty()).await;
-            if !elsewhere.is_empty() {
+            leaseholder.record_commit(commit_ts);
+            drop(guards);
+            respond(Ok(commit_ts));
+            leaseholder.delay_resolution().await;
+            resolve_and_finish(
+                leaseholder,
+                holder,
+                &spans,
+                (commit_ts, &ignored_seqs),
+                !remote_spans.is_empty(),
+            )
+            .await;
+            if !remote_spans.is_empty() {
                 Arc::clone(leaseholder)
-                    .conclude_elsewhere(identity.clone(), commit_ts, elsewhere.to_vec())
+                    .resolve_remote_intents(identity.clone(), commit_ts, remote_spans.to_vec())
                     .await;
             }
         }
         Err(error @ TxnError::Ambiguous(_)) => {
-            holder.lose();
-            // In flight for as long as the lease lasts.
-            std::mem::forget(counted.watched);
-            tell(Err(error));
+            holder.mark_outcome_unknown();
+            // The commit counts as in flight for the rest of the lease.
+            std::mem::forget(guards.catalog);
+            respond(Err(error));
         }
         Err(error) => {
-            end(leaseholder, holder, &spans, (Timestamp::ZERO, &[]), false).await;
-            tell(Err(error));
+            resolve_and_finish(leaseholder, holder, &spans, (Timestamp::ZERO, &[]), false).await;
+            respond(Err(error));
         }
     }
 }
 
-/// Resolves the intents of a decided transaction, which lie in `spans`, and lets those go on who wait for it. `others_need`: the record
-/// stays.
-pub(super) async fn end(
+/// Resolves the intents in `spans` of a committed or aborted transaction, and unblocks its waiters.
+/// If `keep_record` is set, other shards still need the record.
+pub(super) async fn resolve_and_finish(
     leaseholder: &Arc<Leaseholder>,
     holder: &Arc<IntentHolder>,
     spans: &[(Bytes, Bytes)],
     (commit_ts, ignored_seqs): (Timestamp, &[u32]),
-    others_need: bool,
+    keep_record: bool,
 ) {
     if !commit_ts.is_zero() {
-        // Who has waited for one of its keys waits for that one to be resolved from now on.
-        leaseholder.locks.release_adopted(holder.who.owner);
+        // Lock waiters now wait only for the resolution of their own key.
+        leaseholder.locks.release_discovered(holder.requester.owner);
     }
     let resolved = if holder.has_record() {
         let identity = &holder.identity;
-        let goes = !others_need && leaseholder.has_key(&identity.anchor);
-        let last = goes.then(|| TxnRecord::remove(identity));
+        let removes_record = !keep_record && leaseholder.owns_key(&identity.anchor);
+        let last = removes_record.then(|| TxnRecord::removal(identity));
         leaseholder.resolve(identity.txn_id, spans, (commit_ts, ignored_seqs), last, Some(holder)).await
     } else {
         Ok(())
     };
     match resolved {
         Ok(()) => {
-            leaseholder.holders.leave(holder);
-            // Its session may have other locks yet, and stays settled until these go.
-            leaseholder.locks.release_adopted(holder.who.owner);
+            leaseholder.intent_holders.unregister(holder);
+            // The remote transaction may hold other locks, and stays marked as validated until they
+            // are released.
+            leaseholder.locks.release_discovered(holder.requester.owner);
         }
         Err(error) => {
-            // The store takes no more commands; the next start of the node resolves what is left.
-            tracing::warn!(%error, "intents are left to recovery");
-            holder.lose();
+            // The store accepts no more commands. The next start of the node resolves the remaining
+            // intents.
+            tracing::warn!(%error, "failed to resolve intents; leaving them to recovery");
+            holder.mark_outcome_unknown();
         }
     }
 }

@@ -1,7 +1,7 @@
-//! Who has committed lately, so that whoever loses against a commit can be told whose it was.
+//! Remembers the sessions of recent commits, so that a conflict error can name the other session.
 //!
-//! Versions know when they were committed, not by whom. So much is remembered by their timestamps, and overwritten by later
-//! commits whose timestamps share a place.
+//! A version stores its commit timestamp but not its writer. This fixed-size hash table maps
+//! timestamps to sessions; a later commit overwrites an entry on collision.
 
 use cairn_kv::{Timestamp, mvcc};
 use parking_lot::Mutex;
@@ -9,40 +9,40 @@ use parking_lot::Mutex;
 use super::Leaseholder;
 use crate::TxnError;
 
-/// log₂ of the number of places: 16 KiB in all.
-const PLACE_BITS: u32 = 10;
+/// log₂ of the number of buckets (16 KiB in total).
+const BUCKET_BITS: u32 = 10;
 
-/// SQL sessions by the timestamps of what they have committed.
-pub struct Committers(Mutex<Box<[(Timestamp, u64)]>>);
+/// Maps recent commit timestamps to SQL sessions.
+pub struct RecentCommitters(Mutex<Box<[(Timestamp, u64)]>>);
 
-impl Default for Committers {
-    fn default() -> Committers {
-        Committers(Mutex::new(vec![(Timestamp::ZERO, 0); 1 << PLACE_BITS].into()))
+impl Default for RecentCommitters {
+    fn default() -> RecentCommitters {
+        RecentCommitters(Mutex::new(vec![(Timestamp::ZERO, 0); 1 << BUCKET_BITS].into()))
     }
 }
 
-impl Committers {
-    /// `session` commits at `ts`; zero: nobody's.
-    pub fn note(&self, ts: Timestamp, session: u64) {
+impl RecentCommitters {
+    /// Records that `session` commits at `ts`. Session zero is ignored.
+    pub fn record(&self, ts: Timestamp, session: u64) {
         if session != 0 {
-            self.0.lock()[place(ts)] = (ts, session);
+            self.0.lock()[bucket(ts)] = (ts, session);
         }
     }
 
-    /// The session that has committed at `ts`, if that is still known.
+    /// Returns the session that committed at `ts`, if it is still known.
     pub fn find(&self, ts: Timestamp) -> Option<u64> {
-        let (known, session) = self.0.lock()[place(ts)];
+        let (known, session) = self.0.lock()[bucket(ts)];
         (known == ts && session != 0).then_some(session)
     }
 }
 
-fn place(ts: Timestamp) -> usize {
-    (ts.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (64 - PLACE_BITS)) as usize
+fn bucket(ts: Timestamp) -> usize {
+    (ts.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (64 - BUCKET_BITS)) as usize
 }
 
 impl Leaseholder {
-    /// Adds to a conflict over a key who has changed that last, if it is still known.
-    pub fn told_who(&self, conflict: TxnError) -> TxnError {
+    /// Adds to a conflict error the session that last wrote its key, if that is still known.
+    pub fn with_other_session(&self, conflict: TxnError) -> TxnError {
         let TxnError::Retry { reason, key: Some(key), other_session: None } = conflict else {
             return conflict;
         };

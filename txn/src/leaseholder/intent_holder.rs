@@ -1,26 +1,31 @@
-//! Transactions that have intents, as readers and writers meet them.
+//! The in-memory state of transactions with intents, and how readers and writers interact with
+//! them.
 //!
-//! A transaction too large for one command writes intents ahead of its commit. Readers need not look
-//! for them one by one: whoever reads at `read_ts` *pushes* every such transaction whose keys may lie
-//! in its way, so that it will commit above `read_ts`. That is a word in memory and makes nobody wait.
-//! Only one that has already settled its commit timestamp at or below `read_ts` must be waited for,
-//! until its commit is decided.
+//! A transaction too large for one Raft command writes intents before it commits. Readers do not
+//! look for these one by one. A read at `read_ts` instead *pushes* every such transaction whose key
+//! bounds overlap it, so that it commits above `read_ts`. A push only updates memory and never
+//! waits. The reader waits only for a transaction that has already fixed its commit timestamp at or
+//! below `read_ts`, until its outcome is decided.
 //!
-//! Intents laid after the push are no concern either: laying them takes latches and asks the
-//! timestamp cache, as any write, or for many keys at once a timestamp above all that was ever read.
+//! Intents written after the push are harmless too. Like any write, they take latches and consult
+//! the timestamp cache; intent blocks use a timestamp above all earlier reads.
 //!
-//! # Committed and not resolved
+//! # Committed but unresolved intents
 //!
-//! From the decision on the intents are as good as versions, and reads at or above the commit timestamp take them for such
-//! ([`super::read`]): they need not wait until all are moved to where versions stand, which for a million rows takes seconds. What
-//! makes that right:
+//! Once the transaction has committed, reads at or above the commit timestamp treat its intents as
+//! versions ([`super::read`]). They need not wait for resolution, which takes seconds for a million
+//! rows. This is correct because:
 //!
-//! - an intent's key has no newer version: whoever would write it has it resolved first ([`super::unresolved`]). Only blocks of intents go on top of
-//!   what is committed ([`super::write_blocks`]), and each key of them is resolved after it. So of what a read finds, intents of the transaction that
-//!   has committed last come first, and versions last;
-//! - intents turn into versions in one step for each key. A read looks for them before it looks at versions, and so misses none;
-//! - who has to find *everything* where versions stand (thresholds of garbage collection, closed timestamps, a refresh across the
-//!   commit) says up to where it knows of commits already, and waits until the others are resolved where it looks.
+//! - A key with an intent has no newer version, since a writer has the intent resolved first
+//!   ([`super::unresolved`]). Only intent blocks can be written on top of committed intents
+//!   ([`super::write_blocks`]), and each of their keys is resolved after the intent below it. A
+//!   read therefore prefers the intent of the latest committed transaction, and falls back to
+//!   versions last.
+//! - Each key's intent becomes a version atomically. A read checks intents before versions, so it
+//!   cannot miss both.
+//! - Some operations need *every* commit to exist as versions: raising GC thresholds, closing a
+//!   timestamp, and refreshing across the commit. They state up to which timestamp they already
+//!   know of commits, and wait for the resolution of later ones in their span.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -29,50 +34,50 @@ use std::sync::{Arc, OnceLock, Weak};
 use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_kv::engine::Engine;
-use cairn_kv::mvcc::block::{self, Packed};
+use cairn_kv::mvcc::block::{self, PackedBlock};
 use cairn_kv::mvcc::{SeqNum, TxnId};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 
-use super::admit::behind;
+use super::admit::next_key;
 use super::commit::{KeyWrite, TxnIdentity};
 use super::latch::LatchSet;
 use super::lock_table::Requester;
-use super::read::SeenIntents;
-use super::unresolved::Unresolved;
+use super::read::IntentView;
+use super::unresolved::UnresolvedSpans;
 use super::write_intents::intent_bytes;
 use crate::TxnError;
 
-/// One in so many keys, or the next after so many bytes, is remembered to cut the resolution by.
+/// One key is sampled after this many keys, or after [`SAMPLE_BYTES`]. The samples divide intent
+/// resolution into pieces.
 pub(super) const SAMPLE_KEYS: usize = 512;
 pub(super) const SAMPLE_BYTES: usize = 64 << 10;
 
-/// How far a transaction with intents has come.
+/// The state of a transaction with intents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Status {
+enum HolderStatus {
     /// It will commit at or above the timestamp, or abort.
     Pending(Timestamp),
-    /// It commits at the timestamp, if it does.
+    /// Its commit timestamp is fixed, but the outcome is not decided.
     Committing(Timestamp),
-    /// It has committed at the timestamp; not all of its intents are resolved.
+    /// It has committed at the timestamp, and some intents are unresolved.
     Committed(Timestamp),
-    /// Nothing of it is left.
+    /// All its intents are gone.
     Finished,
 }
 
-/// What a read has to wait for.
+/// The condition that a blocked read waits for.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Until {
-    /// Whether the transaction commits.
+pub enum WaitCondition {
+    /// The transaction has committed or aborted.
     Decided,
-    /// That its intents in a span are resolved; an empty end is no bound.
+    /// Its intents in the span are resolved. An empty end key means no upper bound.
     Resolved(Box<(Bytes, Bytes)>),
 }
 
-impl Until {
-    /// That the intents in `[start, end)` are resolved.
-    pub fn resolved(start: &[u8], end: &[u8]) -> Until {
-        Until::Resolved(Box::new((Bytes::copy_from_slice(start), Bytes::copy_from_slice(end))))
+impl WaitCondition {
+    pub fn resolved(start: &[u8], end: &[u8]) -> WaitCondition {
+        WaitCondition::Resolved(Box::new((Bytes::copy_from_slice(start), Bytes::copy_from_slice(end))))
     }
 }
 
@@ -81,158 +86,168 @@ pub struct IntentHolder {
     /// Its identity in the intents.
     pub identity: TxnIdentity,
     /// Its identity in the lock table.
-    pub who: Requester,
-    status: Mutex<Status>,
+    pub requester: Requester,
+    status: Mutex<HolderStatus>,
     /// Smallest and largest key with an intent.
     bounds: RwLock<Option<(Bytes, Bytes)>>,
-    /// Blocks of intents: first and last key. A split of ranges may have made several of one, and one of an earlier leaseholder may be
-    /// taken to reach up to the next ([`IntentHolder::narrow`]).
+    /// The first and last key of each intent block. A range split may have divided a block. A block
+    /// from an earlier leaseholder may be assumed to extend to the next one
+    /// ([`IntentHolder::narrow`]).
     blocks: RwLock<BTreeMap<Bytes, Bytes>>,
-    /// Sequence numbers that were rolled back, both ends included; set when it commits.
+    /// Inclusive ranges of rolled-back sequence numbers. Set at commit.
     ignored: OnceLock<Vec<(SeqNum, SeqNum)>>,
-    /// Where it has written or may yet write.
-    written: Mutex<Written>,
-    /// Somebody ends it.
+    /// The keys that it has written, or has proposed to write.
+    written: Mutex<WrittenKeys>,
+    /// Whether a task has claimed the right to commit or abort it.
     ending: AtomicBool,
-    /// Its commit is under way and will not be known before the node restarts.
+    /// Whether its commit was proposed with an outcome that stays unknown until the node restarts.
     lost: AtomicBool,
-    /// What is left of its intents. Locked after `status`.
-    pub(super) unresolved: Mutex<Unresolved>,
-    /// Somebody has begun to wait for some of them.
-    pub(super) is_wanted: Notify,
+    /// The spans that remain to be resolved. Lock this after `status`.
+    pub(super) unresolved: Mutex<UnresolvedSpans>,
+    /// Notified when a request starts waiting for the resolution of some intents.
+    pub(super) resolution_wanted: Notify,
     changed: Notify,
 }
 
-/// What will have to be resolved.
+/// A summary of the keys that will have to be resolved.
 #[derive(Default)]
-struct Written {
+struct WrittenKeys {
     /// Smallest and largest key.
     bounds: Option<(Bytes, Bytes)>,
-    /// Some of the keys.
+    /// Sampled keys; see [`SAMPLE_KEYS`].
     samples: Vec<Bytes>,
-    /// Smallest and largest key written by itself, by what the keys of a block would have in common.
+    /// The smallest and largest key with an individual intent, by block key prefix.
     single: BTreeMap<Bytes, (Bytes, Bytes)>,
-    /// Smallest and largest key that an earlier leaseholder has left: any between them may have been written by itself.
+    /// The smallest and largest key left by an earlier leaseholder. Any key between them may have
+    /// an individual intent.
     inherited: Option<(Bytes, Bytes)>,
-    /// There may be a record.
+    /// Whether a transaction record may exist.
     has_record: bool,
-    /// Some intents may only lock.
+    /// Whether there may be lock-only intents.
     has_locks: bool,
-    /// The latches of commands that may be on their way to the log.
-    under_way: Vec<Weak<LatchSet>>,
+    /// The latches of commands that may still be on their way to the log.
+    in_flight: Vec<Weak<LatchSet>>,
 }
 
 impl IntentHolder {
-    /// Makes sure that it commits above `ts`, if it can still do so; else a reader of `[start, end)` at `ts` has to wait. Of what was
-    /// committed up to `known` it takes the intents for versions.
-    fn push(&self, start: &[u8], end: &[u8], (ts, known): (Timestamp, Timestamp)) -> Option<Until> {
+    /// Pushes the transaction's commit timestamp above `ts` if it is not fixed yet. Otherwise
+    /// returns what a reader of `[start, end)` at `ts` must wait for, if anything. The reader
+    /// treats intents committed at or below `known` as versions.
+    fn push(&self, start: &[u8], end: &[u8], (ts, known): (Timestamp, Timestamp)) -> Option<WaitCondition> {
         let mut status = self.status.lock();
         match &mut *status {
-            Status::Pending(least) => {
-                *least = (*least).max(ts.next());
+            HolderStatus::Pending(min_ts) => {
+                *min_ts = (*min_ts).max(ts.next());
                 None
             }
-            Status::Committing(commit_ts) => (*commit_ts <= ts).then_some(Until::Decided),
-            Status::Committed(commit_ts) => {
+            HolderStatus::Committing(commit_ts) => (*commit_ts <= ts).then_some(WaitCondition::Decided),
+            HolderStatus::Committed(commit_ts) => {
                 let waits =
                     *commit_ts <= ts && *commit_ts > known && self.unresolved.lock().overlaps(start, end);
-                waits.then(|| Until::resolved(start, end))
+                waits.then(|| WaitCondition::resolved(start, end))
             }
-            Status::Finished => None,
+            HolderStatus::Finished => None,
         }
     }
 
-    /// It has written at `ts`, and commits above.
-    pub fn rise_above(&self, ts: Timestamp) {
-        let is_settled = self.push(b"", b"", (ts, Timestamp::ZERO)).is_some();
-        assert!(!is_settled, "a transaction that writes has not settled its commit");
+    /// Records a write at `ts`. The transaction must commit above it.
+    pub fn push_above(&self, ts: Timestamp) {
+        let is_fixed = self.push(b"", b"", (ts, Timestamp::ZERO)).is_some();
+        assert!(!is_fixed, "cannot write after the commit timestamp is fixed");
     }
 
-    /// It has committed: from now on its intents are read as versions.
+    /// Marks the transaction as committed. Reads treat its intents as versions from now on.
     pub fn commit(&self, commit_ts: Timestamp, ignored: Vec<(SeqNum, SeqNum)>) {
         self.ignored.set(ignored).expect("a transaction commits once");
-        *self.status.lock() = Status::Committed(commit_ts);
+        *self.status.lock() = HolderStatus::Committed(commit_ts);
         self.changed.notify_waiters();
     }
 
-    /// The timestamp at which it has committed, while there are intents.
+    /// Returns the commit timestamp if it has committed and still has intents.
     fn committed(&self) -> Option<Timestamp> {
         match *self.status.lock() {
-            Status::Committed(commit_ts) => Some(commit_ts),
+            HolderStatus::Committed(commit_ts) => Some(commit_ts),
             _ => None,
         }
     }
 
-    /// Whether it is about to commit at or below `ts`.
+    /// Returns whether it is committing at or below `ts`.
     pub fn is_committing_by(&self, ts: Timestamp) -> bool {
-        matches!(*self.status.lock(), Status::Committing(commit_ts) if commit_ts <= ts)
+        matches!(*self.status.lock(), HolderStatus::Committing(commit_ts) if commit_ts <= ts)
     }
 
-    /// Whether it has committed, and is not resolved yet.
+    /// Returns whether it has committed and still has intents.
     pub fn is_committed(&self) -> bool {
         self.committed().is_some()
     }
 
-    /// What others see of its intents once it has committed.
-    pub fn as_versions(self: &Arc<IntentHolder>) -> SeenIntents<'_> {
+    /// Returns the view that other transactions have of its intents after the commit.
+    pub fn as_versions(self: &Arc<IntentHolder>) -> IntentView<'_> {
         let ignored = self.ignored.get().map(Vec::as_slice).unwrap_or_default();
-        SeenIntents { holder: self, ignored, seq: SeqNum::MAX }
+        IntentView { holder: self, ignored, seq: SeqNum::MAX }
     }
 
-    /// Settles the commit timestamp: what `choose` says, given the least that is allowed.
-    pub fn settle(&self, choose: impl FnOnce(Timestamp) -> Option<Timestamp>) -> Option<Timestamp> {
+    /// Fixes the commit timestamp to the result of `choose`, which receives the minimum.
+    pub fn fix_commit_ts(&self, choose: impl FnOnce(Timestamp) -> Option<Timestamp>) -> Option<Timestamp> {
         let mut status = self.status.lock();
-        let Status::Pending(least) = *status else { panic!("a transaction settles once") };
-        let commit_ts = choose(least)?;
-        assert!(commit_ts >= least, "the clock is ahead of every push");
-        *status = Status::Committing(commit_ts);
+        let HolderStatus::Pending(min_ts) = *status else {
+            panic!("the commit timestamp is fixed only once")
+        };
+        let commit_ts = choose(min_ts)?;
+        assert!(commit_ts >= min_ts, "the clock is ahead of every push");
+        *status = HolderStatus::Committing(commit_ts);
         Some(commit_ts)
     }
 
-    /// It commits at `ts`, if it does, which is not below where it was to before: readers in between need not wait any more.
+    /// Raises the commit timestamp to `ts`, and wakes the readers that no longer have to wait.
     pub fn raise(&self, ts: Timestamp) {
-        if let Status::Committing(commit_ts) = &mut *self.status.lock() {
+        if let HolderStatus::Committing(commit_ts) = &mut *self.status.lock() {
             *commit_ts = (*commit_ts).max(ts);
         }
         self.changed.notify_waiters();
     }
 
-    /// The timestamp at which it is about to commit; zero: it is not.
+    /// Returns the fixed commit timestamp, or zero if the transaction is not committing.
     pub fn commits_at(&self) -> Timestamp {
         match *self.status.lock() {
-            Status::Committing(commit_ts) => commit_ts,
+            HolderStatus::Committing(commit_ts) => commit_ts,
             _ => Timestamp::ZERO,
         }
     }
 
-    /// Its intents may lie anywhere between its bounds, widened to these keys.
+    /// Extends the key bounds that readers check to include `first` and `last`.
     pub fn widen(&self, first: &Bytes, last: &Bytes) {
         let mut bounds = self.bounds.write();
         *bounds = Some(match bounds.take() {
-            None => (apart(first), apart(last)),
-            Some((low, high)) => (low.min(apart(first)), high.max(apart(last))),
+            None => (detach(first), detach(last)),
+            Some((low, high)) => (low.min(detach(first)), high.max(detach(last))),
         });
     }
 
-    /// Some keys are about to be written. From here on resolution looks there, too: what is dropped while
-    /// it waits may still be written ([`IntentHolder::has_laid`]). True: they are the first, and a record must go with them.
+    /// Registers keys that are about to be written. Resolution covers them from now on, because a
+    /// command may still be applied after its caller has gone ([`IntentHolder::wait_for_writes`]).
+    ///
+    /// Returns true if they are the first, and must be accompanied by the transaction record.
     pub fn will_write(&self, writes: &[KeyWrite]) -> bool {
         let [first, ..] = writes else { return false };
         let last = writes.last().expect("not empty");
         let mut written = self.written.lock();
         written.bounds = Some(match written.bounds.take() {
-            None => (apart(&first.key), apart(&last.key)),
-            Some((low, high)) => (low.min(apart(&first.key)), high.max(apart(&last.key))),
+            None => (detach(&first.key), detach(&last.key)),
+            Some((low, high)) => (low.min(detach(&first.key)), high.max(detach(&last.key))),
         });
         written.has_locks |= writes.iter().any(|write| write.values.is_empty());
-        for part in writes.chunk_by(|a, b| a.key.get(..block::COMMON) == b.key.get(..block::COMMON)) {
+        for part in writes
+            .chunk_by(|a, b| a.key.get(..block::COMMON_PREFIX_LEN) == b.key.get(..block::COMMON_PREFIX_LEN))
+        {
             let (low, high) = (&part[0].key, &part[part.len() - 1].key);
-            let bounds = written.single.entry(common(low)).or_insert_with(|| (apart(low), apart(high)));
+            let bounds =
+                written.single.entry(block_prefix(low)).or_insert_with(|| (detach(low), detach(high)));
             if *low < bounds.0 {
-                bounds.0 = apart(low);
+                bounds.0 = detach(low);
             }
             if *high > bounds.1 {
-                bounds.1 = apart(high);
+                bounds.1 = detach(high);
             }
         }
         let (mut keys, mut bytes) = (0, 0);
@@ -241,20 +256,21 @@ impl IntentHolder {
             bytes += intent_bytes(&write.key, &write.values);
             if keys >= SAMPLE_KEYS || bytes >= SAMPLE_BYTES {
                 (keys, bytes) = (0, 0);
-                written.samples.push(apart(&write.key));
+                written.samples.push(detach(&write.key));
             }
         }
         !std::mem::replace(&mut written.has_record, true)
     }
 
-    /// The same of blocks, which must not meet what it has written before ([`IntentHolder::has_written`]).
-    pub fn will_write_blocks(&self, blocks: &[Packed]) -> bool {
+    /// Like [`IntentHolder::will_write`], for blocks. They must not overlap earlier writes
+    /// ([`IntentHolder::has_written`]).
+    pub fn will_write_blocks(&self, blocks: &[PackedBlock]) -> bool {
         let [first, ..] = blocks else { return false };
         let last = &blocks[blocks.len() - 1].block.last;
         let mut written = self.written.lock();
         written.bounds = Some(match written.bounds.take() {
-            None => (apart(&first.first), apart(last)),
-            Some((low, high)) => (low.min(apart(&first.first)), high.max(apart(last))),
+            None => (detach(&first.first), detach(last)),
+            Some((low, high)) => (low.min(detach(&first.first)), high.max(detach(last))),
         });
         let (mut keys, mut bytes) = (0, 0);
         for packed in blocks {
@@ -262,94 +278,102 @@ impl IntentHolder {
             bytes += packed.block.entries.len();
             if keys >= SAMPLE_KEYS || bytes >= SAMPLE_BYTES {
                 (keys, bytes) = (0, 0);
-                written.samples.push(apart(&packed.first));
+                written.samples.push(detach(&packed.first));
             }
         }
-        let bounds = blocks.iter().map(|packed| (apart(&packed.first), apart(&packed.block.last)));
+        let bounds = blocks.iter().map(|packed| (detach(&packed.first), detach(&packed.block.last)));
         self.blocks.write().extend(bounds);
         !std::mem::replace(&mut written.has_record, true)
     }
 
-    /// Whether it may have written anything between two keys of one table or index, the ends included.
+    /// Returns whether it may have written any key from `first` to `last`, inclusive. Both must
+    /// belong to one table or index.
     pub fn has_written(&self, first: &Bytes, last: &Bytes) -> bool {
         let written = self.written.lock();
-        let mut singles = written.single.get(&common(first)).into_iter().chain(&written.inherited);
+        let mut singles = written.single.get(&block_prefix(first)).into_iter().chain(&written.inherited);
         singles.any(|(low, high)| low <= last && high >= first)
-            || self.block_over(first).is_some()
+            || self.block_containing(first).is_some()
             || self.blocks.read().range::<Bytes, _>(first..=last).next().is_some()
     }
 
-    /// Where a block begins that has keys around `key`.
-    pub fn block_over(&self, key: &[u8]) -> Option<Bytes> {
+    /// Returns the first key of the block whose bounds contain `key`.
+    pub fn block_containing(&self, key: &[u8]) -> Option<Bytes> {
         let blocks = self.blocks.read();
         let upto = (std::ops::Bound::Unbounded, std::ops::Bound::Included(key));
         let (first, last) = blocks.range::<[u8], _>(upto).next_back()?;
         (&last[..] >= key).then(|| first.clone())
     }
 
-    /// Finds out where the block over `key` ends, if it was taken to reach up to the next one. Else whoever looks for a key between the
-    /// two would pass all intents before it, and its own there would be resolved by one command, however many they are.
+    /// Determines the true end of the block that contains `key`, if it was assumed to extend to the
+    /// next block.
+    ///
+    /// Otherwise a lookup of a key between the two blocks would scan all intents before it, and any
+    /// number of the transaction's own intents there would be resolved by a single command.
     pub(super) fn narrow(&self, engine: &dyn Engine, key: &[u8]) -> Result<(), TxnError> {
-        let Some(first) = self.block_over(key) else { return Ok(()) };
+        let Some(first) = self.block_containing(key) else { return Ok(()) };
         let next = {
             let blocks = self.blocks.read();
             blocks.get(&first).filter(|last| **last > first && blocks.contains_key(*last)).cloned()
         };
         let Some(next) = next else { return Ok(()) };
-        // Splits may have made several of it, and it may be resolved.
-        let last = block::reach(engine, &self.identity.txn_id, &first, &next)?;
+        // The block may have been divided by splits, or resolved already.
+        let last = block::last_covered_key(engine, &self.identity.txn_id, &first, &next)?;
         self.blocks.write().insert(first.clone(), last.unwrap_or(first));
         Ok(())
     }
 
-    /// The first block that begins at or behind `key`.
+    /// Returns the first key of the first block that starts at or after `key`.
     fn next_block(&self, key: &[u8]) -> Option<Bytes> {
         let from = (std::ops::Bound::Included(key), std::ops::Bound::Unbounded);
         self.blocks.read().range::<[u8], _>(from).next().map(|(first, _)| first.clone())
     }
 
-    /// A command with intents is about to be proposed, which has these latches until it is applied or never will be.
-    pub fn lays_under(&self, latched: &Arc<LatchSet>) {
-        let under_way = &mut self.written.lock().under_way;
-        under_way.retain(|earlier| earlier.strong_count() > 0);
-        under_way.push(Arc::downgrade(latched));
+    /// Registers the latches of a command with intents that is about to be proposed. They are held
+    /// until it is applied or certain to fail.
+    pub fn track_write(&self, latched: &Arc<LatchSet>) {
+        let in_flight = &mut self.written.lock().in_flight;
+        in_flight.retain(|earlier| earlier.strong_count() > 0);
+        in_flight.push(Arc::downgrade(latched));
     }
 
-    /// Completes when no more of these come into the log. One that nobody waits for may have to wait for its range, or be refused after a
-    /// split: then what ends the transaction could overtake it.
-    pub async fn has_laid(&self) {
-        let under_way: Vec<_> = self.written.lock().under_way.iter().filter_map(Weak::upgrade).collect();
-        for latched in under_way {
+    /// Waits until no command with intents can still enter the log. An abandoned command may be
+    /// waiting for its range, or be resent after a split, so the command that ends the transaction
+    /// could otherwise overtake it.
+    pub async fn wait_for_writes(&self) {
+        let in_flight: Vec<_> = self.written.lock().in_flight.iter().filter_map(Weak::upgrade).collect();
+        for latched in in_flight {
             latched.released().await;
         }
     }
 
-    /// What would have been the first keys was certainly not written: the record goes with the next.
+    /// Records that the first batch was certainly not written, so the next one must carry the
+    /// record.
     pub fn did_not_write(&self) {
         self.written.lock().has_record = false;
     }
 
-    /// A record is about to be written.
+    /// Notes that a transaction record is about to be written.
     pub fn will_record(&self) {
         self.written.lock().has_record = true;
     }
 
-    /// Whether there may be a record, and intents.
+    /// Returns whether a transaction record and intents may exist.
     pub fn has_record(&self) -> bool {
         self.written.lock().has_record
     }
 
-    /// Whether there may be intents that only lock.
+    /// Returns whether there may be lock-only intents.
     pub fn has_locks(&self) -> bool {
         self.written.lock().has_locks
     }
 
-    /// Smallest and largest key that may have been written.
+    /// Returns the smallest and largest key that may have been written.
     pub fn written_bounds(&self) -> Option<(Bytes, Bytes)> {
         self.written.lock().bounds.clone()
     }
 
-    /// The pieces to resolve, each from one sample to the next: one or some of them make a command.
+    /// Returns the pieces to resolve, each from one sample to the next. One or more pieces make up
+    /// a command.
     pub fn spans(&self) -> Vec<(Bytes, Bytes)> {
         let mut written = self.written.lock();
         let Some((low, high)) = written.bounds.clone() else { return Vec::new() };
@@ -358,26 +382,27 @@ impl IntentHolder {
         let mut spans = Vec::new();
         let mut start = low;
         for cut in &written.samples {
-            // A block is resolved with the intents that its keys have beside.
-            if *cut > start && self.block_over(cut).is_none_or(|first| first == *cut) {
+            // Do not cut inside a block: it is resolved together with the individual intents on its
+            // keys.
+            if *cut > start && self.block_containing(cut).is_none_or(|first| first == *cut) {
                 spans.push((std::mem::replace(&mut start, cut.clone()), cut.clone()));
             }
         }
-        spans.push((start, behind(&high).into()));
+        spans.push((start, next_key(&high).into()));
         spans
     }
 
-    /// The caller ends it, by a commit or an abort; false: somebody else does.
-    pub fn take_charge(&self) -> bool {
+    /// Claims the right to commit or abort the transaction. Returns false if another task has it.
+    pub fn claim_ending(&self) -> bool {
         !self.ending.swap(true, Ordering::SeqCst)
     }
 
-    /// Whether somebody ends it.
+    /// Returns whether a task is committing or aborting the transaction.
     pub fn is_ending(&self) -> bool {
         self.ending.load(Ordering::SeqCst)
     }
 
-    /// Whether it may have intents in `[start, end)`.
+    /// Returns whether it may have intents in `[start, end)`.
     pub fn may_overlap(&self, start: &[u8], end: &[u8]) -> bool {
         let bounds = self.bounds.read();
         bounds
@@ -385,67 +410,69 @@ impl IntentHolder {
             .is_some_and(|(low, high)| (end.is_empty() || low.as_ref() < end) && high.as_ref() >= start)
     }
 
-    /// Whether it may have an intent on `key`.
+    /// Returns whether it may have an intent on `key`.
     pub fn may_hold(&self, key: &[u8]) -> bool {
         self.bounds.read().as_ref().is_some_and(|(low, high)| low.as_ref() <= key && key <= high.as_ref())
     }
 
-    /// Runs `act` if it has neither committed nor finished, and cannot do so meanwhile.
-    pub fn while_it_locks<R>(&self, act: impl FnOnce() -> R) -> Option<R> {
+    /// Runs `f` if the transaction has neither committed nor finished, and prevents both meanwhile.
+    pub fn if_undecided<R>(&self, f: impl FnOnce() -> R) -> Option<R> {
         let status = self.status.lock();
-        matches!(*status, Status::Pending(_) | Status::Committing(_)).then(act)
+        matches!(*status, HolderStatus::Pending(_) | HolderStatus::Committing(_)).then(f)
     }
 
-    /// The outcome of its commit is unknown: nobody can be told before the node restarts.
-    pub fn lose(&self) {
+    /// Marks the outcome as unknown until the node restarts.
+    pub fn mark_outcome_unknown(&self) {
         self.lost.store(true, Ordering::SeqCst);
         self.changed.notify_waiters();
     }
 
-    /// Whether it was lost.
-    pub fn is_lost(&self) -> bool {
+    pub fn is_outcome_unknown(&self) -> bool {
         self.lost.load(Ordering::SeqCst)
     }
 
-    /// What it had in a span is resolved, and that is told to stamps, gaps and last writes.
-    pub(super) fn has_resolved(&self, start: &Bytes, end: &Bytes) {
+    /// Marks a span as resolved. Slot versions, the tombstone span cache and last-write times must
+    /// already reflect it.
+    pub(super) fn mark_resolved(&self, start: &Bytes, end: &Bytes) {
         self.unresolved.lock().remove(start, end);
         self.changed.notify_waiters();
     }
 
-    /// Whether somebody waits until some of its intents are resolved.
+    /// Returns whether a request is waiting for the resolution of some of its intents.
     pub fn is_awaited(&self) -> bool {
-        self.unresolved.lock().is_wanted()
+        self.unresolved.lock().has_waiters()
     }
 
-    /// Completes when it has come so far, or is lost.
-    pub async fn has_come(&self, until: Until) {
-        self.has_come_or_left(until, Timestamp::ZERO).await;
+    /// Waits until the condition holds or the outcome becomes unknown. Prioritizes the span for
+    /// resolution.
+    pub async fn wait_until(&self, condition: WaitCondition) {
+        self.wait_until_or_raised(condition, Timestamp::ZERO).await;
     }
 
-    /// The same, or when it is about to commit at another timestamp than `at`, unless that is zero.
-    pub async fn has_come_or_left(&self, until: Until, at: Timestamp) {
-        if let Until::Resolved(span) = &until {
-            self.unresolved.lock().want(&span.0, &span.1);
-            self.is_wanted.notify_one();
+    /// Like [`IntentHolder::wait_until`], but also returns if the commit timestamp changes from
+    /// `at`, unless `at` is zero.
+    pub async fn wait_until_or_raised(&self, condition: WaitCondition, at: Timestamp) {
+        if let WaitCondition::Resolved(span) = &condition {
+            self.unresolved.lock().prioritize(&span.0, &span.1);
+            self.resolution_wanted.notify_one();
         }
-        self.comes(until, at).await;
+        self.wait_passively(condition, at).await;
     }
 
-    /// The same without hurrying it.
-    pub(super) async fn comes(&self, until: Until, at: Timestamp) {
+    /// Like [`IntentHolder::wait_until_or_raised`], without prioritizing the span.
+    pub(super) async fn wait_passively(&self, condition: WaitCondition, at: Timestamp) {
         loop {
             let changed = self.changed.notified();
-            let is_there = match *self.status.lock() {
-                Status::Finished => true,
-                Status::Pending(_) => false,
-                Status::Committing(commit_ts) => !at.is_zero() && commit_ts != at,
-                Status::Committed(_) => match &until {
-                    Until::Decided => true,
-                    Until::Resolved(span) => !self.unresolved.lock().overlaps(&span.0, &span.1),
+            let is_reached = match *self.status.lock() {
+                HolderStatus::Finished => true,
+                HolderStatus::Pending(_) => false,
+                HolderStatus::Committing(commit_ts) => !at.is_zero() && commit_ts != at,
+                HolderStatus::Committed(_) => match &condition {
+                    WaitCondition::Decided => true,
+                    WaitCondition::Resolved(span) => !self.unresolved.lock().overlaps(&span.0, &span.1),
                 },
             };
-            if is_there || self.is_lost() {
+            if is_reached || self.is_outcome_unknown() {
                 return;
             }
             changed.await;
@@ -453,20 +480,21 @@ impl IntentHolder {
     }
 }
 
-/// What the keys of a block have in common.
-fn common(key: &Bytes) -> Bytes {
-    Bytes::copy_from_slice(&key[..key.len().min(block::COMMON)])
+/// Returns the prefix that all keys of a block share.
+fn block_prefix(key: &Bytes) -> Bytes {
+    Bytes::copy_from_slice(&key[..key.len().min(block::COMMON_PREFIX_LEN)])
 }
 
-/// A key to keep. As it comes it may share the memory of all that was written with it: a transaction would stay in memory as
-/// a whole.
-fn apart(key: &Bytes) -> Bytes {
+/// Copies a key that will be kept. The original may share its buffer with the whole batch, which
+/// would keep the entire transaction in memory.
+fn detach(key: &Bytes) -> Bytes {
     Bytes::copy_from_slice(key)
 }
 
-/// First and last key of what an earlier leaseholder has left in `spans`, the last of which ends right [`behind`] a key. That end must not
-/// be taken for a key: a span up to behind it lacks the intents of the last one ([`cairn_kv::version::physical_end`]).
-fn ends(spans: &[(Bytes, Bytes)]) -> Option<(Bytes, Bytes)> {
+/// Returns the first and last key of recovered `spans`. The last span ends at the successor of a
+/// key ([`next_key`]). That end must not be used as a key itself: a span that ends at its successor
+/// would miss the intents of the real last key ([`cairn_kv::version::physical_end`]).
+fn key_bounds(spans: &[(Bytes, Bytes)]) -> Option<(Bytes, Bytes)> {
     let ((low, _), (_, end)) = (spans.first()?, spans.last()?);
     Some((low.clone(), end.slice(..end.len() - 1)))
 }
@@ -478,18 +506,19 @@ fn is_own(holder: &Arc<IntentHolder>, own: Option<&Arc<IntentHolder>>) -> bool {
 /// All transactions with intents.
 #[derive(Default)]
 pub struct IntentHolders {
-    /// How many; zero saves readers the look. Raised before a holder's first intent.
+    /// Lets readers skip the list when it is empty. Incremented before a transaction's first
+    /// intent.
     count: AtomicUsize,
     holders: RwLock<Vec<Arc<IntentHolder>>>,
 }
 
 impl IntentHolders {
-    /// A transaction is about to lay its first intents.
-    pub fn enter(&self, identity: TxnIdentity, who: Requester) -> Arc<IntentHolder> {
+    /// Registers a transaction that is about to write its first intents.
+    pub fn register(&self, identity: TxnIdentity, requester: Requester) -> Arc<IntentHolder> {
         let holder = Arc::new(IntentHolder {
             identity,
-            who,
-            status: Mutex::new(Status::Pending(Timestamp::ZERO)),
+            requester,
+            status: Mutex::new(HolderStatus::Pending(Timestamp::ZERO)),
             bounds: RwLock::new(None),
             blocks: RwLock::default(),
             ignored: OnceLock::new(),
@@ -497,7 +526,7 @@ impl IntentHolders {
             ending: AtomicBool::new(false),
             lost: AtomicBool::new(false),
             unresolved: Mutex::default(),
-            is_wanted: Notify::new(),
+            resolution_wanted: Notify::new(),
             changed: Notify::new(),
         });
         self.holders.write().push(Arc::clone(&holder));
@@ -505,56 +534,62 @@ impl IntentHolders {
         holder
     }
 
-    /// A transaction has committed whose intents an earlier leaseholder has left, in these spans, with these blocks.
-    pub fn take_up(
+    /// Registers a committed transaction whose intents an earlier leaseholder left in the given
+    /// spans and blocks.
+    pub fn recover_committed(
         &self,
         identity: TxnIdentity,
-        who: Requester,
+        requester: Requester,
         spans: &[(Bytes, Bytes)],
         blocks: Vec<(Bytes, Bytes)>,
         commit_ts: Timestamp,
         ignored: Vec<(SeqNum, SeqNum)>,
     ) -> Arc<IntentHolder> {
-        let holder = self.enter(identity, who);
-        if let Some((low, high)) = ends(spans) {
+        let holder = self.register(identity, requester);
+        if let Some((low, high)) = key_bounds(spans) {
             holder.widen(&low, &high);
             holder.written.lock().bounds = Some((low, high));
         }
         holder.blocks.write().extend(blocks);
         holder.will_record();
-        holder.take_charge();
+        holder.claim_ending();
         holder.commit(commit_ts, ignored);
         holder
     }
 
-    /// A transaction was about to commit, at or above `least`, whose intents an earlier leaseholder has left in these spans, with these
-    /// blocks; `samples`: some of their keys. Somebody else knows what has become of it.
-    pub fn doubt(
+    /// Registers an in-doubt transaction: it was committing at or above `min_ts` under an earlier
+    /// lease, and another shard knows its outcome. Its intents are in the given spans and blocks,
+    /// and `samples` are some of their keys.
+    pub fn recover_in_doubt(
         &self,
         identity: TxnIdentity,
-        who: Requester,
+        requester: Requester,
         (spans, samples): (&[(Bytes, Bytes)], Vec<Bytes>),
         blocks: Vec<(Bytes, Bytes)>,
-        least: Timestamp,
+        min_ts: Timestamp,
     ) -> Arc<IntentHolder> {
-        let holder = self.go_on(identity, who, (spans, samples), blocks);
-        holder.take_charge();
-        holder.settle(|_| Some(least));
+        let holder = self.recover_pending(identity, requester, (spans, samples), blocks);
+        holder.claim_ending();
+        holder.fix_commit_ts(|_| Some(min_ts));
         holder
     }
 
-    /// A transaction of another node's gateway goes on whose intents an earlier leaseholder has left in these spans, with these blocks;
-    /// `samples`: some of their keys. Whoever has passed them has read below the present lease, and it commits above that.
-    pub fn go_on(
+    /// Registers a resumed transaction whose intents an earlier leaseholder left in the given spans
+    /// and blocks. `samples` are some of their keys.
+    ///
+    /// Earlier pushes need not be recovered: those readers read below the start of this lease, and
+    /// the transaction commits above it.
+    pub fn recover_pending(
         &self,
         identity: TxnIdentity,
-        who: Requester,
+        requester: Requester,
         (spans, samples): (&[(Bytes, Bytes)], Vec<Bytes>),
         blocks: Vec<(Bytes, Bytes)>,
     ) -> Arc<IntentHolder> {
-        let holder = self.enter(identity, who);
-        let mut written = Written { samples, has_record: true, has_locks: true, ..Written::default() };
-        if let Some((low, high)) = ends(spans) {
+        let holder = self.register(identity, requester);
+        let mut written =
+            WrittenKeys { samples, has_record: true, has_locks: true, ..WrittenKeys::default() };
+        if let Some((low, high)) = key_bounds(spans) {
             holder.widen(&low, &high);
             written.inherited = Some((low.clone(), high.clone()));
             written.bounds = Some((low, high));
@@ -564,9 +599,9 @@ impl IntentHolders {
         holder
     }
 
-    /// Its intents are gone.
-    pub fn leave(&self, holder: &Arc<IntentHolder>) {
-        *holder.status.lock() = Status::Finished;
+    /// Removes a transaction whose intents are gone.
+    pub fn unregister(&self, holder: &Arc<IntentHolder>) {
+        *holder.status.lock() = HolderStatus::Finished;
         holder.changed.notify_waiters();
         let mut holders = self.holders.write();
         let before = holders.len();
@@ -576,33 +611,33 @@ impl IntentHolders {
         }
     }
 
-    /// How many there are.
     pub fn count(&self) -> usize {
         self.count.load(Ordering::SeqCst)
     }
 
-    /// Whether there are no intents at all.
+    /// Returns whether no transaction has intents.
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.count.load(Ordering::SeqCst) == 0
     }
 
-    /// Pushes all that may have intents in `[start, end)` above `ts`; returns one that must be waited
-    /// for, as [`IntentHolder::push`] says. `own` is passed over.
+    /// Pushes all other transactions that may have intents in `[start, end)` above `ts`. Stops at
+    /// one that must be waited for, and returns it ([`IntentHolder::push`]).
     pub fn push_all(
         &self,
         start: &[u8],
         end: &[u8],
         (ts, known): (Timestamp, Timestamp),
         own: Option<&Arc<IntentHolder>>,
-    ) -> Option<(Arc<IntentHolder>, Until)> {
+    ) -> Option<(Arc<IntentHolder>, WaitCondition)> {
         let holders = self.holders.read();
         let mut others =
             holders.iter().filter(|holder| !is_own(holder, own) && holder.may_overlap(start, end));
         others.find_map(|holder| Some((Arc::clone(holder), holder.push(start, end, (ts, known))?)))
     }
 
-    /// Transactions that have committed at or below `ts` and may have intents in `[start, end)`, in the order of their commits.
+    /// Returns the transactions that committed at or below `ts` and may have intents in
+    /// `[start, end)`, in commit order.
     pub fn committed(&self, start: &[u8], end: &[u8], ts: Timestamp) -> Vec<Arc<IntentHolder>> {
         if self.is_empty() {
             return Vec::new();
@@ -615,30 +650,35 @@ impl IntentHolders {
         committed.into_iter().map(|(_, holder)| holder).collect()
     }
 
-    /// One that has committed before `ts`, or of which that is not known here yet, and may have intents in `[start, end)`: these are resolved
-    /// before those of `ts`. With it how far it has to come, and where it is about to commit. Those of the same timestamp, which two leaseholders can have chosen,
-    /// share no key.
-    pub fn earlier(
+    /// Finds a transaction that has committed, or may yet commit, below `ts` and may have intents
+    /// in `[start, end)`. Those must be resolved before the intents committed at `ts`. Also returns
+    /// the condition to wait for and its fixed commit timestamp.
+    ///
+    /// Two leaseholders can choose the same timestamp, but such transactions share no key.
+    pub fn find_earlier(
         &self,
         start: &[u8],
         end: &[u8],
         ts: Timestamp,
-    ) -> Option<(Arc<IntentHolder>, Until, Timestamp)> {
+    ) -> Option<(Arc<IntentHolder>, WaitCondition, Timestamp)> {
         let holders = self.holders.read();
         holders.iter().filter(|other| other.may_overlap(start, end)).find_map(|other| {
             match *other.status.lock() {
-                // Once it is raised it may be the later one.
-                Status::Committing(at) if at < ts => Some((Arc::clone(other), Until::Decided, at)),
-                Status::Committed(at) if at < ts && other.unresolved.lock().overlaps(start, end) => {
-                    Some((Arc::clone(other), Until::resolved(start, end), Timestamp::ZERO))
+                // If its timestamp is raised, it may become the later one.
+                HolderStatus::Committing(at) if at < ts => {
+                    Some((Arc::clone(other), WaitCondition::Decided, at))
+                }
+                HolderStatus::Committed(at) if at < ts && other.unresolved.lock().overlaps(start, end) => {
+                    Some((Arc::clone(other), WaitCondition::resolved(start, end), Timestamp::ZERO))
                 }
                 _ => None,
             }
         })
     }
 
-    /// Whether all others that may have intents in `[start, end)` have committed at or below `known`.
-    pub fn are_known(
+    /// Returns whether all other transactions that may have intents in `[start, end)` have
+    /// committed at or below `known`.
+    pub fn all_committed_by(
         &self,
         start: &[u8],
         end: &[u8],
@@ -649,20 +689,25 @@ impl IntentHolders {
         let mut others =
             holders.iter().filter(|holder| !is_own(holder, own) && holder.may_overlap(start, end));
         others.all(|holder| match *holder.status.lock() {
-            Status::Committed(commit_ts) => commit_ts <= known,
-            Status::Finished => true,
-            Status::Pending(_) | Status::Committing(_) => false,
+            HolderStatus::Committed(commit_ts) => commit_ts <= known,
+            HolderStatus::Finished => true,
+            HolderStatus::Pending(_) | HolderStatus::Committing(_) => false,
         })
     }
 
-    /// Other transactions that have blocks of intents around `key`.
-    pub fn with_block_over(&self, key: &[u8], own: Option<&Arc<IntentHolder>>) -> Vec<Arc<IntentHolder>> {
+    /// Returns the other transactions that have a block whose bounds contain `key`.
+    pub fn with_block_containing(
+        &self,
+        key: &[u8],
+        own: Option<&Arc<IntentHolder>>,
+    ) -> Vec<Arc<IntentHolder>> {
         let holders = self.holders.read();
-        let around = holders.iter().filter(|holder| !is_own(holder, own) && holder.block_over(key).is_some());
-        around.map(Arc::clone).collect()
+        let containing =
+            holders.iter().filter(|holder| !is_own(holder, own) && holder.block_containing(key).is_some());
+        containing.map(Arc::clone).collect()
     }
 
-    /// The first key at or behind `key` at which a block of a committed transaction begins.
+    /// Returns the first key at or after `key` at which a block of a committed transaction starts.
     pub fn next_block(&self, key: &[u8]) -> Option<Bytes> {
         if self.is_empty() {
             return None;
@@ -671,18 +716,18 @@ impl IntentHolders {
         holders.iter().filter(|holder| holder.committed().is_some()).filter_map(|h| h.next_block(key)).min()
     }
 
-    /// Whether another transaction may have intents in `[start, end)`.
+    /// Returns whether another transaction may have intents in `[start, end)`.
     pub fn may_overlap(&self, start: &[u8], end: &[u8], own: Option<&Arc<IntentHolder>>) -> bool {
         self.holders.read().iter().any(|holder| !is_own(holder, own) && holder.may_overlap(start, end))
     }
 
-    /// Whether another transaction may have an intent on `key`.
+    /// Returns whether another transaction may have an intent on `key`.
     pub fn may_hold(&self, key: &[u8], own: Option<&Arc<IntentHolder>>) -> bool {
         !self.is_empty()
             && self.holders.read().iter().any(|holder| !is_own(holder, own) && holder.may_hold(key))
     }
 
-    /// The transaction `txn_id`, if it has intents.
+    /// Returns the transaction `txn_id`, if it has intents.
     pub fn find(&self, txn_id: &TxnId) -> Option<Arc<IntentHolder>> {
         self.holders.read().iter().find(|holder| holder.identity.txn_id == *txn_id).map(Arc::clone)
     }
@@ -693,11 +738,11 @@ mod tests {
     use smallvec::smallvec;
 
     use super::*;
-    use crate::gateway::buffer::Written;
+    use crate::gateway::buffer::BufferedValue;
     use crate::leaseholder::slot::KeyHash;
 
     #[test]
-    fn what_is_kept_of_written_keys_does_not_keep_what_was_written_with_them() {
+    fn kept_keys_do_not_retain_write_buffers() {
         let key = |number: u32| format!("table{number:08}").into_bytes();
         let (len, number) = (key(0).len(), 64 * SAMPLE_KEYS as u32);
         for in_blocks in [true, false] {
@@ -705,7 +750,7 @@ mod tests {
             let keys = (0..number as usize).map(|at| all.slice(at * len..(at + 1) * len));
             let identity = TxnIdentity { txn_id: [1; 16], anchor: key(0).into(), start_ts: Timestamp(1) };
             let holder =
-                IntentHolders::default().enter(identity, Requester { owner: 1, session: 0, node: 1 });
+                IntentHolders::default().register(identity, Requester { owner: 1, session: 0, node: 1 });
             if in_blocks {
                 let rows: Vec<_> = keys.map(|key| (key, None)).collect();
                 holder.will_write_blocks(&block::pack(&rows, 1));
@@ -713,9 +758,9 @@ mod tests {
                 let write = |key: Bytes| KeyWrite {
                     hash: KeyHash::of(&key),
                     key,
-                    values: smallvec![(1, Written::Deleted)],
+                    values: smallvec![(1, BufferedValue::Deleted)],
                     locked: true,
-                    seen: None,
+                    observed: None,
                 };
                 holder.will_write(&keys.map(write).collect::<Vec<_>>());
             }
@@ -725,11 +770,11 @@ mod tests {
     }
 
     #[test]
-    fn intents_beside_blocks_are_resolved_in_parts_too() {
+    fn intents_overlapping_blocks_resolve_in_pieces() {
         let key = |table: &str, number: u32| Bytes::from(format!("{table}{number:08}"));
         let identity = TxnIdentity { txn_id: [1; 16], anchor: key("first", 0), start_ts: Timestamp(1) };
-        let holder = IntentHolders::default().enter(identity, Requester { owner: 1, session: 0, node: 1 });
-        // With one sample before them, every other one is that of a block.
+        let holder = IntentHolders::default().register(identity, Requester { owner: 1, session: 0, node: 1 });
+        // With one sample before them, every second sample comes from a block.
         holder.will_write_blocks(&block::pack(&[(key("first", 0), None)], 1));
         let keys: Vec<Bytes> = (0..64 * SAMPLE_KEYS as u32).map(|number| key("table", number)).collect();
         let rows: Vec<_> = keys.iter().map(|key| (key.clone(), None)).collect();
@@ -737,9 +782,9 @@ mod tests {
         let write = |key: &Bytes| KeyWrite {
             key: key.clone(),
             hash: KeyHash::of(key),
-            values: smallvec![(2, Written::Deleted)],
+            values: smallvec![(2, BufferedValue::Deleted)],
             locked: true,
-            seen: None,
+            observed: None,
         };
         holder.will_write(&keys.iter().map(write).collect::<Vec<_>>());
         let spans = holder.spans();

@@ -1,135 +1,145 @@
-//! The keys of a leaseholder: those of its crew ([`crate::crews`]).
+//! The keys that a leaseholder owns: those of its shard ([`crate::shards`]).
 //!
-//! They are the same for its whole tenure. Whoever has a range split apart gives the lease up first; so whatever was read and
-//! locked under it was of these keys, and nobody else could change them meanwhile (R23). A gateway may ask for others: what it knows
-//! of ranges may be late ([`crate::survey`]). So may this node's own.
+//! They do not change during a lease, because moving a range out of the shard ends the lease first.
+//! Every read and lock under the lease therefore concerned these keys, and no other leaseholder
+//! could change them meanwhile (invariant `confirm-reads`).
+//!
+//! A gateway may still ask for other keys, because range caches can be stale ([`crate::survey`]),
+//! even on this node. Every request is checked against the spans here.
 
 use bytes::Bytes;
-use cairn_kv::effects::Load;
+use cairn_kv::effects::BulkLoad;
 use cairn_kv::version::in_span;
 use cairn_raft::{RangeId, Ranges};
 
 use super::Leaseholder;
-use super::commit::changed_leaseholder;
+use super::commit::leaseholder_changed;
 use crate::TxnError;
-use crate::wire::{Body, Reads, Span, Write};
+use crate::wire::{Reads, RequestBody, Span, Write};
 
-/// Where there are several crews, the keys of one.
-pub struct Keys {
-    /// Ascending, with gaps between them.
+/// The keys of one shard in a multi-shard cluster.
+pub struct ShardKeys {
+    /// Ascending and not adjacent.
     spans: Vec<(Bytes, Bytes)>,
-    /// The first key that stands for an object, if any does: those have no range, and gateways know where they are locked.
+    /// The first object key, if there are any. Object keys belong to no range; gateways choose the
+    /// shard that locks them.
     objects: Option<Bytes>,
 }
 
-impl Keys {
-    /// The keys of a captain's crew; `None`: there is no other one.
-    pub fn of(ranges: &Ranges, captain: RangeId, objects: &Bytes) -> Option<Keys> {
-        let spans = ranges.of_crew(captain);
+impl ShardKeys {
+    /// Returns the keys of a shard, or `None` if it owns the whole key space.
+    pub fn of(ranges: &Ranges, shard_id: RangeId, objects: &Bytes) -> Option<ShardKeys> {
+        let spans = ranges.shard_spans(shard_id);
         if spans.first().is_some_and(|(start, end)| start.is_empty() && end.is_empty()) {
             return None;
         }
         let objects = (!objects.is_empty()).then(|| objects.clone());
-        Some(Keys { spans, objects })
+        Some(ShardKeys { spans, objects })
     }
 
-    fn have(&self, key: &[u8]) -> bool {
+    fn contains(&self, key: &[u8]) -> bool {
         self.spans.iter().any(|(start, end)| in_span(key, start, end))
             || self.objects.as_ref().is_some_and(|first| key >= &first[..])
     }
 
-    fn have_span(&self, start: &[u8], end: &[u8]) -> bool {
+    fn contains_span(&self, start: &[u8], end: &[u8]) -> bool {
         self.spans.iter().any(|(from, to)| {
             in_span(start, from, to) && (to.is_empty() || !end.is_empty() && end <= &to[..])
         })
     }
 
-    fn have_reads(&self, reads: &Reads) -> bool {
-        let mut spans = reads.spans.iter().chain(reads.looks.iter().map(|look| &look.span));
-        let mut points = reads.points.iter().chain(&reads.present);
-        points.all(|point| self.have(&point.key)) && spans.all(|span| self.have_span(&span.start, &span.end))
+    fn contains_reads(&self, reads: &Reads) -> bool {
+        let mut spans = reads.spans.iter().chain(reads.checked_spans.iter().map(|checked| &checked.span));
+        let mut points = reads.points.iter().chain(&reads.referenced);
+        points.all(|point| self.contains(&point.key))
+            && spans.all(|span| self.contains_span(&span.start, &span.end))
     }
 
-    fn have_writes(&self, writes: &[Write]) -> bool {
-        writes.iter().all(|write| self.have(&write.key))
+    fn contains_writes(&self, writes: &[Write]) -> bool {
+        writes.iter().all(|write| self.contains(&write.key))
     }
 
-    fn have_load(&self, load: &Load) -> bool {
-        let mut have = true;
-        // What is malformed is refused as that.
+    fn contains_load(&self, load: &BulkLoad) -> bool {
+        let mut contains_all = true;
+        // A malformed load is rejected later, with its own error.
         let _ = load.for_each(|key, _| {
-            have &= self.have(key);
+            contains_all &= self.contains(key);
             Ok(())
         });
-        have
+        contains_all
     }
 
-    /// Whether all that is asked for is theirs.
-    pub fn are_asked_for(&self, body: &Body) -> bool {
-        let span = |Span { start, end }: &Span| self.have_span(start, end);
+    /// Returns whether the shard owns all keys that a request refers to.
+    pub fn contains_request(&self, body: &RequestBody) -> bool {
+        let span = |Span { start, end }: &Span| self.contains_span(start, end);
         match body {
-            Body::Points(points) => points.keys.iter().all(|key| self.have(key)),
-            Body::Chunk(chunk) => span(&chunk.span),
-            Body::Refresh(refresh) => self.have_reads(&refresh.reads),
-            Body::Lock(lock) => self.have(&lock.key),
-            Body::LockSome(some) => some.keys.iter().all(|key| self.have(key)),
-            Body::Release(release) => release.locks.iter().all(|lock| self.have(&lock.key)),
-            Body::Stage(stage) => self.have_reads(&stage.reads),
-            Body::WriteIntents(write) => self.have_writes(&write.writes),
-            Body::Commit(commit) => self.have_writes(&commit.writes) && self.have_reads(&commit.reads),
-            Body::CommitIntents(commit) => self.have_reads(&commit.reads),
-            Body::Prepare(prepare) => {
-                self.have_writes(&prepare.commit.writes) && self.have_reads(&prepare.commit.reads)
+            RequestBody::Get(points) => points.keys.iter().all(|key| self.contains(key)),
+            RequestBody::Scan(chunk) => span(&chunk.span),
+            RequestBody::Refresh(refresh) => self.contains_reads(&refresh.reads),
+            RequestBody::Lock(lock) => self.contains(&lock.key),
+            RequestBody::LockSkipLocked(some) => some.keys.iter().all(|key| self.contains(key)),
+            RequestBody::Release(release) => release.locks.iter().all(|lock| self.contains(&lock.key)),
+            RequestBody::AddReads(stage) => self.contains_reads(&stage.reads),
+            RequestBody::WriteIntents(write) => self.contains_writes(&write.writes),
+            RequestBody::Commit(commit) => {
+                self.contains_writes(&commit.writes) && self.contains_reads(&commit.reads)
             }
-            Body::Settle(settle) => self.have_reads(&settle.reads),
-            // That something is not there says who has to know.
-            Body::Decide(decide) => self.have(&decide.identity.anchor),
-            Body::FindCommit(find) => self.have(&find.identity.anchor),
-            Body::AskOutcome(asked) => self.have(&asked.identity.anchor),
-            Body::AskIntents(asked) => asked.keys.iter().all(|key| self.have(key)),
-            Body::Split(split) | Body::SplitApart(split) | Body::Merge(split) => self.have(&split.key),
-            Body::DropBoundary(at) => self.have(&at.key),
-            Body::Clear(clear) => span(&clear.span),
-            Body::Conclude(conclude) => conclude.words.iter().all(|word| span(&word.span)),
-            Body::Warn(warn) => span(&warn.span),
-            Body::DrawOver(over) => over.spans.iter().all(span),
-            Body::CollectGarbage(collect) => collect.spans.iter().all(span),
-            Body::Load(entries) => self.have_load(&entries.load),
+            RequestBody::CommitIntents(commit) => self.contains_reads(&commit.reads),
+            RequestBody::Prepare(prepare) => {
+                self.contains_writes(&prepare.commit.writes) && self.contains_reads(&prepare.commit.reads)
+            }
+            RequestBody::Validate(settle) => self.contains_reads(&settle.reads),
+            // Only the anchor's owner can state that a record does not exist.
+            RequestBody::CommitPrepared(decide) => self.contains(&decide.identity.anchor),
+            RequestBody::QueryCommit(find) => self.contains(&find.identity.anchor),
+            RequestBody::QueryOutcome(query) => self.contains(&query.identity.anchor),
+            RequestBody::QueryIntents(query) => query.keys.iter().all(|key| self.contains(key)),
+            RequestBody::Split(split) | RequestBody::SplitWithNewShard(split) | RequestBody::Merge(split) => {
+                self.contains(&split.key)
+            }
+            RequestBody::DropBoundary(at) => self.contains(&at.key),
+            RequestBody::ClearSpan(clear) => span(&clear.span),
+            RequestBody::Resolve(conclude) => conclude.txns.iter().all(|request| span(&request.span)),
+            RequestBody::NotifyCatalog(warn) => span(&warn.span),
+            RequestBody::GetTimestampForSpans(over) => over.spans.iter().all(span),
+            RequestBody::CollectGarbage(collect) => collect.spans.iter().all(span),
+            RequestBody::Load(entries) => self.contains_load(&entries.load),
             _ => true,
         }
     }
 }
 
 impl Leaseholder {
-    /// Whether a key is one of its own.
+    /// Returns whether the shard owns `key`.
     #[inline]
-    pub fn has_key(&self, key: &[u8]) -> bool {
-        self.keys.as_ref().is_none_or(|keys| keys.have(key))
+    pub fn owns_key(&self, key: &[u8]) -> bool {
+        self.keys.as_ref().is_none_or(|keys| keys.contains(key))
     }
 
-    /// Whether all keys of `[start, end)` are its own.
-    pub fn has_span(&self, start: &[u8], end: &[u8]) -> bool {
-        self.keys.as_ref().is_none_or(|keys| keys.have_span(start, end))
+    /// Returns whether the shard owns all of `[start, end)`.
+    pub fn owns_span(&self, start: &[u8], end: &[u8]) -> bool {
+        self.keys.as_ref().is_none_or(|keys| keys.contains_span(start, end))
     }
 
-    /// Fails unless a key is its own: the gateway looks again.
+    /// Fails with a retryable error unless the shard owns `key`.
     #[inline]
     pub fn check_key(&self, key: &[u8]) -> Result<(), TxnError> {
-        if self.has_key(key) { Ok(()) } else { Err(changed_leaseholder()) }
+        if self.owns_key(key) { Ok(()) } else { Err(leaseholder_changed()) }
     }
 
-    /// The same for all keys of `[start, end)`.
+    /// Like [`Leaseholder::check_key`], for `[start, end)`.
     pub fn check_span(&self, start: &[u8], end: &[u8]) -> Result<(), TxnError> {
-        if self.has_span(start, end) { Ok(()) } else { Err(changed_leaseholder()) }
+        if self.owns_span(start, end) { Ok(()) } else { Err(leaseholder_changed()) }
     }
 
-    /// The same for all keys of a load.
-    pub fn check_load(&self, load: &Load) -> Result<(), TxnError> {
-        let are_own = self.keys.as_ref().is_none_or(|keys| keys.have_load(load));
-        if are_own { Ok(()) } else { Err(changed_leaseholder()) }
+    /// Like [`Leaseholder::check_key`], for all keys of a bulk load.
+    pub fn check_load(&self, load: &BulkLoad) -> Result<(), TxnError> {
+        let are_own = self.keys.as_ref().is_none_or(|keys| keys.contains_load(load));
+        if are_own { Ok(()) } else { Err(leaseholder_changed()) }
     }
 
-    /// The spans, ascending and disjoint, of all keys that it [has](Leaseholder::has_key).
+    /// Returns the ascending, disjoint spans of all keys for which [`Leaseholder::owns_key`] is
+    /// true.
     pub(super) fn own_spans(&self) -> Vec<(Bytes, Bytes)> {
         let objects = self.keys.as_ref().and_then(|keys| keys.objects.clone());
         let mut spans = self.own_parts(&Bytes::new(), &objects.clone().unwrap_or_default());
@@ -137,7 +147,7 @@ impl Leaseholder {
         spans
     }
 
-    /// What of `[start, end)` is its own.
+    /// Returns the parts of `[start, end)` that the shard owns.
     pub(super) fn own_parts(&self, start: &Bytes, end: &Bytes) -> Vec<(Bytes, Bytes)> {
         let Some(keys) = &self.keys else { return vec![(start.clone(), end.clone())] };
         let parts = keys.spans.iter().filter_map(|(from, to)| {
@@ -162,11 +172,19 @@ mod tests {
     }
 
     #[test]
-    fn tells_its_own_from_others() {
+    fn contains_only_own_keys() {
         let spans = vec![(bytes(""), bytes("c")), (bytes("m"), bytes(""))];
-        let keys = Keys { spans, objects: None };
-        assert!(keys.have(b"b") && !keys.have(b"c") && keys.have(b"m") && keys.have(b"z"));
-        assert!(keys.have_span(b"a", b"c") && !keys.have_span(b"a", b"d") && !keys.have_span(b"a", b""));
-        assert!(keys.have_span(b"m", b"") && keys.have_span(b"n", b"o") && !keys.have_span(b"l", b"o"));
+        let keys = ShardKeys { spans, objects: None };
+        assert!(keys.contains(b"b") && !keys.contains(b"c") && keys.contains(b"m") && keys.contains(b"z"));
+        assert!(
+            keys.contains_span(b"a", b"c")
+                && !keys.contains_span(b"a", b"d")
+                && !keys.contains_span(b"a", b"")
+        );
+        assert!(
+            keys.contains_span(b"m", b"")
+                && keys.contains_span(b"n", b"o")
+                && !keys.contains_span(b"l", b"o")
+        );
     }
 }

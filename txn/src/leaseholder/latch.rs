@@ -1,69 +1,80 @@
-//! Latches: what keeps a read and a write of the same key apart while the write is under way.
+//! Latches: they order a read and an in-flight write of the same key.
 //!
 //! # The problem
 //!
-//! A read at `read_ts` must see every write that commits at or below `read_ts` and must never be
-//! contradicted by a later one. A write takes effect some time after its timestamp was chosen (the
-//! log is synced in between), so a reader may come while a write below its timestamp is invisible.
+//! A read at `read_ts` must see every write that commits at or below `read_ts`, and no later write
+//! may commit there. A write is applied some time after its timestamp is chosen, because the log is
+//! synced in between. A reader can therefore arrive while a write below its timestamp is still
+//! invisible.
 //!
 //! # The protocol
 //!
-//! A writer
-//! 1. *latches* all its keys at once: enters its [`LatchSet`] into the list of active sets (if no
-//!    other active set shares a key, else it waits for that one to end) and counts itself in the
-//!    slot of each key;
-//! 2. turns to *choosing*, asks the timestamp cache for the highest read of each key and settles a
-//!    timestamp above; this is synchronous and short;
-//! 3. announces the timestamp and is *held*; validates, replicates, applies;
-//! 4. counts its writes in the slots' stamps and releases.
+//! A writer:
 //!
-//! A reader at `read_ts` of a point (or span)
-//! 1. records the read in the timestamp cache;
-//! 2. looks for active sets that hold the key (a key of the span). Points look at the list only when
-//!    their slot counts a writer. For each set found: *latched* – pass; *choosing* – look again in a
-//!    moment; *held* above `read_ts` – pass; *held* at or below – wait for the release;
-//! 3. reads the engine.
+//! 1. *Latches* all its keys at once. It adds its [`LatchSet`] to the list of active sets, first
+//!    waiting for any set that shares a key, and increments the writer count in each key's slot.
+//! 2. Enters the *choosing* phase, looks up the highest read of each key in the timestamp cache,
+//!    and picks a timestamp above them. This step is short and synchronous.
+//! 3. Publishes the timestamp, at which the set is now *held*. It then validates, replicates and
+//!    applies.
+//! 4. Increments the slot versions and releases the latches.
 //!
-//! # Why it is right
+//! A reader of a point or span at `read_ts`:
 //!
-//! All steps on the slots, the phase and the floor are sequentially consistent; those on the list
-//! and on the span reads are under mutexes. Take a writer and a reader of one key. If the reader
-//! finds no trace of the writer, or finds it *latched*, then recording (reader 1) comes before the
-//! writer's turn to *choosing* and so before its look at the cache: the writer ends above `read_ts`
-//! and the reader owes it nothing. If it finds it *held*, it knows the timestamp and waits where it
-//! must. If the writer had released before, its effect is in the engine before the reader looks.
+//! 1. Records the read in the timestamp cache.
+//! 2. Looks for active sets that contain the key, or a key of the span. A point read searches the
+//!    list only if its slot has a writer. The reader ignores a set that is *latched*, or *held*
+//!    above `read_ts`. It checks again shortly if the set is *choosing*, and waits for the release
+//!    if it is *held* at or below `read_ts`.
+//! 3. Reads the engine.
 //!
-//! Nobody waits in a circle: a writer that waits for latches holds none; a writer that is held waits
-//! (as the reader of what it refreshes) only for sets and large transactions with timestamps below its own. Those
-//! drawn from the clock are distinct; one between those of clocks is chosen again where another set is held at
-//! it. One that commits at its snapshot may have a timestamp that another writer has, too; but it refreshes
-//! nothing, and so waits for nobody ([`super::release`] says why not for what it has locked, either).
+//! # Correctness
 //!
-//! Whoever lays intents on thousands of keys at once ([`super::write_blocks`]) latches the whole *span* between the first and the
-//! last one, against other writers only. Readers need not know: what is laid commits above a timestamp that is drawn later
-//! than any of theirs, or they push it ([`super::intent_holder`]).
+//! All operations on the slots, the phase and the cache's floor are sequentially consistent. The
+//! list and the span reads are protected by mutexes. Consider a writer and a reader of one key:
 //!
-//! A commit over several crews holds latches at several leaseholders, at first each at a timestamp of its own, then all at the
-//! greatest ([`LatchSet::raise`]). Who waits for it looks again then: [`super::prepared`] says why nobody waits in a circle.
+//! - If the reader does not find the writer, or finds it *latched*, the read was recorded before
+//!   the writer entered *choosing*, and so before it consulted the cache. The writer commits above
+//!   `read_ts`, and the reader need not see it.
+//! - If the reader finds it *held*, it knows the timestamp and waits if necessary.
+//! - If the writer has already released, its write is in the engine before the reader looks.
 //!
-//! A commit over several ranges has its effect on some keys before the others. Another set takes these over, at the same timestamp, before
-//! the first is released ([`LatchGuard::keep_only`]): whoever has waited for a set looks again.
+//! # Freedom from deadlock
 //!
-//! A set whose outcome is unknown is *poisoned* and never released: reads that would have to know
-//! fail until the lease changes.
+//! A writer that waits for latches holds none. A *held* writer waits only as a reader, during its
+//! refresh, and only for latch sets and large transactions with lower timestamps. Timestamps from
+//! the clock are distinct, and a timestamp between clock ticks is chosen again if another set is
+//! held at it. A writer that commits at its snapshot may share a timestamp with another writer, but
+//! it refreshes nothing and so never waits. [`super::release`] explains why it does not wait for
+//! its locked keys either.
+//!
+//! # Special cases
+//!
+//! - A write of intent blocks ([`super::write_blocks`]) latches the whole *span* from its first to
+//!   its last key, against other writers only. Readers need not see this latch: either the intents
+//!   commit above a timestamp taken after their read, or they push the transaction
+//!   ([`super::intent_holder`]).
+//! - A multi-shard commit holds latches at several leaseholders, first each at its own timestamp,
+//!   then all at the highest ([`LatchSet::raise`]). Waiters check again when it is raised.
+//!   [`super::prepared`] explains why this cannot deadlock.
+//! - A multi-range commit applies some keys before others. A new set takes over the remaining keys,
+//!   at the same timestamp, before the first is released ([`LatchGuard::keep_only`]). A request
+//!   that has waited for a set must therefore check again.
+//! - A set whose outcome is unknown is *poisoned* and never released. Reads that depend on it fail
+//!   until the lease changes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use cairn_kv::Timestamp;
-use cairn_kv::mvcc::Gaps;
+use cairn_kv::mvcc::TombstoneCache;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::followed::Counting;
+use super::catalog_version::CatalogCommit;
 use super::slot::{KeyHash, Slots};
-use super::watched::InFlight;
+use super::subscription::SubscribedCommit;
 
 /// A key with its hash.
 pub type HashedKey = (Bytes, KeyHash);
@@ -75,33 +86,34 @@ const CHOOSING: u64 = 1;
 pub struct LatchSet {
     /// Ascending.
     keys: Vec<HashedKey>,
-    /// First and last key, where it is all between them instead.
+    /// The first and last key, if the set latches a whole span instead of `keys`.
     span: Option<(Bytes, Bytes)>,
     /// One bit per key, by hash: sets without a common bit share no key.
     fingerprint: u64,
     /// [`LATCHED`], [`CHOOSING`], or the timestamp at which it is held.
     phase: AtomicU64,
     poisoned: AtomicBool,
-    /// It is of a commit that nobody was told of: searches pass over its keys ([`super::search`]).
-    secret: AtomicBool,
+    /// Whether the commit has certainly not been acknowledged. SKIP LOCKED scans then skip its keys
+    /// ([`super::search`]).
+    is_unacknowledged: AtomicBool,
     released: AtomicBool,
     notify: Notify,
-    /// Is told when somebody waits, where the writer is in no hurry until then.
-    is_wanted: Option<Arc<Notify>>,
-    /// Somebody waits for it, or has.
-    was_wanted: AtomicBool,
+    /// Notified when a request waits, if the writer is delaying its work until then.
+    on_contention: Option<Arc<Notify>>,
+    /// Whether any request has waited for this set.
+    is_contended: AtomicBool,
 }
 
-/// What a latch set means to a reader.
+/// The state of a latch set from a reader's point of view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
-    /// Not in the way (any more).
+pub enum LatchState {
+    /// It does not block the reader.
     Clear,
-    /// It is just choosing its timestamp.
+    /// It is choosing its timestamp; check again shortly.
     Choosing,
     /// The reader must wait for its release.
-    InTheWay,
-    /// It will never be known.
+    Blocking,
+    /// It blocks the reader, and its outcome is unknown.
     Poisoned,
 }
 
@@ -114,15 +126,14 @@ impl LatchSet {
             fingerprint,
             phase: AtomicU64::new(LATCHED),
             poisoned: AtomicBool::new(false),
-            secret: AtomicBool::new(false),
+            is_unacknowledged: AtomicBool::new(false),
             released: AtomicBool::new(false),
             notify: Notify::new(),
-            is_wanted: None,
-            was_wanted: AtomicBool::new(false),
+            on_contention: None,
+            is_contended: AtomicBool::new(false),
         }
     }
 
-    /// Whether `key` is latched by it.
     pub fn contains(&self, key: &[u8]) -> bool {
         match &self.span {
             Some((first, last)) => first.as_ref() <= key && key <= last.as_ref(),
@@ -154,21 +165,21 @@ impl LatchSet {
         self.keys.get(at).is_some_and(|(own, _)| own <= last)
     }
 
-    /// What it means to a reader at `read_ts`.
-    pub fn standing(&self, read_ts: Timestamp) -> Standing {
+    /// Returns how the set affects a reader at `read_ts`.
+    pub fn state_for(&self, read_ts: Timestamp) -> LatchState {
         if self.released.load(Ordering::SeqCst) {
-            return Standing::Clear;
+            return LatchState::Clear;
         }
         match self.phase.load(Ordering::SeqCst) {
-            LATCHED => Standing::Clear,
-            CHOOSING => Standing::Choosing,
-            ts if ts > read_ts.0 => Standing::Clear,
-            _ if self.poisoned.load(Ordering::SeqCst) => Standing::Poisoned,
-            _ => Standing::InTheWay,
+            LATCHED => LatchState::Clear,
+            CHOOSING => LatchState::Choosing,
+            ts if ts > read_ts.0 => LatchState::Clear,
+            _ if self.poisoned.load(Ordering::SeqCst) => LatchState::Poisoned,
+            _ => LatchState::Blocking,
         }
     }
 
-    /// The timestamp at which it is held, if it is.
+    /// Returns the timestamp at which the set is held, or zero if none is chosen yet.
     pub fn held_at(&self) -> Timestamp {
         match self.phase.load(Ordering::SeqCst) {
             LATCHED | CHOOSING => Timestamp::ZERO,
@@ -176,19 +187,19 @@ impl LatchSet {
         }
     }
 
-    /// Is held at `ts` from now on, which is above where it was held: readers in between need not wait any more.
+    /// Raises the timestamp to `ts`, and wakes the readers that no longer have to wait.
     pub fn raise(&self, ts: Timestamp) {
         self.phase.fetch_max(ts.0, Ordering::SeqCst);
         self.notify.notify_waiters();
     }
 
-    /// Completes when released or poisoned.
+    /// Waits until the set is released or poisoned.
     pub async fn released(&self) {
         self.released_or(|| false).await;
     }
 
-    /// The same, or when it is held at another timestamp than `ts`.
-    pub async fn leaves(&self, ts: Timestamp) {
+    /// Like [`LatchSet::released`], but also completes when the set is no longer held at `ts`.
+    pub async fn released_or_raised(&self, ts: Timestamp) {
         self.released_or(|| self.held_at() != ts).await;
     }
 
@@ -198,68 +209,70 @@ impl LatchSet {
             if self.released.load(Ordering::SeqCst) || self.poisoned.load(Ordering::SeqCst) || is_enough() {
                 return;
             }
-            self.want();
+            self.mark_contended();
             notified.await;
         }
     }
 
-    /// Somebody waits for it: its writer is to put nothing off.
-    pub fn want(&self) {
-        self.is_wanted.iter().for_each(|is_wanted| is_wanted.notify_one());
-        if !self.was_wanted.swap(true, Ordering::SeqCst) {
+    /// Signals that a request is waiting, so that the writer stops delaying its work.
+    pub fn mark_contended(&self) {
+        self.on_contention.iter().for_each(|on_contention| on_contention.notify_one());
+        if !self.is_contended.swap(true, Ordering::SeqCst) {
             self.notify.notify_waiters();
         }
     }
 
-    /// Completes when that is so.
-    pub async fn wanted(&self) {
+    /// Waits until [`LatchSet::mark_contended`] has been called.
+    pub async fn contended(&self) {
         loop {
             let notified = self.notify.notified();
-            if self.was_wanted.load(Ordering::SeqCst) {
+            if self.is_contended.load(Ordering::SeqCst) {
                 return;
             }
             notified.await;
         }
     }
 
-    /// Whether a search at `read_ts` passes over its keys, for which other reads would wait.
-    pub fn is_passed_by(&self, read_ts: Timestamp) -> bool {
-        self.secret.load(Ordering::SeqCst) && self.standing(read_ts) == Standing::InTheWay
+    /// Returns whether a SKIP LOCKED scan at `read_ts` skips these keys, for which other reads
+    /// would wait.
+    pub fn is_skipped_at(&self, read_ts: Timestamp) -> bool {
+        self.is_unacknowledged.load(Ordering::SeqCst) && self.state_for(read_ts) == LatchState::Blocking
     }
 
-    /// Whether somebody whose snapshot is `read_ts` may have been told of it before.
-    pub fn may_be_known_at(&self, read_ts: Timestamp) -> bool {
-        !self.secret.load(Ordering::SeqCst) && self.phase.load(Ordering::SeqCst) <= read_ts.0
+    /// Returns whether this commit may have been acknowledged before the snapshot `read_ts` was
+    /// taken.
+    pub fn may_be_acknowledged_at(&self, read_ts: Timestamp) -> bool {
+        !self.is_unacknowledged.load(Ordering::SeqCst) && self.phase.load(Ordering::SeqCst) <= read_ts.0
     }
 
-    /// Its keys, ascending; none where it is a span.
+    /// Returns the keys, ascending. Empty for a span latch.
     pub fn keys(&self) -> &[HashedKey] {
         &self.keys
     }
 
-    /// Whether its outcome is unknown for ever.
+    /// Returns whether the outcome of the write is unknown.
     pub fn is_poisoned(&self) -> bool {
         self.poisoned.load(Ordering::SeqCst)
     }
 }
 
-/// All latches of a range.
+/// All latches of a shard.
 pub struct Latches {
     slots: Arc<Slots>,
-    /// Have to know what was written.
-    gaps: Arc<Gaps>,
+    /// Invalidated when a write releases its latches.
+    tombstone_spans: Arc<TombstoneCache>,
     active: Mutex<Vec<Arc<LatchSet>>>,
-    /// How many spans are latched: no slot counts them.
+    /// The number of span latches, which the slots do not count.
     spans: AtomicUsize,
 }
 
 impl Latches {
-    /// No latches.
-    pub fn new(slots: Arc<Slots>, gaps: Arc<Gaps>) -> Latches {
-        Latches { slots, gaps, active: Mutex::new(Vec::new()), spans: AtomicUsize::new(0) }
+    pub fn new(slots: Arc<Slots>, tombstone_spans: Arc<TombstoneCache>) -> Latches {
+        Latches { slots, tombstone_spans, active: Mutex::new(Vec::new()), spans: AtomicUsize::new(0) }
     }
 
-    /// Latches `keys` (ascending, distinct), or returns them with a set that must be waited for.
+    /// Latches `keys`, which are ascending and distinct. On conflict, returns them together with a
+    /// set to wait for.
     pub fn try_acquire(
         self: &Arc<Latches>,
         keys: Vec<HashedKey>,
@@ -280,12 +293,19 @@ impl Latches {
         active.push(Arc::clone(&set));
         // Under the mutex, so that a reader that sees the count finds the set.
         for (_, hash) in &set.keys {
-            self.slots.enter(*hash);
+            self.slots.add_writer(*hash);
         }
-        LatchGuard { latches: Arc::clone(self), set, wrote: false, watched: None, followed: None }
+        LatchGuard {
+            latches: Arc::clone(self),
+            set,
+            wrote: false,
+            catalog_commit: None,
+            subscribed_commit: None,
+        }
     }
 
-    /// Latches all keys from `first` to `last` against other writers, or returns a set that must be waited for.
+    /// Latches all keys from `first` to `last` against other writers. On conflict, returns a set to
+    /// wait for.
     pub fn try_acquire_span(
         self: &Arc<Latches>,
         first: &Bytes,
@@ -298,22 +318,28 @@ impl Latches {
         }
         active.push(Arc::clone(&set));
         self.spans.fetch_add(1, Ordering::SeqCst);
-        Ok(LatchGuard { latches: Arc::clone(self), set, wrote: false, watched: None, followed: None })
+        Ok(LatchGuard {
+            latches: Arc::clone(self),
+            set,
+            wrote: false,
+            catalog_commit: None,
+            subscribed_commit: None,
+        })
     }
 
-    /// Whether nothing is latched.
     pub fn is_empty(&self) -> bool {
         self.active.lock().is_empty()
     }
 
-    /// Whether a span is latched: then a key may have a writer that its slot does not count.
+    /// Returns whether any span is latched. If so, a key may have a writer that its slot does not
+    /// count.
     pub fn has_spans(&self) -> bool {
         self.spans.load(Ordering::SeqCst) != 0
     }
 
-    /// An active set that a read of `key` at `read_ts` cannot pass at once. Called when the key's slot
-    /// counts a writer. `own` is passed over.
-    pub fn in_the_way_of_point(
+    /// Returns an active set other than `own` that blocks a read of `key` at `read_ts`. Called if
+    /// the key's slot has a writer.
+    pub fn blocking_point(
         &self,
         key: &[u8],
         read_ts: Timestamp,
@@ -322,8 +348,8 @@ impl Latches {
         self.find(read_ts, own, |set| set.contains(key))
     }
 
-    /// An active set that a read of `[start, end)` at `read_ts` cannot pass at once.
-    pub fn in_the_way_of_span(
+    /// Returns an active set other than `own` that blocks a read of `[start, end)` at `read_ts`.
+    pub fn blocking_span(
         &self,
         start: &[u8],
         end: &[u8],
@@ -333,40 +359,41 @@ impl Latches {
         self.find(read_ts, own, |set| set.overlaps(start, end))
     }
 
-    /// An active set that holds `key`, at whatever timestamp.
+    /// Returns an active set that contains `key`, at any timestamp.
     pub fn holding(&self, key: &[u8]) -> Option<Arc<LatchSet>> {
         self.active.lock().iter().find(|set| set.contains(key)).map(Arc::clone)
     }
 
-    /// The active sets with keys of `[start, end)` that a search at `read_ts` passes over, or one that it has to wait for.
-    pub fn passed_by_search(
+    /// Returns the active sets in `[start, end)` that a SKIP LOCKED scan at `read_ts` skips, or as
+    /// the error a set that it must wait for.
+    pub fn skipped_by_scan(
         &self,
         start: &[u8],
         end: &[u8],
         read_ts: Timestamp,
     ) -> Result<Vec<Arc<LatchSet>>, Arc<LatchSet>> {
-        let (active, mut passed) = (self.active.lock(), Vec::new());
+        let (active, mut skipped) = (self.active.lock(), Vec::new());
         for set in active.iter().filter(|set| set.overlaps(start, end)) {
-            if set.is_passed_by(read_ts) {
-                passed.push(Arc::clone(set));
-            } else if set.standing(read_ts) != Standing::Clear {
+            if set.is_skipped_at(read_ts) {
+                skipped.push(Arc::clone(set));
+            } else if set.state_for(read_ts) != LatchState::Clear {
                 return Err(Arc::clone(set));
             }
         }
-        Ok(passed)
+        Ok(skipped)
     }
 
     fn find(
         &self,
         read_ts: Timestamp,
         own: Option<&Arc<LatchSet>>,
-        concerns: impl Fn(&LatchSet) -> bool,
+        matches_keys: impl Fn(&LatchSet) -> bool,
     ) -> Option<Arc<LatchSet>> {
         let active = self.active.lock();
         let found = active.iter().find(|set| {
             !own.is_some_and(|own| Arc::ptr_eq(own, set))
-                && set.standing(read_ts) != Standing::Clear
-                && concerns(set)
+                && set.state_for(read_ts) != LatchState::Clear
+                && matches_keys(set)
         });
         found.map(Arc::clone)
     }
@@ -377,47 +404,46 @@ pub struct LatchGuard {
     latches: Arc<Latches>,
     set: Arc<LatchSet>,
     wrote: bool,
-    /// What is written is watched.
-    watched: Option<InFlight>,
-    /// It is followed.
-    followed: Option<Counting>,
+    /// Set if the write changes the catalog.
+    catalog_commit: Option<CatalogCommit>,
+    /// Set if the write is in the subscribed span.
+    subscribed_commit: Option<SubscribedCommit>,
 }
 
 impl LatchGuard {
-    /// Keeps `in_flight` for as long as the latches.
-    pub fn watch(&mut self, in_flight: Option<InFlight>) {
-        self.watched = in_flight;
+    /// Keeps the guard until the latches are released.
+    pub fn set_catalog_commit(&mut self, in_flight: Option<CatalogCommit>) {
+        self.catalog_commit = in_flight;
     }
 
-    /// Keeps `counting` likewise.
-    pub fn follow(&mut self, counting: Option<Counting>) {
-        self.followed = counting;
+    /// Keeps the guard until the latches are released.
+    pub fn set_subscribed_commit(&mut self, guard: Option<SubscribedCommit>) {
+        self.subscribed_commit = guard;
     }
 
-    /// Whether what is written is watched.
-    pub fn is_watched(&self) -> bool {
-        self.watched.is_some()
+    pub fn writes_catalog(&self) -> bool {
+        self.catalog_commit.is_some()
     }
 
-    /// Whether the commit is counted when the latches go, for others to hear of it.
+    /// Returns whether releasing the latches increments a commit count that gateways observe.
     pub fn is_counted(&self) -> bool {
-        self.is_watched() || self.followed.is_some()
+        self.writes_catalog() || self.subscribed_commit.is_some()
     }
 
-    /// Releases all keys but those that `stays`, of a commit that may be told and is not counted. `is_wanted` is told when somebody
-    /// waits for these.
-    pub fn keep_only(self, stays: impl Fn(&Bytes) -> bool, is_wanted: Arc<Notify>) -> LatchGuard {
-        let keys = self.keys().iter().filter(|(key, _)| stays(key)).cloned().collect();
+    /// Releases all keys except those for which `keep` is true. `on_contention` is notified when a
+    /// request waits for them. Only for a commit that may be acknowledged and is not counted.
+    pub fn keep_only(self, keep: impl Fn(&Bytes) -> bool, on_contention: Arc<Notify>) -> LatchGuard {
+        let keys = self.keys().iter().filter(|(key, _)| keep(key)).cloned().collect();
         let phase = AtomicU64::new(self.set.held_at().0);
-        let set = LatchSet { phase, is_wanted: Some(is_wanted), ..LatchSet::new(keys, None) };
+        let set = LatchSet { phase, on_contention: Some(on_contention), ..LatchSet::new(keys, None) };
         let mut rest = self.latches.enter(&mut self.latches.active.lock(), set);
         rest.will_write();
         rest
     }
 
-    /// Chooses the timestamp: `choose` runs while readers wait and must look at the timestamp cache
-    /// only there. It is asked again, for another one, while some other set is held at the one that it says. `None` leaves
-    /// the set latched, to choose again.
+    /// Chooses the timestamp. `choose` runs while readers wait, and the timestamp cache must be
+    /// consulted only inside it. It is called again while another set is held at its result. If it
+    /// returns `None`, the set stays latched and can choose again.
     pub fn choose(&self, mut choose: impl FnMut() -> Option<Timestamp>) -> Option<Timestamp> {
         self.set.phase.store(CHOOSING, Ordering::SeqCst);
         loop {
@@ -426,7 +452,9 @@ impl LatchGuard {
                 return None;
             };
             assert!(ts.0 > CHOOSING, "a real timestamp");
-            // Nobody announces one meanwhile, and what is announced stays: who has seen it waits for the release.
+            // The mutex prevents two sets from publishing the same timestamp. Check before
+            // publishing: a reader that has seen a timestamp waits for the release, so it must not
+            // be withdrawn.
             let active = self.latches.active.lock();
             let is_taken = active
                 .iter()
@@ -438,37 +466,36 @@ impl LatchGuard {
         }
     }
 
-    /// What is held.
     pub fn set(&self) -> &Arc<LatchSet> {
         &self.set
     }
 
-    /// The latched keys.
     pub fn keys(&self) -> &[HashedKey] {
         &self.set.keys
     }
 
-    /// From here on the write may take effect.
+    /// Records that the write may take effect from now on.
     pub fn will_write(&mut self) {
         self.wrote = true;
     }
 
-    /// Nobody is told of the commit until [`LatchGuard::tell`], or until the latches are gone.
-    pub fn keep_secret(&self) {
-        self.set.secret.store(true, Ordering::SeqCst);
+    /// Promises that the commit is not acknowledged before [`LatchGuard::allow_ack`] is called or
+    /// the latches are released.
+    pub fn mark_unacknowledged(&self) {
+        self.set.is_unacknowledged.store(true, Ordering::SeqCst);
     }
 
-    /// Somebody may be told from now on, though the keys stay latched.
-    pub fn tell(&self) {
-        self.set.secret.store(false, Ordering::SeqCst);
+    /// Records that the commit may be acknowledged from now on, although its keys stay latched.
+    pub fn allow_ack(&self) {
+        self.set.is_unacknowledged.store(false, Ordering::SeqCst);
     }
 
-    /// It certainly did not take effect.
+    /// Records that the write certainly did not take effect.
     pub fn did_not_write(&mut self) {
         self.wrote = false;
     }
 
-    /// The outcome is unknown: the keys stay latched for as long as the lease lasts.
+    /// Marks the outcome as unknown. The keys stay latched for the rest of the lease.
     pub fn poison(self) {
         self.set.poisoned.store(true, Ordering::SeqCst);
         self.set.notify.notify_waiters();
@@ -479,13 +506,13 @@ impl LatchGuard {
 impl Drop for LatchGuard {
     fn drop(&mut self) {
         if self.wrote {
-            self.latches.gaps.wrote(self.set.keys.iter().map(|(key, _)| &key[..]));
+            self.latches.tombstone_spans.invalidate_keys(self.set.keys.iter().map(|(key, _)| &key[..]));
         }
         let mut active = self.latches.active.lock();
         let position = active.iter().position(|set| Arc::ptr_eq(set, &self.set));
         active.swap_remove(position.expect("held sets are in the list"));
         for (_, hash) in &self.set.keys {
-            self.latches.slots.leave(*hash, self.wrote);
+            self.latches.slots.remove_writer(*hash, self.wrote);
         }
         if self.set.span.is_some() {
             self.latches.spans.fetch_sub(1, Ordering::SeqCst);
@@ -508,7 +535,7 @@ mod tests {
     }
 
     fn latches(slots: &Arc<Slots>) -> Arc<Latches> {
-        Arc::new(Latches::new(Arc::clone(slots), Arc::new(Gaps::new(1, 0))))
+        Arc::new(Latches::new(Arc::clone(slots), Arc::new(TombstoneCache::new(1, 0))))
     }
 
     #[test]
@@ -516,78 +543,82 @@ mod tests {
         let slots = Arc::new(Slots::default());
         let latches = latches(&slots);
         let guard = latches.try_acquire(keys(&["b", "d"])).ok().expect("free");
-        // Latched: the writer has yet to look at the cache.
+        // Latched: the writer has not consulted the cache yet.
         assert!(slots.read(KeyHash::of(b"b"), Timestamp(50)));
-        assert!(latches.in_the_way_of_point(b"b", Timestamp(50), None).is_none());
+        assert!(latches.blocking_point(b"b", Timestamp(50), None).is_none());
         let chosen = guard.choose(|| {
-            let other = latches.in_the_way_of_point(b"b", Timestamp(50), None).expect("choosing");
-            assert_eq!(other.standing(Timestamp(50)), Standing::Choosing);
+            let other = latches.blocking_point(b"b", Timestamp(50), None).expect("choosing");
+            assert_eq!(other.state_for(Timestamp(50)), LatchState::Choosing);
             Some(slots.read_ts(KeyHash::of(b"b")).next())
         });
         assert_eq!(chosen, Some(Timestamp(51)));
-        assert!(latches.in_the_way_of_point(b"b", Timestamp(50), None).is_none());
-        let other = latches.in_the_way_of_point(b"b", Timestamp(51), None).expect("held below");
-        assert_eq!(other.standing(Timestamp(51)), Standing::InTheWay);
-        assert!(latches.in_the_way_of_point(b"b", Timestamp(51), Some(guard.set())).is_none());
-        assert!(latches.in_the_way_of_point(b"c", Timestamp(60), None).is_none());
-        assert!(latches.in_the_way_of_span(b"c", b"d", Timestamp(60), None).is_none());
-        assert!(latches.in_the_way_of_span(b"c", b"", Timestamp(60), None).is_some());
+        assert!(latches.blocking_point(b"b", Timestamp(50), None).is_none());
+        let other = latches.blocking_point(b"b", Timestamp(51), None).expect("held below");
+        assert_eq!(other.state_for(Timestamp(51)), LatchState::Blocking);
+        assert!(latches.blocking_point(b"b", Timestamp(51), Some(guard.set())).is_none());
+        assert!(latches.blocking_point(b"c", Timestamp(60), None).is_none());
+        assert!(latches.blocking_span(b"c", b"d", Timestamp(60), None).is_none());
+        assert!(latches.blocking_span(b"c", b"", Timestamp(60), None).is_some());
         drop(guard);
-        assert_eq!(other.standing(Timestamp(51)), Standing::Clear);
+        assert_eq!(other.state_for(Timestamp(51)), LatchState::Clear);
         assert!(!slots.has_writer(KeyHash::of(b"b")));
     }
 
     #[test]
-    fn who_is_held_higher_lets_readers_pass() {
+    fn raising_timestamp_unblocks_readers() {
         let latches = latches(&Arc::default());
         let guard = latches.try_acquire(keys(&["a"])).ok().expect("free");
         guard.choose(|| Some(Timestamp(10)));
-        let set = latches.in_the_way_of_point(b"a", Timestamp(15), None).expect("held below");
+        let set = latches.blocking_point(b"a", Timestamp(15), None).expect("held below");
         let mut context = Context::from_waker(Waker::noop());
-        let mut waits = pin!(set.leaves(Timestamp(10)));
+        let mut waits = pin!(set.released_or_raised(Timestamp(10)));
         assert!(waits.as_mut().poll(&mut context).is_pending());
         guard.set().raise(Timestamp(20));
         assert!(waits.poll(&mut context).is_ready());
         assert_eq!(
-            (set.standing(Timestamp(15)), set.standing(Timestamp(20))),
-            (Standing::Clear, Standing::InTheWay)
+            (set.state_for(Timestamp(15)), set.state_for(Timestamp(20))),
+            (LatchState::Clear, LatchState::Blocking)
         );
     }
 
     #[test]
-    fn keys_that_are_kept_stay_in_the_way_and_tell_who_waits() {
+    fn kept_keys_block_readers_and_report_contention() {
         let slots = Arc::new(Slots::default());
-        let (latches, is_wanted) = (latches(&slots), Arc::new(Notify::new()));
+        let (latches, on_contention) = (latches(&slots), Arc::new(Notify::new()));
         let guard = latches.try_acquire(keys(&["a", "b"])).ok().expect("free");
         guard.choose(|| Some(Timestamp(10)));
-        let rest = guard.keep_only(|key| key == "b", Arc::clone(&is_wanted));
+        let rest = guard.keep_only(|key| key == "b", Arc::clone(&on_contention));
         assert!(latches.try_acquire(keys(&["a"])).is_ok() && latches.try_acquire(keys(&["b"])).is_err());
-        assert!(latches.in_the_way_of_point(b"b", Timestamp(9), None).is_none());
-        let set = latches.in_the_way_of_point(b"b", Timestamp(10), None).expect("held there");
+        assert!(latches.blocking_point(b"b", Timestamp(9), None).is_none());
+        let set = latches.blocking_point(b"b", Timestamp(10), None).expect("held there");
         let mut context = Context::from_waker(Waker::noop());
-        let mut is_told = pin!(is_wanted.notified());
-        assert!(is_told.as_mut().poll(&mut context).is_pending());
+        let mut notified = pin!(on_contention.notified());
+        assert!(notified.as_mut().poll(&mut context).is_pending());
         assert!(pin!(set.released()).poll(&mut context).is_pending());
-        assert!(is_told.poll(&mut context).is_ready());
-        let stamp = slots.stamp(KeyHash::of(b"b"));
+        assert!(notified.poll(&mut context).is_ready());
+        let slot_version = slots.version(KeyHash::of(b"b"));
         drop(rest);
-        assert_ne!(slots.stamp(KeyHash::of(b"b")), stamp, "who has read below meanwhile must notice");
+        assert_ne!(
+            slots.version(KeyHash::of(b"b")),
+            slot_version,
+            "a reader below the commit must see the slot version change"
+        );
     }
 
     #[test]
     fn a_key_is_latched_once() {
         let latches = latches(&Arc::default());
         let first = latches.try_acquire(keys(&["a", "c"])).ok().expect("free");
-        let (back, other) = latches.try_acquire(keys(&["b", "c"])).err().expect("taken");
-        assert_eq!(back.len(), 2);
+        let (returned, other) = latches.try_acquire(keys(&["b", "c"])).err().expect("taken");
+        assert_eq!(returned.len(), 2);
         assert!(latches.try_acquire(keys(&["b", "d"])).is_ok());
         drop(first);
-        assert_eq!(other.standing(Timestamp::MAX), Standing::Clear);
-        assert!(latches.try_acquire(back).is_ok());
+        assert_eq!(other.state_for(Timestamp::MAX), LatchState::Clear);
+        assert!(latches.try_acquire(returned).is_ok());
     }
 
     #[test]
-    fn a_span_keeps_other_writers_away_and_no_readers() {
+    fn span_latch_blocks_writers_but_not_readers() {
         let latches = latches(&Arc::default());
         let span =
             |first, last| latches.try_acquire_span(&Bytes::from_static(first), &Bytes::from_static(last));
@@ -595,7 +626,7 @@ mod tests {
         assert!(latches.has_spans() && latches.holding(b"d").is_some() && latches.holding(b"f").is_none());
         assert!(latches.try_acquire(keys(&["a", "d"])).is_err() && span(b"a", b"c").is_err());
         assert!(latches.try_acquire(keys(&["b", "f"])).is_ok() && span(b"f", b"g").is_ok());
-        assert!(latches.in_the_way_of_span(b"a", b"", Timestamp::MAX, None).is_none());
+        assert!(latches.blocking_span(b"a", b"", Timestamp::MAX, None).is_none());
         drop(held);
         let point = latches.try_acquire(keys(&["d"])).ok().expect("free");
         assert!(!latches.has_spans() && span(b"c", b"e").is_err() && span(b"da", b"e").is_ok());
@@ -603,31 +634,31 @@ mod tests {
     }
 
     #[test]
-    fn searches_pass_over_what_nobody_was_told_of() {
+    fn skip_locked_scans_skip_unacknowledged_commits() {
         let latches = latches(&Arc::default());
         let guard = latches.try_acquire(keys(&["b", "d"])).ok().expect("free");
-        guard.keep_secret();
-        let passed = |ts| latches.passed_by_search(b"a", b"c", Timestamp(ts)).map(|passed| passed.len());
-        assert_eq!(passed(9).ok(), Some(0), "it has yet to choose a timestamp, which will be above");
+        guard.mark_unacknowledged();
+        let skipped = |ts| latches.skipped_by_scan(b"a", b"c", Timestamp(ts)).map(|skipped| skipped.len());
+        assert_eq!(skipped(9).ok(), Some(0), "it has yet to choose a timestamp, which will be above");
         guard.choose(|| {
-            assert!(passed(9).is_err(), "choosing");
+            assert!(skipped(9).is_err(), "choosing");
             Some(Timestamp(7))
         });
-        assert_eq!((passed(6).ok(), passed(9).ok()), (Some(0), Some(1)));
-        guard.tell();
-        assert_eq!((passed(6).ok(), passed(9).is_err()), (Some(0), true));
+        assert_eq!((skipped(6).ok(), skipped(9).ok()), (Some(0), Some(1)));
+        guard.allow_ack();
+        assert_eq!((skipped(6).ok(), skipped(9).is_err()), (Some(0), true));
         drop(guard);
-        assert_eq!(passed(9).ok(), Some(0));
+        assert_eq!(skipped(9).ok(), Some(0));
     }
 
     #[test]
-    fn a_poisoned_set_stays() {
+    fn poisoned_set_is_never_released() {
         let latches = latches(&Arc::default());
         let guard = latches.try_acquire(keys(&["a"])).ok().expect("free");
         guard.choose(|| Some(Timestamp(7)));
         guard.poison();
-        let set = latches.in_the_way_of_point(b"a", Timestamp(9), None).expect("still there");
-        assert_eq!(set.standing(Timestamp(9)), Standing::Poisoned);
-        assert!(latches.in_the_way_of_point(b"a", Timestamp(6), None).is_none());
+        let set = latches.blocking_point(b"a", Timestamp(9), None).expect("still there");
+        assert_eq!(set.state_for(Timestamp(9)), LatchState::Poisoned);
+        assert!(latches.blocking_point(b"a", Timestamp(6), None).is_none());
     }
 }

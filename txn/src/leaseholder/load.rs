@@ -1,48 +1,54 @@
-//! Loading: many new keys at once into a span that nobody reads yet and into which nothing else writes, as that of an
-//! index being built. So neither locks nor latches are needed, nor a look for readers.
+//! Bulk loads: writes many new keys into a span that no other transaction reads or writes yet, such
+//! as an index under construction. This needs no locks, latches or timestamp cache checks.
 //!
-//! From another node a load is a step, the only one of its session ([`crate::wire`]): no late copy of it is taken once it is answered, when
-//! the keys may be in use. But it may be taken again under the next lease, where the answer was lost with the last one. Then it replaces what it
-//! has written itself, which it tells from what others have by the time.
+//! From another node, a load is the only sequenced request of its own remote transaction
+//! ([`crate::wire`]). A late duplicate is therefore not executed after the response, when the keys
+//! may be in use. The load may be executed again under the next lease if the response was lost. It
+//! then overwrites its own keys, which it distinguishes from those of earlier loads by their
+//! timestamp.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_kv::Timestamp;
-use cairn_kv::effects::{Effects, LOAD_FORMAT, Load};
-use cairn_kv::engine::{Ascending, Cf, SharedEngine};
-use cairn_kv::{seam, version};
+use cairn_kv::effects::{BulkLoad, Effects, LOAD_FORMAT};
+use cairn_kv::engine::{AscendingReader, Cf, SharedEngine};
+use cairn_kv::{env, version};
 
 use super::Leaseholder;
-use super::last_write::PART_LEN;
-use super::propose::no_timestamp;
+use super::last_write::INDEX_PREFIX_LEN;
+use super::propose::store_unavailable;
 use crate::{CancelToken, TxnError};
 
-/// What was done for a command that is not applied yet.
-struct Prepared {
+/// The SST file built for a load that has not been applied yet. Discarded on drop.
+struct PreparedLoad {
     engine: SharedEngine,
-    load: Load,
+    load: BulkLoad,
 }
 
-impl Drop for Prepared {
+impl Drop for PreparedLoad {
     fn drop(&mut self) {
-        self.load.forget(&*self.engine);
+        self.load.discard_prepared(&*self.engine);
     }
 }
 
 impl Leaseholder {
-    /// Loads entries by one command, as versions of `at`, or of now. Others may have been loaded up to `others_upto`, unless that is zero: none of
-    /// the keys may be among them ([`TxnError::Exists`] names one that is). The caller has seen that they are its own.
+    /// Loads entries with one Raft command, as versions at `at` or at the current time. The caller
+    /// has checked that the shard owns the keys.
+    ///
+    /// Unless `others_upto` is zero, fails with [`TxnError::Exists`] if a key has a version at or
+    /// below it, from an earlier load.
     pub async fn load(
         self: &Arc<Leaseholder>,
-        mut load: Load,
+        mut load: BulkLoad,
         others_upto: Timestamp,
         at: Option<Timestamp>,
     ) -> Result<(), TxnError> {
-        // The first key of each table or index, and the last of all.
+        // Find the first key of each table or index, and the last key overall.
         let (mut firsts, mut last) = (Vec::<Bytes>::new(), Vec::new());
         load.for_each(|key, _| {
-            if firsts.last().is_none_or(|first| first.get(..PART_LEN) != key.get(..PART_LEN)) {
+            if firsts.last().is_none_or(|first| first.get(..INDEX_PREFIX_LEN) != key.get(..INDEX_PREFIX_LEN))
+            {
                 firsts.push(Bytes::copy_from_slice(key));
             }
             last.clear();
@@ -50,41 +56,42 @@ impl Leaseholder {
             Ok(())
         })?;
         let [first, ..] = &firsts[..] else { return Ok(()) };
-        self.make_room().await?;
+        self.wait_for_write_capacity().await?;
         let lease = self.lease()?;
         if !others_upto.is_zero() {
-            let mut data = Ascending::new(self.engine(), Cf::Data, first, &last);
-            let (mut value, mut taken) = (Vec::new(), None);
+            let mut data = AscendingReader::new(self.engine(), Cf::Data, first, &last);
+            let (mut value, mut duplicate) = (Vec::new(), None);
             load.for_each(|key, _| {
-                if taken.is_none()
+                if duplicate.is_none()
                     && data.get(key, &mut value)?
                     && version::header(key, &value)?.ts <= others_upto
                 {
-                    taken = Some(Bytes::copy_from_slice(key));
+                    duplicate = Some(Bytes::copy_from_slice(key));
                 }
                 Ok(())
             })?;
-            if let Some(key) = taken {
+            if let Some(key) = duplicate {
                 return Err(TxnError::Exists { key });
             }
         }
         let ts = match at {
             Some(ts) => ts,
-            None => self.store.now().await.map_err(no_timestamp)?,
+            None => self.store.now().await.map_err(store_unavailable)?,
         };
         load.ts = ts.0;
-        // Only one command is applied at a time, and whoever does it has other things to do.
-        let prepared = Prepared { engine: Arc::clone(self.store.engine()), load: load.clone() };
+        // Build the SST file now. Commands are applied one at a time, so doing it there would stall
+        // others.
+        let prepared = PreparedLoad { engine: Arc::clone(self.store.engine()), load: load.clone() };
         let prepare = move || prepared.load.prepare(&*prepared.engine).map(|()| prepared);
-        let prepared = seam::blocking(&*self.store.env().runtime, "table of a load", prepare).await?;
+        let prepared = env::blocking(&*self.store.env().runtime, "build SST for bulk load", prepare).await?;
         let effects = Effects { format: LOAD_FORMAT, loads: vec![load], ..Effects::default() };
-        // No latch holds off those who look: it has to be known before it is there.
+        // No latch blocks readers, so record the write before it becomes visible.
         for first in &firsts {
-            self.sweeps.lock().will_load(self, first, ts)?;
-            self.last_writes.wrote(first, ts);
+            self.compactions.lock().note_load(self, first, ts)?;
+            self.last_writes.record(first, ts);
         }
         self.propose(lease, effects, None, &CancelToken::default()).await?;
-        self.committed(ts);
+        self.record_commit(ts);
         drop(prepared);
         Ok(())
     }

@@ -1,26 +1,30 @@
-//! The lock table: which transaction may change what, for as long as it runs.
+//! The lock table: row and object locks, held until the transaction ends.
 //!
-//! Locks live in memory. They keep transactions from colliding; that none was lost on the way is
-//! what the commit's validation proves (R12). Any bytes can be locked: keys that exist, keys that
-//! are absent, and names of objects, which differ in their first byte.
+//! Locks exist only in memory. They prevent conflicts, but can be lost; commit-time validation
+//! proves that none was (invariant `validate-locks`). Any byte string can be locked: existing keys,
+//! absent keys, and object names, which differ from row keys in their first byte.
 //!
-//! Each key has holders, none of which keeps another one out ([`crate::strength`]), and a queue, first come, first
-//! served: a request for an object waits also for those before it that would keep it out, so that a stream of readers does
-//! not starve a writer. For a row it does not, as in PostgreSQL: while somebody waits to delete a parent, others go on
-//! referring to it. Only a holder that wants more goes to the front. Whoever waits holds no latch.
+//! Each key has a set of mutually compatible holders ([`crate::strength`]) and a FIFO queue. A
+//! request for an object also waits for conflicting requests ahead of it, so that a stream of
+//! readers cannot starve a writer. A request for a row does not, as in PostgreSQL: while one
+//! transaction waits to delete a parent row, others can still reference it. Lock upgrades go to the
+//! front of the queue. A waiter holds no latch.
 //!
-//! A circle of waiting transactions is looked for whenever one begins to wait. Every new edge of the
-//! graph of who waits for whom begins or ends at the transaction that makes a request, so a circle
-//! is found by the request that closes it, and that one fails, unless it is enough that somebody passes others in a
-//! queue. The exception is a holder that was not
-//! known ([`LockTable::yield_to`]): it brings edges of its own, which may close circles without the
-//! transaction that found it. Of each the youngest transaction fails, while it waits.
+//! # Deadlock detection
 //!
-//! A session may have a transaction beside the one that it works in, which holds locks that outlive that. While either
-//! waits, neither lets go of anything: in the graph they are one.
+//! The table searches for a cycle whenever a request starts to wait. Every new edge of the wait-for
+//! graph starts or ends at the requesting transaction, so the request that closes a cycle finds it.
+//! That request fails, unless reordering a queue breaks the cycle.
 //!
-//! One mutex guards everything: an operation is some hundred nanoseconds, however many wait for the key, and the graph
-//! is consistent.
+//! The exception is a holder that is discovered through its intent ([`LockTable::yield_to`]). It
+//! adds edges of its own, which can close cycles that do not include the discovering transaction.
+//! In each such cycle, the youngest transaction fails while it waits.
+//!
+//! A session can have a second transaction for locks that outlive its current one. While either
+//! waits, neither releases anything, so they are one vertex in the graph.
+//!
+//! A single mutex guards the table. An operation takes a few hundred nanoseconds regardless of
+//! queue length, and the graph is always consistent.
 
 mod deadlock;
 
@@ -30,272 +34,297 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
-pub use cairn_txn_types::{LockEntry, Owner, Requester};
+pub use cairn_txn_types::{LockEntry, LockOwner, Requester};
 use hashbrown::HashTable;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
 use super::slot::KeyHash;
-use crate::strength::Strengths;
+use crate::strength::StrengthSet;
 use crate::wire::NodeId;
-use crate::{Cycle, LockStrength};
+use crate::{DeadlockCycle, LockStrength};
 
-/// Answer to a request.
-pub enum Attempt {
-    /// Held from now on.
+/// The result of a lock request.
+pub enum LockAttempt {
+    /// The lock was granted.
     Granted {
-        /// How it was held before.
-        before: Strengths,
+        /// The strengths held before.
+        before: StrengthSet,
     },
-    /// Held before, as strong or stronger.
+    /// The lock was already held at least as strongly.
     AlreadyHeld,
-    /// In the queue.
-    Waiting(Waiting),
-    /// Waiting would close a circle.
-    Deadlock(Cycle),
+    /// The request was queued.
+    Waiting(LockWait),
+    /// Waiting would cause a deadlock.
+    Deadlock(DeadlockCycle),
 }
 
-/// The lock table of a range.
+/// The lock table of a shard.
 #[derive(Default)]
 pub struct LockTable {
     inner: Mutex<Inner>,
-    /// How many keys somebody has locked against all others, or waits to.
-    closed: Arc<AtomicUsize>,
+    /// The number of keys with an ACCESS EXCLUSIVE holder or waiter.
+    read_blocking_count: Arc<AtomicUsize>,
 }
 
 #[derive(Default)]
 struct Inner {
-    /// Entries by key; those without holder and waiter are removed.
-    entries: HashTable<Entry>,
+    /// Entries by key. An entry without holders or waiters is removed.
+    entries: HashTable<KeyLocks>,
     waiting: Waiters,
-    /// Locks that transactions hold without having asked here: their intents, met by others.
-    adopted: BTreeMap<Owner, Vec<HashedKey>>,
-    /// Transactions that wait for no lock any more, whatever their sessions do ([`LockTable::set_settled`]).
-    settled: BTreeSet<Owner>,
-    /// Those of them that somebody outlasts who waits for no other lock, with what wakes him when it is dropped.
-    outlasted: Vec<(Requester, oneshot::Sender<()>)>,
-    /// Keys that somebody has locked against all others, or waits to, and where their number is shown.
-    closed: (BTreeSet<Bytes>, Arc<AtomicUsize>),
-    /// The first key that stands for an object.
+    /// Locks that were not requested here, but added when another transaction met the holder's
+    /// intent.
+    discovered: BTreeMap<LockOwner, Vec<HashedKey>>,
+    /// Transactions that will request no more locks, whatever their sessions do
+    /// ([`LockTable::set_validated`]).
+    validated: BTreeSet<LockOwner>,
+    /// Validated transactions that a NOWAIT or SKIP LOCKED request is waiting for. Dropping the
+    /// sender wakes the request.
+    validated_waits: Vec<(Requester, oneshot::Sender<()>)>,
+    /// The keys with an ACCESS EXCLUSIVE holder or waiter, and the shared count of them.
+    read_blocking: (BTreeSet<Bytes>, Arc<AtomicUsize>),
+    /// The first object key.
     objects: Bytes,
 }
 
-/// Who waits.
+/// The waiting transactions.
 #[derive(Default)]
 struct Waiters {
-    /// What each waiting transaction waits for.
-    keys: BTreeMap<Owner, HashedKey>,
-    /// Those of sessions, by node and session.
-    of_sessions: BTreeMap<(NodeId, u64), Owner>,
+    /// The key that each one waits for.
+    keys: BTreeMap<LockOwner, HashedKey>,
+    /// The waiting transaction of each session, by node and session.
+    by_session: BTreeMap<(NodeId, u64), LockOwner>,
 }
 
 impl Waiters {
-    fn insert(&mut self, who: Requester, key: HashedKey) {
-        assert!(self.keys.insert(who.owner, key).is_none(), "a transaction waits for one lock at a time");
-        if who.session != 0 {
-            self.of_sessions.insert((who.node, who.session), who.owner);
+    fn insert(&mut self, requester: Requester, key: HashedKey) {
+        assert!(
+            self.keys.insert(requester.owner, key).is_none(),
+            "a transaction waits for one lock at a time"
+        );
+        if requester.session != 0 {
+            self.by_session.insert((requester.node, requester.session), requester.owner);
         }
     }
 
-    fn remove(&mut self, who: &Requester) {
-        self.keys.remove(&who.owner);
-        if self.of_sessions.get(&(who.node, who.session)) == Some(&who.owner) {
-            self.of_sessions.remove(&(who.node, who.session));
+    fn remove(&mut self, requester: &Requester) {
+        self.keys.remove(&requester.owner);
+        if self.by_session.get(&(requester.node, requester.session)) == Some(&requester.owner) {
+            self.by_session.remove(&(requester.node, requester.session));
         }
     }
 
-    /// The transaction for which a holder does not let go.
-    fn of(&self, holder: &Requester) -> Option<Owner> {
+    /// Returns the waiting transaction that keeps `holder` from releasing its locks: itself, or
+    /// another of its session.
+    fn waiter_for(&self, holder: &Requester) -> Option<LockOwner> {
         if self.keys.contains_key(&holder.owner) {
             return Some(holder.owner);
         }
-        self.of_sessions.get(&(holder.node, holder.session)).copied()
+        self.by_session.get(&(holder.node, holder.session)).copied()
     }
 }
 
 type HashedKey = (Bytes, KeyHash);
 
-struct Entry {
+struct KeyLocks {
     key: HashedKey,
-    holders: SmallVec<[Hold; 1]>,
-    queue: VecDeque<Request>,
-    /// Whether requests wait for those before them, too.
+    holders: SmallVec<[LockHolder; 1]>,
+    queue: VecDeque<QueuedRequest>,
+    /// Whether requests also wait for conflicting requests ahead of them.
     is_object: bool,
 }
 
 #[derive(Clone, Copy)]
-struct Hold {
+struct LockHolder {
     who: Requester,
-    strengths: Strengths,
+    strengths: StrengthSet,
 }
 
-struct Request {
+struct QueuedRequest {
     who: Requester,
     strength: LockStrength,
-    /// Wakes the waiting side: it holds the lock, or fails as part of a circle.
-    decided: oneshot::Sender<Result<(), Cycle>>,
+    /// Wakes the waiter, with the lock or with a deadlock.
+    decided: oneshot::Sender<Result<(), DeadlockCycle>>,
 }
 
 impl LockTable {
-    /// An empty table. Keys from `objects` on stand for objects, others for rows.
+    /// Creates an empty table. Keys at or above `objects` identify objects; lower ones identify
+    /// rows.
     pub fn new(objects: Bytes) -> Arc<LockTable> {
         let table = LockTable::default();
         {
             let mut inner = table.inner.lock();
-            (inner.closed.1, inner.objects) = (Arc::clone(&table.closed), objects);
+            (inner.read_blocking.1, inner.objects) = (Arc::clone(&table.read_blocking_count), objects);
         }
         Arc::new(table)
     }
 
-    /// Asks for a lock.
+    /// Requests a lock, and queues the request if it conflicts.
     pub fn lock(
         self: &Arc<LockTable>,
-        who: Requester,
+        requester: Requester,
         key: &Bytes,
         hash: KeyHash,
         strength: LockStrength,
-    ) -> Attempt {
+    ) -> LockAttempt {
         let mut inner = self.inner.lock();
-        if let Some(attempt) = inner.try_lock(who, key, hash, strength) {
+        if let Some(attempt) = inner.try_lock(requester, key, hash, strength) {
             return attempt;
         }
-        inner.enqueue(self, who, key, hash, strength, false)
+        inner.enqueue(self, requester, key, hash, strength, false)
     }
 
-    /// Asks for a lock without a place in its queue; fails if somebody has to be waited for. Where all of these have settled their
-    /// commits ([`LockTable::set_settled`]), with what is closed when it is worth it to ask again.
+    /// Requests a lock without queueing, and fails if it conflicts. If all conflicting holders have
+    /// validated their commits ([`LockTable::set_validated`]), the error contains a channel that
+    /// closes when a retry is worthwhile.
     pub fn try_lock(
         &self,
-        who: Requester,
+        requester: Requester,
         key: &Bytes,
         hash: KeyHash,
         strength: LockStrength,
-    ) -> Result<Attempt, Option<oneshot::Receiver<()>>> {
+    ) -> Result<LockAttempt, Option<oneshot::Receiver<()>>> {
         let mut inner = self.inner.lock();
-        let attempt = inner.try_lock(who, key, hash, strength);
-        attempt.ok_or_else(|| inner.outlast_settled(who.owner, key, hash, strength))
+        let attempt = inner.try_lock(requester, key, hash, strength);
+        attempt.ok_or_else(|| inner.wait_for_validated(requester.owner, key, hash, strength))
     }
 
-    /// Whether somebody has locked an object against all others, or is about to: who would read without a lock has to ask
-    /// for one.
+    /// Returns whether any object has an ACCESS EXCLUSIVE holder or waiter. If so, reads that
+    /// normally take no object lock must take one.
     #[inline]
-    pub fn has_closed(&self) -> bool {
-        self.closed.load(Ordering::SeqCst) != 0
+    pub fn has_read_blocking_lock(&self) -> bool {
+        self.read_blocking_count.load(Ordering::SeqCst) != 0
     }
 
-    /// `who` was granted `key` and then found that `by` holds it through an intent: `by` becomes the
-    /// holder and `who` the first to get it after. Must be called while `by` cannot finish. `before`: how `who` had
-    /// held it.
+    /// Handles a lock that `requester` was granted before finding that `by` has an intent on the
+    /// key. Makes `by` the holder, and puts `requester` first in the queue, with only the strengths
+    /// that it held `before`.
+    ///
+    /// The caller must prevent `by` from finishing during the call.
     pub fn yield_to(
         self: &Arc<LockTable>,
-        who: Requester,
+        requester: Requester,
         key: &Bytes,
         hash: KeyHash,
         strength: LockStrength,
-        before: Strengths,
+        before: StrengthSet,
         by: Requester,
-    ) -> Attempt {
+    ) -> LockAttempt {
         let mut inner = self.inner.lock();
         let entry = inner.entry(key, hash);
-        entry.keep(who.owner, before);
+        entry.downgrade(requester.owner, before);
         let held = entry.held_by(by.owner);
-        // An intent excludes others, also where its key had been locked otherwise.
-        let is_new = !held.cover(LockStrength::Exclusive);
+        // An intent is exclusive, even if its key was locked in a weaker mode.
+        let is_new = !held.covers(LockStrength::Exclusive);
         if is_new {
             entry.grant(by, LockStrength::Exclusive);
-            // It may have asked in the meantime.
+            // The intent's transaction may have queued for the key in the meantime.
             if let Some(position) = entry.queue.iter().position(|request| request.who.owner == by.owner) {
                 let request = entry.queue.remove(position).expect("just found");
                 inner.waiting.remove(&request.who);
                 let _ = request.decided.send(Ok(()));
-            } else if held.is_none() {
-                inner.adopted.entry(by.owner).or_default().push((key.clone(), hash));
+            } else if held.is_empty() {
+                inner.discovered.entry(by.owner).or_default().push((key.clone(), hash));
             }
         } else {
-            // It may want more, and have waited for `who` alone.
-            inner.settle(key, hash);
+            // It may be waiting for an upgrade that only the requester was blocking.
+            inner.grant_waiters(key, hash);
         }
-        let attempt = inner.enqueue(self, who, key, hash, strength, true);
-        if !matches!(attempt, Attempt::Deadlock(_)) {
-            inner.break_circles_through(by.owner);
+        let attempt = inner.enqueue(self, requester, key, hash, strength, true);
+        if !matches!(attempt, LockAttempt::Deadlock(_)) {
+            inner.break_cycles_through(by.owner);
         } else if is_new {
-            // `who` gives up; whoever is next finds the intent for itself.
-            inner.keep(by.owner, key, hash, held);
+            // The requester gives up. The next holder will discover the intent again.
+            inner.downgrade(by.owner, key, hash, held);
         }
         attempt
     }
 
-    /// Whether a transaction other than `owner` holds `key` so that it keeps `strength` out.
-    pub fn is_held_against(&self, owner: Owner, key: &[u8], hash: KeyHash, strength: LockStrength) -> bool {
+    /// Returns whether a transaction other than `owner` holds `key` in a mode that conflicts with
+    /// `strength`.
+    pub fn has_conflicting_holder(
+        &self,
+        owner: LockOwner,
+        key: &[u8],
+        hash: KeyHash,
+        strength: LockStrength,
+    ) -> bool {
         let inner = self.inner.lock();
         inner.find(key, hash).is_some_and(|entry| !entry.admits(owner, strength))
     }
 
-    /// Whether a transaction other than `owner` holds a key from `first` to `last`.
-    pub fn is_any_held_by_other(&self, owner: Owner, first: &Bytes, last: &Bytes) -> bool {
+    /// Returns whether a transaction other than `owner` holds any key from `first` to `last`.
+    pub fn is_any_held_by_other(&self, owner: LockOwner, first: &Bytes, last: &Bytes) -> bool {
         let inner = self.inner.lock();
         let mut between = inner.entries.iter().filter(|entry| *first <= entry.key.0 && entry.key.0 <= *last);
         between.any(|entry| entry.holders.iter().any(|hold| hold.who.owner != owner))
     }
 
-    /// Whether a transaction of another node waits for one of `node`, at a row or at an object that `counts`; or anybody for the end
-    /// of its commit.
-    pub fn is_awaited(&self, node: NodeId, counts: impl Fn(&[u8]) -> bool) -> bool {
+    /// Returns whether a transaction of `node` blocks one of another node, on a row or on an object
+    /// for which `counts` is true, or whether any request is waiting for it to finish its commit.
+    pub fn is_node_blocking(&self, node: NodeId, counts: impl Fn(&[u8]) -> bool) -> bool {
         let inner = self.inner.lock();
-        if inner.outlasted.iter().any(|(holder, waiter)| holder.node == node && !waiter.is_closed()) {
+        if inner.validated_waits.iter().any(|(holder, waiter)| holder.node == node && !waiter.is_closed()) {
             return true;
         }
-        inner.awaited().any(|entry| (!entry.is_object || counts(&entry.key.0[..])) && entry.awaits(node))
+        inner
+            .contended()
+            .any(|entry| (!entry.is_object || counts(&entry.key.0[..])) && entry.is_blocked_by(node))
     }
 
-    /// Lets go of one lock and wakes who may have it now. Not held: nothing happens.
-    pub fn release(&self, owner: Owner, key: &[u8], hash: KeyHash) {
-        self.keep(owner, key, hash, Strengths::NONE);
+    /// Releases a lock and grants it to waiters. Does nothing if it is not held.
+    pub fn release(&self, owner: LockOwner, key: &[u8], hash: KeyHash) {
+        self.downgrade(owner, key, hash, StrengthSet::NONE);
     }
 
-    /// A lock is held like this from now on, which is weaker than it was, or not at all.
-    pub fn keep(&self, owner: Owner, key: &[u8], hash: KeyHash, kept: Strengths) {
-        self.inner.lock().keep(owner, key, hash, kept);
+    /// Reduces a lock to the strengths `retained`, which may be empty.
+    pub fn downgrade(&self, owner: LockOwner, key: &[u8], hash: KeyHash, retained: StrengthSet) {
+        self.inner.lock().downgrade(owner, key, hash, retained);
     }
 
-    /// Lets go of `keys` and of whatever `owner` was found to hold.
-    pub fn release_all<'a>(&self, owner: Owner, keys: impl Iterator<Item = (&'a Bytes, KeyHash)>) {
+    /// Releases `keys` and all discovered locks of `owner`.
+    pub fn release_all<'a>(&self, owner: LockOwner, keys: impl Iterator<Item = (&'a Bytes, KeyHash)>) {
         let mut inner = self.inner.lock();
         for (key, hash) in keys {
-            inner.keep(owner, key, hash, Strengths::NONE);
+            inner.downgrade(owner, key, hash, StrengthSet::NONE);
         }
-        inner.unsettle(owner);
-        inner.release_adopted(owner);
+        inner.clear_validated(owner);
+        inner.release_discovered(owner);
     }
 
-    /// Releases the locks that `owner` has here only because others have met its intents ([`LockTable::yield_to`]).
-    pub fn release_adopted(&self, owner: Owner) {
-        self.inner.lock().release_adopted(owner);
+    /// Releases the locks that `owner` holds only because other transactions met its intents
+    /// ([`LockTable::yield_to`]).
+    pub fn release_discovered(&self, owner: LockOwner) {
+        self.inner.lock().release_discovered(owner);
     }
 
-    /// Says whether a transaction of another node has settled its commit over crews. Its locks go behind the answer, when its session may
-    /// wait with the next one already, even for these: so until then they are no session's, and part of no circle.
-    pub fn set_settled(&self, owner: Owner, is_settled: bool) {
+    /// Sets whether a remote transaction has validated its multi-shard commit.
+    ///
+    /// Its locks are released after the acknowledgement, when its session's next transaction may
+    /// already be waiting, even for these locks. Until then they therefore belong to no session,
+    /// and cannot be part of a deadlock.
+    pub fn set_validated(&self, owner: LockOwner, is_validated: bool) {
         let mut inner = self.inner.lock();
-        if is_settled {
-            inner.settled.insert(owner);
+        if is_validated {
+            inner.validated.insert(owner);
         } else {
-            inner.unsettle(owner);
+            inner.clear_validated(owner);
         }
     }
 
-    /// Lets go of the lock if nobody waits for it; true if so.
-    pub fn release_unless_awaited(&self, owner: Owner, key: &[u8], hash: KeyHash) -> bool {
+    /// Releases the lock if it has no waiters, and returns whether it did.
+    pub fn release_if_uncontended(&self, owner: LockOwner, key: &[u8], hash: KeyHash) -> bool {
         let mut inner = self.inner.lock();
         if inner.find(key, hash).is_some_and(|entry| !entry.queue.is_empty()) {
             return false;
         }
-        inner.keep(owner, key, hash, Strengths::NONE);
+        inner.downgrade(owner, key, hash, StrengthSet::NONE);
         true
     }
 
-    /// All locks in order of their keys: holders, then those who wait, in their order.
+    /// Lists all locks in key order. For each key, the holders come first, then the waiters in
+    /// queue order.
     pub fn list(&self) -> Vec<LockEntry> {
         let inner = self.inner.lock();
         let mut list: Vec<_> = inner.entries.iter().flat_map(|entry| inner.list(entry)).collect();
@@ -304,29 +333,29 @@ impl LockTable {
         list
     }
 
-    /// The same of the keys that are waited for.
-    pub fn queues(&self) -> Vec<LockEntry> {
+    /// Like [`LockTable::list`], but only for keys that have waiters.
+    pub fn wait_queues(&self) -> Vec<LockEntry> {
         let inner = self.inner.lock();
-        inner.awaited().flat_map(|entry| inner.list(entry)).collect()
+        inner.contended().flat_map(|entry| inner.list(entry)).collect()
     }
 
-    /// All entries in order of their keys, for tests and the debugger.
+    /// Describes all entries in key order, for tests and debugging.
     pub fn describe(&self) -> String {
         let inner = self.inner.lock();
-        let mut entries: Vec<&Entry> = inner.entries.iter().collect();
+        let mut entries: Vec<&KeyLocks> = inner.entries.iter().collect();
         entries.sort_by(|a, b| a.key.0.cmp(&b.key.0));
         let mut text = String::new();
         for entry in entries {
             let _ = write!(text, "{}:", entry.key.0.escape_ascii());
             for hold in &entry.holders {
-                let held: Vec<&str> = hold.strengths.each().map(letters).collect();
+                let held: Vec<&str> = hold.strengths.iter().map(abbreviation).collect();
                 let _ = write!(text, " {}={}", hold.who.session, held.join("+"));
             }
             if !entry.queue.is_empty() {
                 text.push_str(" <-");
             }
             for request in &entry.queue {
-                let _ = write!(text, " {}={}", request.who.session, letters(request.strength));
+                let _ = write!(text, " {}={}", request.who.session, abbreviation(request.strength));
             }
             text.push('\n');
         }
@@ -334,8 +363,7 @@ impl LockTable {
     }
 }
 
-/// A strength in a few letters.
-fn letters(strength: LockStrength) -> &'static str {
+fn abbreviation(strength: LockStrength) -> &'static str {
     match strength {
         LockStrength::AccessShare => "AS",
         LockStrength::RowShare => "RS",
@@ -349,28 +377,29 @@ fn letters(strength: LockStrength) -> &'static str {
     }
 }
 
-/// A request in the queue. [`Waiting::granted`] completes when the lock is held, or fails with the
-/// circle that it was part of; dropping it before leaves the queue (or gives the lock back).
-pub struct Waiting {
+/// A queued request. [`LockWait::granted`] completes when the lock is granted or the request is
+/// chosen as a deadlock victim. Dropping it earlier leaves the queue, or returns a lock that was
+/// just granted.
+pub struct LockWait {
     table: Arc<LockTable>,
     who: Requester,
     key: Bytes,
     hash: KeyHash,
     strength: LockStrength,
-    /// How it held the lock before, and goes on to when it gives up.
-    before: Strengths,
-    receiver: oneshot::Receiver<Result<(), Cycle>>,
+    /// The strengths held before, which remain if the request is abandoned.
+    before: StrengthSet,
+    receiver: oneshot::Receiver<Result<(), DeadlockCycle>>,
     done: bool,
 }
 
-impl Waiting {
-    /// How the lock is held already.
-    pub fn before(&self) -> Strengths {
+impl LockWait {
+    /// Returns the strengths that are already held.
+    pub fn before(&self) -> StrengthSet {
         self.before
     }
 
-    /// Completes when the lock is held, or with the circle that waiting on would leave closed.
-    pub async fn granted(&mut self) -> Result<(), Cycle> {
+    /// Waits until the lock is granted, or returns the deadlock that this request must break.
+    pub async fn granted(&mut self) -> Result<(), DeadlockCycle> {
         let decided =
             (&mut self.receiver).await.expect("a queued request is decided or withdrawn by its waiter");
         self.done = true;
@@ -378,14 +407,14 @@ impl Waiting {
     }
 }
 
-impl Drop for Waiting {
+impl Drop for LockWait {
     fn drop(&mut self) {
         if self.done {
             return;
         }
         let mut inner = self.table.inner.lock();
         if let Ok(Err(_)) = self.receiver.try_recv() {
-            // It was taken out of the queue to break a circle.
+            // The request was removed from the queue to break a deadlock.
             return;
         }
         inner.waiting.remove(&self.who);
@@ -397,100 +426,107 @@ impl Drop for Waiting {
         if let Some(position) = position {
             entry.queue.remove(position);
         } else {
-            // Granted, but nobody will know: back to what it was.
-            entry.keep(self.who.owner, self.before);
+            // The lock was granted but the waiter is gone, so restore the previous strengths.
+            entry.downgrade(self.who.owner, self.before);
         }
-        inner.settle(&self.key, self.hash);
+        inner.grant_waiters(&self.key, self.hash);
     }
 }
 
-impl Entry {
-    fn grant(&mut self, who: Requester, strength: LockStrength) {
-        match self.holders.iter_mut().find(|hold| hold.who.owner == who.owner) {
+impl KeyLocks {
+    fn grant(&mut self, requester: Requester, strength: LockStrength) {
+        match self.holders.iter_mut().find(|hold| hold.who.owner == requester.owner) {
             Some(own) => own.strengths = own.strengths.strengthened(strength),
-            None => self.holders.push(Hold { who, strengths: Strengths::of(strength) }),
+            None => self.holders.push(LockHolder { who: requester, strengths: StrengthSet::of(strength) }),
         }
     }
 
-    /// A holder holds it like this from now on; true if that is a change.
-    fn keep(&mut self, owner: Owner, kept: Strengths) -> bool {
+    /// Sets a holder's strengths, and returns whether they changed.
+    fn downgrade(&mut self, owner: LockOwner, retained: StrengthSet) -> bool {
         let Some(at) = self.holders.iter().position(|hold| hold.who.owner == owner) else { return false };
-        if kept.is_none() {
+        if retained.is_empty() {
             self.holders.remove(at);
             return true;
         }
-        std::mem::replace(&mut self.holders[at].strengths, kept) != kept
+        std::mem::replace(&mut self.holders[at].strengths, retained) != retained
     }
 
-    fn held_by(&self, owner: Owner) -> Strengths {
+    fn held_by(&self, owner: LockOwner) -> StrengthSet {
         let own = self.holders.iter().find(|hold| hold.who.owner == owner);
-        own.map_or(Strengths::NONE, |own| own.strengths)
+        own.map_or(StrengthSet::NONE, |own| own.strengths)
     }
 
-    fn admits(&self, owner: Owner, strength: LockStrength) -> bool {
-        self.holders.iter().all(|hold| hold.who.owner == owner || !hold.strengths.exclude(strength))
+    fn admits(&self, owner: LockOwner, strength: LockStrength) -> bool {
+        self.holders.iter().all(|hold| hold.who.owner == owner || !hold.strengths.conflicts_with(strength))
     }
 
-    /// Whether a request of another node stands behind `node`: which holds it, or has asked for an object before.
-    fn awaits(&self, node: NodeId) -> bool {
+    /// Returns whether a request of another node waits for `node`, which holds the lock or is ahead
+    /// in an object's queue.
+    fn is_blocked_by(&self, node: NodeId) -> bool {
         let mut queue = self.queue.iter().map(|request| request.who.node);
         let is_before = self.holders.iter().any(|hold| hold.who.node == node)
-            || self.is_object && queue.any(|asker| asker == node);
-        is_before && queue.any(|asker| asker != node)
+            || self.is_object && queue.any(|requesting_node| requesting_node == node);
+        is_before && queue.any(|requesting_node| requesting_node != node)
     }
 
-    /// The first place in the queue behind holders that want more: they are served in order, too.
+    /// Returns the queue position after the pending upgrades, which are served in order too.
     fn front(&self) -> usize {
-        let is_holder = |request: &&Request| !self.held_by(request.who.owner).is_none();
+        let is_holder = |request: &&QueuedRequest| !self.held_by(request.who.owner).is_empty();
         self.queue.iter().take_while(is_holder).count()
     }
 
-    /// Whether somebody has locked it against all others, or waits to.
-    fn is_closed(&self) -> bool {
-        let closes = LockStrength::AccessExclusive;
-        self.holders.iter().any(|hold| hold.strengths.contain(closes))
-            || self.queue.iter().any(|request| request.strength == closes)
+    /// Returns whether the key has an ACCESS EXCLUSIVE holder or waiter.
+    fn blocks_reads(&self) -> bool {
+        let blocking = LockStrength::AccessExclusive;
+        self.holders.iter().any(|hold| hold.strengths.contains(blocking))
+            || self.queue.iter().any(|request| request.strength == blocking)
     }
 }
 
 impl Inner {
-    /// The entries that somebody waits for, in the order of their keys.
-    fn awaited(&self) -> impl Iterator<Item = &Entry> {
+    /// Returns the entries that have waiters, in key order.
+    fn contended(&self) -> impl Iterator<Item = &KeyLocks> {
         let keys: BTreeSet<&Bytes> = self.waiting.keys.values().map(|(key, _)| key).collect();
         keys.into_iter().filter_map(|key| self.find(key, KeyHash::of(key)))
     }
 
-    /// An entry's holders, then its queue.
-    fn list(&self, entry: &Entry) -> impl Iterator<Item = LockEntry> {
+    /// Lists an entry's holders, then its queue.
+    fn list(&self, entry: &KeyLocks) -> impl Iterator<Item = LockEntry> {
         let held = entry.holders.iter().flat_map(|hold| {
-            let session = if self.settled.contains(&hold.who.owner) { 0 } else { hold.who.session };
-            hold.strengths.each().map(move |strength| (Requester { session, ..hold.who }, strength, true))
+            let session = if self.validated.contains(&hold.who.owner) { 0 } else { hold.who.session };
+            hold.strengths.iter().map(move |strength| (Requester { session, ..hold.who }, strength, true))
         });
-        let asked = entry.queue.iter().map(|request| (request.who, request.strength, false));
-        let listed =
-            |(who, strength, granted)| LockEntry { key: entry.key.0.clone(), who, strength, granted };
-        held.chain(asked).map(listed)
+        let queued = entry.queue.iter().map(|request| (request.who, request.strength, false));
+        let listed = |(requester, strength, granted)| LockEntry {
+            key: entry.key.0.clone(),
+            requester,
+            strength,
+            granted,
+        };
+        held.chain(queued).map(listed)
     }
 
-    /// A transaction has ended, or goes on behind a commit that has failed.
-    fn unsettle(&mut self, owner: Owner) {
-        if self.settled.remove(&owner) {
-            self.outlasted.retain(|(holder, _)| holder.owner != owner);
+    /// Clears the validated mark of a transaction that has ended, or continues after a failed
+    /// commit.
+    fn clear_validated(&mut self, owner: LockOwner) {
+        if self.validated.remove(&owner) {
+            self.validated_waits.retain(|(holder, _)| holder.owner != owner);
         }
     }
 
-    /// What is closed when that is so of a holder that keeps `owner` out; `None`: not all of these have settled.
-    fn outlast_settled(
+    /// If all holders that block `owner` are validated, returns a channel that closes when one of
+    /// them loses that mark.
+    fn wait_for_validated(
         &mut self,
-        owner: Owner,
+        owner: LockOwner,
         key: &[u8],
         hash: KeyHash,
         strength: LockStrength,
     ) -> Option<oneshot::Receiver<()>> {
         let mut last = None;
         for hold in &self.find(key, hash)?.holders {
-            if hold.who.owner != owner && hold.strengths.exclude(strength) {
-                if !self.settled.contains(&hold.who.owner) {
+            if hold.who.owner != owner && hold.strengths.conflicts_with(strength) {
+                if !self.validated.contains(&hold.who.owner) {
                     return None;
                 }
                 last = Some(hold.who);
@@ -498,31 +534,31 @@ impl Inner {
         }
         let holder = last?;
         let (waiter, has_ended) = oneshot::channel();
-        self.outlasted.push((holder, waiter));
+        self.validated_waits.push((holder, waiter));
         Some(has_ended)
     }
 
-    fn release_adopted(&mut self, owner: Owner) {
-        if !self.adopted.is_empty() {
-            for (key, hash) in self.adopted.remove(&owner).unwrap_or_default() {
-                self.keep(owner, &key, hash, Strengths::NONE);
+    fn release_discovered(&mut self, owner: LockOwner) {
+        if !self.discovered.is_empty() {
+            for (key, hash) in self.discovered.remove(&owner).unwrap_or_default() {
+                self.downgrade(owner, &key, hash, StrengthSet::NONE);
             }
         }
     }
 
-    fn find(&self, key: &[u8], hash: KeyHash) -> Option<&Entry> {
+    fn find(&self, key: &[u8], hash: KeyHash) -> Option<&KeyLocks> {
         self.entries.find(hash.0, |entry| entry.key.0 == key)
     }
 
-    fn find_mut(&mut self, key: &[u8], hash: KeyHash) -> Option<&mut Entry> {
+    fn find_mut(&mut self, key: &[u8], hash: KeyHash) -> Option<&mut KeyLocks> {
         self.entries.find_mut(hash.0, |entry| entry.key.0 == key)
     }
 
-    fn entry(&mut self, key: &Bytes, hash: KeyHash) -> &mut Entry {
+    fn entry(&mut self, key: &Bytes, hash: KeyHash) -> &mut KeyLocks {
         let is_object = *key >= self.objects;
         self.entries
             .entry(hash.0, |entry| entry.key.0 == *key, |entry| entry.key.1.0)
-            .or_insert_with(|| Entry {
+            .or_insert_with(|| KeyLocks {
                 key: (key.clone(), hash),
                 holders: SmallVec::new(),
                 queue: VecDeque::new(),
@@ -531,57 +567,57 @@ impl Inner {
             .into_mut()
     }
 
-    /// `None`: it would have to wait.
+    /// Returns `None` if the request would have to wait.
     fn try_lock(
         &mut self,
-        who: Requester,
+        requester: Requester,
         key: &Bytes,
         hash: KeyHash,
         strength: LockStrength,
-    ) -> Option<Attempt> {
+    ) -> Option<LockAttempt> {
         let entry = self.entry(key, hash);
-        let before = entry.held_by(who.owner);
-        if before.cover(strength) {
-            return Some(Attempt::AlreadyHeld);
+        let before = entry.held_by(requester.owner);
+        if before.covers(strength) {
+            return Some(LockAttempt::AlreadyHeld);
         }
-        let kept_out = |request: &Request| Strengths::of(request.strength).exclude(strength);
-        let queues = entry.is_object && before.is_none();
-        if !entry.admits(who.owner, strength) || queues && entry.queue.iter().any(kept_out) {
+        let conflicts = |request: &QueuedRequest| StrengthSet::of(request.strength).conflicts_with(strength);
+        let queues = entry.is_object && before.is_empty();
+        if !entry.admits(requester.owner, strength) || queues && entry.queue.iter().any(conflicts) {
             return None;
         }
-        entry.grant(who, strength);
+        entry.grant(requester, strength);
         if strength == LockStrength::AccessExclusive {
-            self.close(key);
+            self.block_reads(key);
         }
-        Some(Attempt::Granted { before })
+        Some(LockAttempt::Granted { before })
     }
 
     fn enqueue(
         &mut self,
         table: &Arc<LockTable>,
-        who: Requester,
+        requester: Requester,
         key: &Bytes,
         hash: KeyHash,
         strength: LockStrength,
         front: bool,
-    ) -> Attempt {
+    ) -> LockAttempt {
         let (decided, receiver) = oneshot::channel();
         let entry = self.entry(key, hash);
-        let before = entry.held_by(who.owner);
-        let request = Request { who, strength, decided };
-        if front || !before.is_none() {
+        let before = entry.held_by(requester.owner);
+        let request = QueuedRequest { who: requester, strength, decided };
+        if front || !before.is_empty() {
             let at = entry.front();
             entry.queue.insert(at, request);
         } else {
             entry.queue.push_back(request);
         }
-        self.waiting.insert(who, (key.clone(), hash));
+        self.waiting.insert(requester, (key.clone(), hash));
         if strength == LockStrength::AccessExclusive {
-            self.close(key);
+            self.block_reads(key);
         }
-        let mut waiting = Waiting {
+        let mut waiting = LockWait {
             table: Arc::clone(table),
-            who,
+            who: requester,
             key: key.clone(),
             hash,
             strength,
@@ -589,64 +625,68 @@ impl Inner {
             receiver,
             done: false,
         };
-        let circle = self.circle(who.owner);
-        let Some(circle) = circle.filter(|circle| !self.let_pass(who.owner, circle)) else {
-            return Attempt::Waiting(waiting);
+        let cycle = self.find_cycle(requester.owner);
+        let Some(cycle) = cycle.filter(|cycle| !self.try_reorder(requester.owner, cycle)) else {
+            return LockAttempt::Waiting(waiting);
         };
-        let told = self.tell(&circle);
-        // Withdraw by hand: dropping `waiting` would take the mutex again.
+        let deadlock = self.describe_cycle(&cycle);
+        // Withdraw the request manually, because dropping `waiting` would lock the mutex again.
         waiting.done = true;
-        self.waiting.remove(&who);
+        self.waiting.remove(&requester);
         let entry = self.find_mut(key, hash).expect("just entered");
-        let position = entry.queue.iter().position(|request| request.who.owner == who.owner);
+        let position = entry.queue.iter().position(|request| request.who.owner == requester.owner);
         entry.queue.remove(position.expect("just queued"));
-        self.settle(key, hash);
-        Attempt::Deadlock(told)
+        self.grant_waiters(key, hash);
+        LockAttempt::Deadlock(deadlock)
     }
 
-    fn keep(&mut self, owner: Owner, key: &[u8], hash: KeyHash, kept: Strengths) {
-        if self.find_mut(key, hash).is_some_and(|entry| entry.keep(owner, kept)) {
-            self.settle(key, hash);
+    fn downgrade(&mut self, owner: LockOwner, key: &[u8], hash: KeyHash, retained: StrengthSet) {
+        if self.find_mut(key, hash).is_some_and(|entry| entry.downgrade(owner, retained)) {
+            self.grant_waiters(key, hash);
         }
     }
 
-    /// Grants what can be granted, in the order of the queue; removes an entry that nobody needs.
-    fn settle(&mut self, key: &[u8], hash: KeyHash) {
+    /// Grants all requests that can be granted, in queue order, and removes the entry if it is
+    /// unused.
+    fn grant_waiters(&mut self, key: &[u8], hash: KeyHash) {
         let Inner { entries, waiting, .. } = self;
         let Ok(mut occupied) = entries.find_entry(hash.0, |entry| entry.key.0 == key) else { return };
         let entry = occupied.get_mut();
-        let (mut at, mut before) = (0, Strengths::NONE);
+        let (mut at, mut before) = (0, StrengthSet::NONE);
         while let Some(request) = entry.queue.get(at) {
             let strength = request.strength;
-            if entry.is_object && before.exclude(strength) || !entry.admits(request.who.owner, strength) {
+            if entry.is_object && before.conflicts_with(strength)
+                || !entry.admits(request.who.owner, strength)
+            {
                 (at, before) = (at + 1, before.with(strength));
                 continue;
             }
-            let request = entry.queue.remove(at).expect("looked at");
+            let request = entry.queue.remove(at).expect("the index is in bounds");
             entry.grant(request.who, strength);
             waiting.remove(&request.who);
-            // A receiver that is gone takes the lock back in its `Drop`, which waits for the mutex.
+            // If the receiver is gone, its `Drop` is waiting for the mutex and will return the
+            // lock.
             let _ = request.decided.send(Ok(()));
         }
-        let is_closed = entry.is_closed();
+        let blocks_reads = entry.blocks_reads();
         if entry.holders.is_empty() && entry.queue.is_empty() {
             occupied.remove();
         }
-        if !is_closed {
-            self.open(key);
+        if !blocks_reads {
+            self.unblock_reads(key);
         }
     }
 
-    /// Reads without a lock of their own are to stop.
-    fn close(&mut self, key: &Bytes) {
-        let (keys, count) = &mut self.closed;
+    /// Makes reads take object locks.
+    fn block_reads(&mut self, key: &Bytes) {
+        let (keys, count) = &mut self.read_blocking;
         keys.insert(key.clone());
         count.store(keys.len(), Ordering::SeqCst);
     }
 
-    /// They may go on.
-    fn open(&mut self, key: &[u8]) {
-        let (keys, count) = &mut self.closed;
+    /// Reverts [`Inner::block_reads`] for one key.
+    fn unblock_reads(&mut self, key: &[u8]) {
+        let (keys, count) = &mut self.read_blocking;
         if !keys.is_empty() && keys.remove(key) {
             count.store(keys.len(), Ordering::SeqCst);
         }

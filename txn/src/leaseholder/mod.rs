@@ -1,64 +1,69 @@
-//! The leaseholder's side of transactions: what the node that has the leases knows in memory, and how it turns requests
-//! into effects.
+//! The leaseholder side of transactions: the in-memory state of the node that holds a shard's
+//! lease, and the evaluation of requests into effects.
 //!
-//! - [`latch`]: reads and writes under way, and the proof that no read is missed (read this first)
-//! - [`slot`], [`timestamp_cache`]: the highest read of every key
-//! - [`last_write`]: the newest commit to every table and index; [`committers`]: whose the last ones were
-//! - [`lock_table`]: which transaction may change what
+//! - [`latch`]: orders reads and in-flight writes, and argues why no read is missed (read this
+//!   first)
+//! - [`slot`], [`timestamp_cache`]: the highest read timestamp of every key
+//! - [`last_write`]: the newest commit to each table and index; [`committers`]: the sessions of
+//!   recent commits
+//! - [`lock_table`]: row and object locks
 //! - [`intent_holder`]: transactions with intents, and how readers push them
-//! - [`live`]: what garbage collection must leave readable
-//! - requests, a file each: [`admit`] and [`read`], [`lock`], [`release`], [`refresh`], [`commit`],
+//! - [`snapshots`]: the snapshots that garbage collection must preserve
+//! - one file per request: [`admit`] and [`read`], [`lock`], [`release`], [`refresh`], [`commit`],
 //!   [`write_intents`], [`write_blocks`], [`commit_intents`], [`resolve`]
-//! - [`record`], [`recovery`]: records of transactions with intents, and what a restart makes of them
-//! - [`serve`], [`session`]: requests of other nodes' gateways; [`expel`]: those that have died in others' way
-//! - [`search`]: reads that look for rows which nobody has locked
-//! - [`sequences`]: the counters of sequences
-//! - [`load`]: filling spans that nobody reads yet
-//! - [`tenure`], [`resume`]: from when to when all of this holds, and what outlives it
-//! - [`watched`], [`followed`]: commits that gateways want to know of
-//! - [`ranges`]: commands and commits over several ranges; [`debts`]: what these leave to do
-//! - [`keys`], [`prepared`]: where there are several crews, whose keys are whose, and commits over them; [`staging`]: their parallel commit;
-//!   [`endings`]: what follows their answer
+//! - [`record`], [`recovery`]: transaction records, and their recovery under a new lease
+//! - [`serve`], [`remote_txn`]: requests from other nodes' gateways; [`fence`]: fencing of
+//!   unresponsive gateways
+//! - [`skip_locked_scan`]: scans for SKIP LOCKED
+//! - [`sequences`]: sequence counters
+//! - [`load`]: bulk loads into spans that are not visible yet
+//! - [`lifecycle`], [`resume`]: the lease lifecycle, and resuming transactions under a new lease
+//! - [`catalog_commits`], [`subscription`]: catalog versions and span subscriptions
+//! - [`ranges`]: commands and commits that span ranges; [`secondary_writes`]: their secondary
+//!   writes
+//! - [`keys`]: the shard's key spans; [`prepared`]: two-phase commit across shards;
+//!   [`parallel_commit`]: parallel commit; [`async_resolve`]: asynchronous intent resolution
 //!
-//! The local gateway calls it as functions on plain arguments ([`crate::wire`] tells of the others). All that is here is
-//! there once a crew, and belongs to user keys, whatever ranges they lie in.
+//! The local gateway calls these functions directly; other gateways use RPCs ([`crate::wire`]).
+//! There is one [`Leaseholder`] per shard and lease. Its state is organized by user key, regardless
+//! of range boundaries.
 
 pub mod admit;
+mod async_resolve;
+pub mod catalog_version;
 pub mod commit;
 pub mod commit_intents;
 pub mod committers;
-mod debts;
-mod endings;
-mod expel;
-pub mod followed;
+mod fence;
 pub mod intent_holder;
 pub mod keys;
 pub mod last_write;
 pub mod latch;
-pub mod live;
+pub mod lifecycle;
 pub mod load;
 pub mod lock;
 pub mod lock_table;
-pub mod prepared;
+mod multi_range;
+pub mod parallel_commit;
 pub mod propose;
-mod ranges;
 pub mod read;
 pub mod record;
 pub mod recovery;
 pub mod refresh;
 pub mod release;
+pub mod remote_txn;
 pub mod resolve;
 pub mod resume;
-pub mod search;
+mod roll_forward;
 pub mod sequences;
 pub mod serve;
-pub mod session;
+pub mod skip_locked_scan;
 pub mod slot;
-pub mod staging;
-pub mod tenure;
+pub mod snapshot_registry;
+pub mod subscription;
 pub mod timestamp_cache;
+pub mod two_phase_commit;
 mod unresolved;
-pub mod watched;
 pub mod write_blocks;
 pub mod write_intents;
 
@@ -67,163 +72,170 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use cairn_kv::engine::Engine;
-use cairn_kv::mvcc::Gaps;
+use cairn_kv::mvcc::TombstoneCache;
 use cairn_kv::{Timestamp, injected};
 use cairn_raft::{Lease, RangeId, Store};
 use parking_lot::Mutex;
 
-use self::committers::Committers;
-use self::debts::Debts;
-use self::endings::Words;
-use self::followed::Followed;
+use self::async_resolve::ResolveQueue;
+use self::catalog_version::CatalogCommitCounter;
+use self::committers::RecentCommitters;
 use self::intent_holder::{IntentHolder, IntentHolders};
-use self::keys::Keys;
+use self::keys::ShardKeys;
 use self::last_write::LastWrites;
 use self::latch::{LatchSet, Latches};
-use self::live::LiveTxns;
-use self::lock_table::{LockTable, Owner};
-use self::prepared::AllPrepared;
+use self::lock_table::{LockOwner, LockTable};
+use self::remote_txn::GatewayRegistry;
+use self::roll_forward::SecondaryWriteQueue;
 use self::sequences::Sequences;
-use self::session::Gateways;
 use self::slot::Slots;
+use self::snapshot_registry::SnapshotRegistry;
+use self::subscription::SpanSubscription;
 use self::timestamp_cache::TimestampCache;
-use self::watched::Watched;
-use crate::errands::Errands;
-use crate::garbage::Sweeps;
-use crate::sizing::load::Samples;
-use crate::sizing::parting::Reaches;
-use crate::{CancelToken, Db, Faults, TxnError};
+use self::two_phase_commit::PreparedTxns;
+use crate::gc::CompactionTracker;
+use crate::inline_tasks::InlineSpawner;
+use crate::sizing::load::CommitSampler;
+use crate::sizing::shard_policy::FootprintSampler;
+use crate::{CancelToken, Db, TestingKnobs, TxnError};
 
-/// What a leaseholder knows in memory.
+/// The in-memory state of one shard under one lease.
 pub struct Leaseholder {
-    /// The store below.
     pub store: Arc<Store>,
-    /// Reads and writes by hash.
+    /// Per-hash-slot read timestamps, writer counts and versions.
     pub slots: Arc<Slots>,
-    /// Highest reads.
+    /// The highest read timestamp of each key.
     pub cache: TimestampCache,
-    /// Newest commits.
+    /// The newest commit to each table and index.
     pub last_writes: LastWrites,
-    /// Whose they were.
-    pub committers: Committers,
-    /// Where some of them were.
-    pub(crate) samples: Samples,
-    /// The same with what these have read and locked, where there are other nodes.
-    pub(crate) reaches: Reaches,
-    /// Where all is deleted.
-    pub gaps: Arc<Gaps>,
-    /// Requests under way.
+    /// The sessions of recent commits.
+    pub committers: RecentCommitters,
+    /// A sample of the keys written by recent commits, for load-based splits.
+    pub(crate) samples: CommitSampler,
+    /// Like `samples`, but including the keys read and locked. Collected only in a cluster.
+    pub(crate) footprints: FootprintSampler,
+    /// The tombstone span cache.
+    pub tombstone_spans: Arc<TombstoneCache>,
+    /// The latches of in-flight writes.
     pub latches: Arc<Latches>,
-    /// Locks.
     pub locks: Arc<LockTable>,
-    /// Transactions with intents.
-    pub holders: IntentHolders,
-    /// Read timestamps in use.
-    pub live: LiveTxns,
-    /// From a commit until its intents begin to be resolved.
+    pub intent_holders: IntentHolders,
+    /// The snapshots in use.
+    pub snapshots: SnapshotRegistry,
+    /// Delay between a commit and the resolution of its intents.
     resolve_lag: Duration,
-    /// Commits over ranges that are not through.
-    debts: Debts,
-    /// What other crews have yet to be told of commits that were decided here.
-    words: Words,
-    /// For what follows the answer to a commit.
-    errands: Errands,
-    /// Mistakes planted by tests.
-    pub faults: Faults,
-    /// The range whose lease it has: that stands for its crew.
-    pub(crate) captain: RangeId,
-    /// The lease that all of this is gathered under.
+    /// Pending secondary writes of multi-range commits.
+    secondary_writes: SecondaryWriteQueue,
+    /// Resolve requests waiting to be sent to other shards, for commits anchored here.
+    resolve_queue: ResolveQueue,
+    /// Runs cleanup after a commit has been acknowledged.
+    inline_tasks: InlineSpawner,
+    /// Injected bugs.
+    pub faults: TestingKnobs,
+    pub(crate) shard_id: RangeId,
+    /// The lease under which all this state is valid.
     pub(crate) lease: Lease,
-    /// The crew's; none: all.
-    keys: Option<Keys>,
-    /// When the last of them came from another crew; zero: none has.
-    pub(crate) since: Timestamp,
-    /// Commits over several crews.
-    pub prepared: AllPrepared,
-    /// No transaction may begin to lay intents: a range is about to be split apart.
-    holds_intents_off: AtomicBool,
-    /// Held by who is about to do that.
-    gives_away: tokio::sync::Mutex<()>,
-    /// The captain of a crew that this one is to become a part of, and is on other nodes; monotonic time when that was last asked for.
-    pub(crate) joins: Mutex<Option<(RangeId, u64)>>,
-    /// The way to other crews' leaseholders.
+    /// The shard's keys, or `None` if it owns the whole key space.
+    keys: Option<ShardKeys>,
+    /// When the shard last gained keys from another one; zero if it never has.
+    pub(crate) keys_gained_at: Timestamp,
+    /// The transactions that are prepared here for a multi-shard commit.
+    pub prepared: PreparedTxns,
+    /// Prevents transactions from writing their first intents, because a range is about to leave
+    /// the shard.
+    blocks_new_intents: AtomicBool,
+    /// Serializes operations that move ranges out of the shard.
+    range_move_lock: tokio::sync::Mutex<()>,
+    /// A shard on other nodes that this one is to be merged into, and the monotonic time of the
+    /// last such request.
+    pub(crate) merge_target: Mutex<Option<(RangeId, u64)>>,
+    /// Used to reach the leaseholders of other shards.
     pub(crate) db: Weak<Db>,
-    /// Set when that is over.
+    /// Canceled when the lease ends.
     ended: CancelToken,
-    /// Commits into the watched span.
-    pub watched: Arc<Watched>,
-    /// Commits into the followed span.
-    pub followed: Arc<Followed>,
-    /// Reads below it fail (R4); only rises, ahead of the replicated one.
+    /// Counts commits to the catalog.
+    pub catalog_commits: Arc<CatalogCommitCounter>,
+    /// Counts commits to the subscribed span.
+    pub subscription: Arc<SpanSubscription>,
+    /// Reads below it fail (invariant `gc-threshold`). It only rises, and may be ahead of the
+    /// replicated threshold.
     gc_threshold: AtomicU64,
     /// Highest commit timestamp so far.
     last_commit: AtomicU64,
-    /// Compactions that scans have asked for.
-    pub sweeps: Mutex<Sweeps>,
-    /// Other nodes' gateways, and the sessions of their transactions.
-    pub gateways: Gateways,
-    /// Counters of sequences.
+    pub compactions: Mutex<CompactionTracker>,
+    /// Remote gateways and their transactions.
+    pub gateways: GatewayRegistry,
     sequences: Sequences,
     next_owner: AtomicU64,
 }
 
-/// Whose request it is: its own latches and intents are no obstacle.
+/// The requesting transaction's own latches and intents, which must not block it.
 #[derive(Clone, Copy, Default)]
-pub struct Own<'a> {
-    /// Its latches.
+pub struct OwnWrites<'a> {
     pub latch: Option<&'a Arc<LatchSet>>,
-    /// Its intents.
     pub holder: Option<&'a Arc<IntentHolder>>,
-    /// It has latches of other leaseholders, too ([`prepared`]).
-    pub crosses: bool,
+    /// Whether it may also hold latches at other shards ([`prepared`]).
+    pub is_multi_shard: bool,
 }
 
 impl Leaseholder {
-    /// Begins under `lease`, which is the captain's.
-    pub fn new(db: &Arc<Db>, captain: RangeId, lease: Lease) -> Leaseholder {
+    /// Creates the state for a shard under `lease`.
+    pub fn new(db: &Arc<Db>, shard_id: RangeId, lease: Lease) -> Leaseholder {
         let (store, config) = (Arc::clone(db.store()), &db.config);
         let ranges = store.ranges();
-        let keys = if store.is_split() { Keys::of(&ranges, captain, &config.objects) } else { None };
-        let since = ranges.iter().filter(|range| range.captain() == captain).map(|range| range.since).max();
+        let keys =
+            if store.is_split() { ShardKeys::of(&ranges, shard_id, &config.object_keys_start) } else { None };
+        let since = ranges
+            .iter()
+            .filter(|range| range.lease_range() == shard_id)
+            .map(|range| range.reassigned_at)
+            .max();
         let thresholds = store.thresholds();
         let floor = lease.start.max(thresholds.tombstone).max(thresholds.gc);
         let slots = Arc::new(Slots::default());
-        let new_gaps = || Arc::new(Gaps::new(config.gap_keys, config.gap_lag_micros));
-        let gaps = new_gaps();
-        let told = if injected!(config.faults, deaf_gaps) { new_gaps() } else { Arc::clone(&gaps) };
+        let new_gaps = || {
+            Arc::new(TombstoneCache::new(config.tombstone_span_min_keys, config.tombstone_span_lag_micros))
+        };
+        let tombstone_spans = new_gaps();
+        let invalidated =
+            if injected!(config.faults, deaf_gaps) { new_gaps() } else { Arc::clone(&tombstone_spans) };
         Leaseholder {
             cache: TimestampCache::new(Arc::clone(&slots), floor),
             last_writes: LastWrites::new(floor),
-            committers: Committers::default(),
-            errands: db.first.link.errands.clone(),
-            samples: Samples::default(),
-            reaches: Reaches::default(),
-            gaps,
-            latches: Arc::new(Latches::new(Arc::clone(&slots), told)),
-            locks: LockTable::new(config.objects.clone()),
-            holders: IntentHolders::default(),
-            live: LiveTxns::new(thresholds.gc),
+            committers: RecentCommitters::default(),
+            inline_tasks: db.first_shard.client.inline_tasks.clone(),
+            samples: CommitSampler::default(),
+            footprints: FootprintSampler::default(),
+            tombstone_spans,
+            latches: Arc::new(Latches::new(Arc::clone(&slots), invalidated)),
+            locks: LockTable::new(config.object_keys_start.clone()),
+            intent_holders: IntentHolders::default(),
+            snapshots: SnapshotRegistry::new(thresholds.gc),
             resolve_lag: Duration::from_micros(config.resolve_lag_micros),
-            debts: Debts::default(),
-            words: Words::default(),
+            secondary_writes: SecondaryWriteQueue::default(),
+            resolve_queue: ResolveQueue::default(),
             faults: config.faults,
-            captain,
+            shard_id,
             lease,
             keys,
-            since: Timestamp(since.unwrap_or(0)),
-            prepared: AllPrepared::default(),
-            holds_intents_off: AtomicBool::new(false),
-            gives_away: tokio::sync::Mutex::default(),
-            joins: Mutex::default(),
+            keys_gained_at: Timestamp(since.unwrap_or(0)),
+            prepared: PreparedTxns::default(),
+            blocks_new_intents: AtomicBool::new(false),
+            range_move_lock: tokio::sync::Mutex::default(),
+            merge_target: Mutex::default(),
             db: Arc::downgrade(db),
             ended: CancelToken::default(),
-            watched: Watched::new(config.watched.clone(), lease.sequence, store.identity().store),
-            followed: Followed::new(config.followed.clone()),
+            catalog_commits: CatalogCommitCounter::new(
+                config.catalog_span.clone(),
+                lease.sequence,
+                store.identity().store,
+            ),
+            subscription: SpanSubscription::new(config.subscribed_span.clone()),
             gc_threshold: AtomicU64::new(thresholds.gc.0),
-            // What an earlier life wrote may still have to be collected.
+            // Writes from before this lease may still need garbage collection.
             last_commit: AtomicU64::new(floor.0),
-            sweeps: Mutex::default(),
-            gateways: Gateways::default(),
+            compactions: Mutex::default(),
+            gateways: GatewayRegistry::default(),
             sequences: Sequences::new(store.env().clock.monotonic_nanos()),
             next_owner: AtomicU64::new(1),
             slots,
@@ -231,47 +243,48 @@ impl Leaseholder {
         }
     }
 
-    /// The tenure is over: whoever waits is told.
+    /// Marks the lease as ended and wakes all waiters.
     pub fn end(&self) {
         self.ended.cancel();
     }
 
-    /// The engine.
     #[inline]
     pub fn engine(&self) -> &dyn Engine {
         &**self.store.engine()
     }
 
-    /// Names a transaction in the lock table, whichever gateway it belongs to.
+    /// Allocates a lock table identity for a transaction of any gateway.
     #[inline]
-    pub fn new_owner(&self) -> Owner {
+    pub fn new_owner(&self) -> LockOwner {
         self.next_owner.fetch_add(1, Ordering::SeqCst)
     }
 
-    /// Fails for a read below the garbage collection threshold. Asked after iterators are open (R4).
+    /// Fails if `read_ts` is below the GC threshold. Call this after opening the iterators
+    /// (invariant `gc-threshold`).
     #[inline]
     pub fn check_not_collected(&self, read_ts: Timestamp) -> Result<(), TxnError> {
         let threshold = self.gc_threshold();
         if read_ts < threshold { Err(TxnError::SnapshotTooOld { read_ts, threshold }) } else { Ok(()) }
     }
 
-    /// Reads below it fail. Where there was nothing to collect no range has heard of it.
+    /// Returns the threshold below which reads fail. Ranges with nothing to collect may store a
+    /// lower one.
     #[inline]
     pub fn gc_threshold(&self) -> Timestamp {
         Timestamp(self.gc_threshold.load(Ordering::SeqCst))
     }
 
-    /// Reads below `threshold` fail from now on.
+    /// Makes reads below `threshold` fail from now on.
     pub fn raise_gc_threshold(&self, threshold: Timestamp) {
         self.gc_threshold.fetch_max(threshold.0, Ordering::SeqCst);
     }
 
-    /// Something was committed at `ts`.
-    pub fn committed(&self, ts: Timestamp) {
+    /// Records a commit at `ts`.
+    pub fn record_commit(&self, ts: Timestamp) {
         self.last_commit.fetch_max(ts.0, Ordering::SeqCst);
     }
 
-    /// The highest commit timestamp.
+    /// Returns the highest commit timestamp.
     pub fn last_commit(&self) -> Timestamp {
         Timestamp(self.last_commit.load(Ordering::SeqCst))
     }

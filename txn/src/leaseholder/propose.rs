@@ -1,4 +1,7 @@
-//! Handing effects to the log while their keys are latched.
+//! Proposes effects to Raft while their keys are latched.
+//!
+//! Latches must not be released before the command's outcome is known, even if the caller is
+//! canceled or dropped. If the outcome stays unknown, the latches are poisoned.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -6,57 +9,62 @@ use std::task::Poll;
 use std::time::Duration;
 
 use cairn_kv::effects::Effects;
+use cairn_kv::env::BoxFuture;
 use cairn_kv::injected;
-use cairn_kv::seam::BoxFuture;
-use cairn_raft::{Certainty, Lease, ProposeError, Store};
+use cairn_raft::{CommitNotifier, Lease, ProposeError, Store};
 
 use super::Leaseholder;
-use super::commit::{TxnIdentity, changed_leaseholder};
+use super::commit::{TxnIdentity, leaseholder_changed};
 use super::latch::{LatchGuard, LatchSet};
-use super::ranges::{Replicated, replicate};
+use super::multi_range::{ReplicationResult, replicate};
 use crate::{CancelToken, TxnError};
 
-/// What is canceled while its outcome is on the way is waited for so much longer: mostly it is known by then, and can be
-/// told. A replica that is cut off may not know it for as long as that lasts.
-pub const GRACE: Duration = Duration::from_millis(500);
+/// How long a canceled request still waits for its outcome. Usually the outcome is known by then
+/// and can be reported. A partitioned replica may not learn it until the partition heals.
+pub const CANCEL_GRACE_PERIOD: Duration = Duration::from_millis(500);
 
-/// A command on its way. Whoever waits for it may be gone before it is decided (a connection that is
-/// closed drops its statement); the latches must not be released before, so what is left of it is
-/// then awaited by a task of its own.
-pub(super) struct UnderWay {
+/// A proposed command and its latches. The caller may be dropped before the outcome is known, for
+/// example if its connection closes. A background task then awaits the outcome and releases the
+/// latches.
+pub(super) struct InFlightCommand {
     leaseholder: Arc<Leaseholder>,
     latch: Option<LatchGuard>,
-    outcome: Option<BoxFuture<'static, Replicated>>,
+    outcome: Option<BoxFuture<'static, ReplicationResult>>,
 }
 
 impl Leaseholder {
-    /// Waits until the store has room for another large command. Asked for without latches.
-    pub(super) async fn make_room(&self) -> Result<(), TxnError> {
-        self.store.make_room().await.map_err(|error| TxnError::Unavailable(error.to_string()))
+    /// Waits until the store can accept another large command. Call this without holding latches.
+    pub(super) async fn wait_for_write_capacity(&self) -> Result<(), TxnError> {
+        self.store.throttle_bulk_write().await.map_err(|error| TxnError::Unavailable(error.to_string()))
     }
 
-    /// Completes with `future`, or without it [`GRACE`] after it was canceled.
+    /// Awaits `future`. Returns `None` if it has not completed [`CANCEL_GRACE_PERIOD`] after
+    /// cancellation.
     pub async fn with_grace<T>(&self, cancel: &CancelToken, future: impl Future<Output = T>) -> Option<T> {
         with_grace(&self.store, cancel, future).await
     }
 
-    /// Waits for what becomes of a commit, [`Leaseholder::with_grace`]. The locks of one that is canceled may go before it is
-    /// decided, and its gateway may have given up before: where it `is_watched`, nobody may rely on what was known until then.
-    pub(super) async fn unless_given_up<T>(
+    /// Awaits a commit's outcome with [`Leaseholder::with_grace`].
+    ///
+    /// A canceled commit may release its locks before it is decided, and its gateway may already
+    /// have given up. If it `writes_catalog`, all catalog versions issued so far are therefore
+    /// invalidated.
+    pub(super) async fn await_commit_outcome<T>(
         &self,
-        is_watched: bool,
+        writes_catalog: bool,
         cancel: &CancelToken,
         outcome: impl Future<Output = T>,
     ) -> Result<T, TxnError> {
         let outcome = self.with_grace(cancel, outcome).await;
-        if is_watched && cancel.is_canceled() {
-            self.watched.unsettle();
+        if writes_catalog && cancel.is_canceled() {
+            self.catalog_commits.invalidate();
         }
-        outcome.ok_or_else(given_up)
+        outcome.ok_or_else(commit_abandoned)
     }
 
-    /// Replicates and applies `effects`, evaluated under `lease`, then releases `latch`. Whoever is canceled meanwhile does
-    /// not wait for ever: what is on its way then has an unknown outcome, and keeps its latches until that is known.
+    /// Replicates and applies `effects`, which were evaluated under `lease`, and then releases
+    /// `latch`. After cancellation the wait is bounded: the outcome is then reported as unknown,
+    /// and the latches stay until it is known.
     pub async fn propose(
         self: &Arc<Leaseholder>,
         lease: Lease,
@@ -64,76 +72,82 @@ impl Leaseholder {
         latch: Option<LatchGuard>,
         cancel: &CancelToken,
     ) -> Result<(), TxnError> {
-        self.propose_as(None, lease, effects, latch, false, cancel).await.map(|_| ())
+        self.propose_inner(None, lease, effects, latch, false, cancel).await.map(|_| ())
     }
 
-    /// The same of the commit of the transaction `identity`: all of it takes effect or nothing, whatever ranges its keys lie
-    /// in ([`super::ranges`]). Where it `answers_first`, this may return when the commit is certain: then the rest of it.
+    /// Like [`Leaseholder::propose`], for a commit. It takes effect atomically, even across ranges
+    /// ([`super::multi_range`]). With `early_ack`, this may return as soon as the commit is
+    /// certain, with the command that is still to be applied.
     pub(super) async fn propose_commit(
         self: &Arc<Leaseholder>,
         identity: TxnIdentity,
         lease: Lease,
         effects: Effects,
         latch: LatchGuard,
-        answers_first: bool,
+        early_ack: bool,
         cancel: &CancelToken,
-    ) -> Result<Option<UnderWay>, TxnError> {
-        self.samples.note(&effects.writes);
-        self.propose_as(Some(identity), lease, effects, Some(latch), answers_first, cancel).await
+    ) -> Result<Option<InFlightCommand>, TxnError> {
+        self.samples.record(&effects.writes);
+        self.propose_inner(Some(identity), lease, effects, Some(latch), early_ack, cancel).await
     }
 
-    async fn propose_as(
+    async fn propose_inner(
         self: &Arc<Leaseholder>,
         commit: Option<TxnIdentity>,
         lease: Lease,
         effects: Effects,
         mut latch: Option<LatchGuard>,
-        answers_first: bool,
+        early_ack: bool,
         cancel: &CancelToken,
-    ) -> Result<Option<UnderWay>, TxnError> {
-        // What is proposed without support is refused: it could wait for ever.
-        self.confirm_newest(cancel).await?;
+    ) -> Result<Option<InFlightCommand>, TxnError> {
+        // Refuse to propose without liveness support, because the command could wait forever.
+        self.confirm_lease(cancel).await?;
         if let Some(latch) = &mut latch {
             latch.will_write();
         }
-        let is_watched = latch.as_ref().is_some_and(LatchGuard::is_watched);
-        // A planted bug has every other microsecond's commands go where all keys once were.
+        let writes_catalog = latch.as_ref().is_some_and(LatchGuard::writes_catalog);
+        // An injected bug: about half of the commands go to the first range, regardless of splits.
         let is_stale = injected!(self.faults, stale_ranges) && self.last_commit().micros().is_multiple_of(2);
         let is_split = self.store.is_split() && !is_stale;
-        let certainty = (answers_first && !is_watched).then(Certainty::default);
-        let told = certainty.clone();
-        let outcome = Box::pin(replicate(Arc::clone(self), lease, effects, commit, is_split, told));
-        let mut under_way = UnderWay { leaseholder: Arc::clone(self), latch, outcome: Some(outcome) };
-        let proposed = under_way.outcome.as_mut().expect("just put there");
-        let proposed = until_certain(proposed, certainty.as_ref());
-        let Some(outcome) = self.unless_given_up(is_watched, cancel, proposed).await? else {
-            under_way.latch.iter().for_each(LatchGuard::tell);
-            return Ok(Some(under_way));
+        let notifier = (early_ack && !writes_catalog).then(CommitNotifier::default);
+        let command_notifier = notifier.clone();
+        let outcome =
+            Box::pin(replicate(Arc::clone(self), lease, effects, commit, is_split, command_notifier));
+        let mut in_flight = InFlightCommand { leaseholder: Arc::clone(self), latch, outcome: Some(outcome) };
+        let proposed = in_flight.outcome.as_mut().expect("set above");
+        let proposed = until_committed(proposed, notifier.as_ref());
+        let Some(outcome) = self.await_commit_outcome(writes_catalog, cancel, proposed).await? else {
+            in_flight.latch.iter().for_each(LatchGuard::allow_ack);
+            return Ok(Some(in_flight));
         };
-        under_way.outcome = None;
-        if let Some(latched) = self.end_command(under_way.latch.take(), outcome)?
-            && is_watched
+        in_flight.outcome = None;
+        if let Some(latched) = self.finish_command(in_flight.latch.take(), outcome)?
+            && writes_catalog
         {
-            // It has committed, and is counted when its latches go.
-            let _ = Box::pin(self.unless_given_up(is_watched, cancel, latched.released())).await;
+            // The commit has succeeded, and is counted in the catalog version when its latches are
+            // released.
+            let _ = Box::pin(self.await_commit_outcome(writes_catalog, cancel, latched.released())).await;
         }
         Ok(None)
     }
 
-    /// Releases the latches as the outcome allows; returns them where that may take until something is paid.
-    fn end_command(
+    /// Releases or poisons the latches according to the outcome. Returns the latch set if it stays
+    /// held for secondary writes.
+    fn finish_command(
         self: &Arc<Leaseholder>,
         latch: Option<LatchGuard>,
-        Replicated { outcome, left }: Replicated,
+        ReplicationResult { outcome, pending }: ReplicationResult,
     ) -> Result<Option<Arc<LatchSet>>, TxnError> {
         match outcome {
-            Ok(()) => Ok(left.map(|owed| {
+            Ok(()) => Ok(pending.map(|owed| {
                 let latch = latch.expect("a commit has latches");
                 let latched = Arc::clone(latch.set());
-                self.owe(owed, latch);
+                self.queue_secondary_writes(owed, latch);
                 latched
             })),
-            Err(ProposeError::Outside(_)) => unreachable!("it goes where its keys are"),
+            Err(ProposeError::RangeKeyMismatch(_)) => {
+                unreachable!("commands are rerouted to the range of their keys")
+            }
             Err(ProposeError::Unavailable(reason)) => {
                 if let Some(mut latch) = latch {
                     latch.did_not_write();
@@ -141,9 +155,9 @@ impl Leaseholder {
                 if self.store.is_alone() || self.store.is_closed() {
                     return Err(self.lease().err().unwrap_or(TxnError::Unavailable(reason)));
                 }
-                // The log knows before anybody else that the lease is going.
-                tracing::debug!(reason, "a command is refused");
-                Err(changed_leaseholder())
+                // Raft is the first to know that the lease is being lost.
+                tracing::debug!(reason, "Raft rejected a command");
+                Err(leaseholder_changed())
             }
             Err(error @ ProposeError::TooLarge { .. }) => {
                 if let Some(mut latch) = latch {
@@ -161,67 +175,71 @@ impl Leaseholder {
     }
 }
 
-/// [`Leaseholder::with_grace`] on any node.
+/// [`Leaseholder::with_grace`] for callers without a leaseholder.
 pub(crate) async fn with_grace<T>(
     store: &Store,
     cancel: &CancelToken,
     future: impl Future<Output = T>,
 ) -> Option<T> {
-    let runs_out = async {
+    let deadline = async {
         cancel.canceled().await;
-        store.env().runtime.sleep(GRACE).await;
+        store.env().runtime.sleep(CANCEL_GRACE_PERIOD).await;
     };
     tokio::select! {
         biased;
         output = future => Some(output),
-        () = runs_out => None,
+        () = deadline => None,
     }
 }
 
-/// Waits for an outcome; `None`: it is certain, and not there yet.
-async fn until_certain<T>(outcome: &mut BoxFuture<'static, T>, certainty: Option<&Certainty>) -> Option<T> {
+/// Awaits the outcome. Returns `None` if the entry is committed but not applied yet.
+async fn until_committed<T>(
+    outcome: &mut BoxFuture<'static, T>,
+    notifier: Option<&CommitNotifier>,
+) -> Option<T> {
     poll_fn(|context| match outcome.as_mut().poll(context) {
         Poll::Ready(outcome) => Poll::Ready(Some(outcome)),
-        Poll::Pending if certainty.is_some_and(Certainty::is_told) => Poll::Ready(None),
+        Poll::Pending if notifier.is_some_and(CommitNotifier::is_committed) => Poll::Ready(None),
         Poll::Pending => Poll::Pending,
     })
     .await
 }
 
-impl UnderWay {
-    /// Waits until a commit that is certain has taken effect, and releases its latches.
-    pub(super) async fn end(mut self) {
-        let outcome = self.outcome.as_mut().expect("it is under way").await;
+impl InFlightCommand {
+    /// Waits until the committed command is applied, and releases its latches.
+    pub(super) async fn finish(mut self) {
+        let outcome = self.outcome.as_mut().expect("the command is in flight").await;
         self.outcome = None;
         let latch = self.latch.take();
-        if let Err(error) = self.leaseholder.end_command(latch, outcome) {
-            tracing::error!(%error, "a commit that was answered has not taken effect here");
+        if let Err(error) = self.leaseholder.finish_command(latch, outcome) {
+            tracing::error!(%error, "failed to apply an acknowledged commit on this node");
         }
     }
 }
 
-impl Drop for UnderWay {
+impl Drop for InFlightCommand {
     fn drop(&mut self) {
         if let Some(outcome) = self.outcome.take() {
             let latch = self.latch.take();
             let leaseholder = Arc::clone(&self.leaseholder);
-            let rest = async move {
-                if let Err(error) = leaseholder.end_command(latch, outcome.await) {
-                    tracing::warn!(%error, "a command whose client is gone failed");
+            let task = async move {
+                if let Err(error) = leaseholder.finish_command(latch, outcome.await) {
+                    tracing::warn!(%error, "an abandoned command failed");
                 }
             };
-            self.leaseholder.store.env().runtime.spawn("abandoned command", Box::pin(rest));
+            self.leaseholder.store.env().runtime.spawn("abandoned command", Box::pin(task));
         }
     }
 }
 
-/// Nobody waits any more for something that may yet take effect.
-pub fn given_up() -> TxnError {
-    TxnError::Ambiguous("it was canceled while the commit was under way".into())
+/// The error for a commit that was abandoned but may still take effect.
+pub fn commit_abandoned() -> TxnError {
+    TxnError::Ambiguous("it was canceled while the commit was in flight".into())
 }
 
-/// A failure to draw a timestamp.
-pub fn no_timestamp(error: ProposeError) -> TxnError {
-    // Nothing of the transaction depends on it: also an unknown outcome is only unavailability.
+/// Converts a store error that has no bearing on a transaction's outcome, such as a failure to get
+/// a timestamp.
+pub fn store_unavailable(error: ProposeError) -> TxnError {
+    // No transaction outcome depends on it, so even an ambiguous result only means unavailability.
     TxnError::Unavailable(error.to_string())
 }

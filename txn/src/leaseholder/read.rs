@@ -1,5 +1,8 @@
-//! Reads of committed versions, of the reader's own intents, and of those that are as good as versions
-//! ([`super::intent_holder`]).
+//! Evaluation of point reads and scans at the leaseholder.
+//!
+//! A read merges committed versions with the intents that it must see: the reader's own, and those
+//! of transactions that are committed but not resolved ([`super::intent_holder`]). It checks
+//! intents before versions, so that a concurrent resolution cannot hide a key.
 
 use std::iter::Peekable;
 use std::ops::Range;
@@ -8,81 +11,86 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_kv::engine::{Cf, Engine};
 use cairn_kv::mvcc::block::{self, Block, Row as BlockRow};
-use cairn_kv::mvcc::{self, Gaps, LockValue, RowVisitor, Scanner, SeqNum, Strength, TxnId};
+use cairn_kv::mvcc::{self, LockValue, RowVisitor, Scanner, SeqNum, Strength, TombstoneCache, TxnId};
 use cairn_kv::version::{in_span, physical_end};
 use cairn_kv::{Timestamp, injected};
 
-use super::admit::behind;
+use super::admit::next_key;
 use super::intent_holder::IntentHolder;
-use super::slot::{KeyHash, Stamp};
-use super::{Leaseholder, Own};
-use crate::garbage;
-use crate::gateway::buffer::Written;
+use super::slot::{KeyHash, SlotVersion};
+use super::{Leaseholder, OwnWrites};
+use crate::gateway::buffer::BufferedValue;
+use crate::gc;
 use crate::{CancelToken, TxnError};
 
-/// Rows after which a chunk of a scan ends, so that others run and cancellation is noticed.
+/// Maximum rows per scan chunk, so that other tasks can run and cancellation is noticed.
 pub const CHUNK_ROWS: usize = 4_096;
 
-/// Intents merged into one chunk of a scan, and their bytes: so few that the chunk mostly has all of them, also where each
-/// other row has none.
+/// Maximum number of intents loaded for one chunk. It is low enough that the chunk usually covers
+/// them all, even if only every second row has one.
 const CHUNK_INTENTS: usize = 1_536;
-const CHUNK_BYTES: usize = 128 << 10;
+/// Maximum bytes of intents loaded for one chunk.
+const CHUNK_INTENT_BYTES: usize = 128 << 10;
 
-/// Intents that a block counts for before it is read.
-const KEYS_OF_A_BLOCK: usize = 256;
+/// The number of intents assumed for a block that has not been read.
+const ASSUMED_BLOCK_KEYS: usize = 256;
 
-/// Shown key and value of each row of a scan; says whether to go on.
-pub type Row<'a> = dyn FnMut(&[u8], &[u8]) -> bool + Send + 'a;
+/// Receives the key and value of each row of a scan, and returns whether to continue.
+pub type RowCallback<'a> = dyn FnMut(&[u8], &[u8]) -> bool + Send + 'a;
 
-/// What a read sees of a transaction's intents: of its own, or of one that has committed and is not resolved yet.
+/// Defines which of a transaction's intents a read sees. The transaction is the reader's own, or
+/// one that is committed but not resolved.
 #[derive(Clone, Copy)]
-pub struct SeenIntents<'a> {
-    /// The transaction.
+pub struct IntentView<'a> {
     pub holder: &'a Arc<IntentHolder>,
-    /// Rolled-back sequence numbers, both ends included.
+    /// Inclusive ranges of rolled-back sequence numbers.
     pub ignored: &'a [(SeqNum, SeqNum)],
-    /// Writes up to this sequence number are seen.
+    /// Writes up to this sequence number are visible.
     pub seq: SeqNum,
 }
 
-impl SeenIntents<'_> {
+impl IntentView<'_> {
     fn sees(&self, seq: SeqNum) -> bool {
         seq <= self.seq && !self.ignored.iter().any(|(first, last)| (*first..=*last).contains(&seq))
     }
 
-    /// What is seen of a key's own intent, with its number.
-    fn visible(&self, intent: LockValue) -> Option<(SeqNum, Written)> {
+    /// Returns the visible value of an individual intent, and its sequence number.
+    fn visible(&self, intent: LockValue) -> Option<(SeqNum, BufferedValue)> {
         let seen = intent.values.into_iter().rev().find(|value| self.sees(value.seq))?;
         Some((seen.seq, written(seen.value)))
     }
 }
 
-fn written(value: Option<Bytes>) -> Written {
-    value.map_or(Written::Deleted, Written::Value)
+fn written(value: Option<Bytes>) -> BufferedValue {
+    value.map_or(BufferedValue::Deleted, BufferedValue::Value)
 }
 
-/// Looks keys up in a transaction's blocks of intents; for neighbours it reads a block once.
+/// Looks up keys in a transaction's intent blocks, caching the last block read.
 pub struct BlockReader<'a> {
     holder: &'a Arc<IntentHolder>,
-    /// Where the present block begins, and how far it is known.
-    around: Option<(Bytes, Bytes)>,
+    /// The first and last key of the cached rows.
+    cached_bounds: Option<(Bytes, Bytes)>,
     seq: SeqNum,
     rows: Vec<BlockRow>,
 }
 
 impl<'a> BlockReader<'a> {
-    /// Has read nothing yet.
     pub fn new(holder: &'a Arc<IntentHolder>) -> BlockReader<'a> {
-        BlockReader { holder, around: None, seq: 0, rows: Vec::new() }
+        BlockReader { holder, cached_bounds: None, seq: 0, rows: Vec::new() }
     }
 
-    /// What the transaction has of `key` in a block that is not resolved, with its number.
-    pub fn find(&mut self, engine: &dyn Engine, key: &[u8]) -> Result<Option<(SeqNum, Written)>, TxnError> {
-        let Some(first) = self.holder.block_over(key) else { return Ok(None) };
+    /// Returns the value of `key` in an unresolved block, and its sequence number.
+    pub fn find(
+        &mut self,
+        engine: &dyn Engine,
+        key: &[u8],
+    ) -> Result<Option<(SeqNum, BufferedValue)>, TxnError> {
+        let Some(first) = self.holder.block_containing(key) else { return Ok(None) };
         let is_read = |(begin, end): &(Bytes, Bytes)| *begin == first && &end[..] >= key;
-        if !self.around.as_ref().is_some_and(is_read) {
-            (self.seq, self.rows) = block::rows_around(engine, &self.holder.identity.txn_id, &first, key)?;
-            self.around = self.rows.last().map(|(last, _)| (first, last.clone()));
+        if !self.cached_bounds.as_ref().is_some_and(is_read) {
+            (self.seq, self.rows) =
+                block::read_covering_block(engine, &self.holder.identity.txn_id, &first, key)?;
+            self.cached_bounds = self.rows.last().map(|(last, _)| (first, last.clone()));
             if self.rows.is_empty() {
                 self.holder.narrow(engine, key)?;
             }
@@ -92,52 +100,54 @@ impl<'a> BlockReader<'a> {
     }
 }
 
-/// Intents as a scan sees them. There are many, so they only say where in what was read their keys and values are.
+/// The intents loaded for a scan chunk. To avoid an allocation per intent, keys and values are
+/// slices of shared buffers.
 #[derive(Default)]
-struct Intents {
+struct LoadedIntents {
     sources: Vec<Bytes>,
-    found: Vec<Intent>,
-    /// Of all sources.
+    found: Vec<LoadedIntent>,
+    /// Total size of `sources`.
     bytes: usize,
 }
 
-struct Intent {
-    key: Place,
-    value: Option<Place>,
-    /// Of several on one key the greatest counts: whose it is, and its number.
+struct LoadedIntent {
+    key: SourceSlice,
+    value: Option<SourceSlice>,
+    /// The transaction's position and the sequence number. Of several intents on one key, the
+    /// highest rank wins.
     rank: (usize, SeqNum),
 }
 
-/// A part of a source.
+/// A byte range within one of the `sources`.
 #[derive(Clone, Copy)]
-struct Place {
+struct SourceSlice {
     source: u32,
     start: u32,
     end: u32,
 }
 
-/// A key that was written, with its value; none: it was deleted.
-pub type OwnWrite<'a> = (&'a [u8], Option<&'a [u8]>);
+/// A written key and its value, or `None` for a deletion.
+pub type OverlayWrite<'a> = (&'a [u8], Option<&'a [u8]>);
 
-/// A buffered write as [`merge`] wants it.
-pub fn own_write<'a>((key, written): (&'a Bytes, &'a Written)) -> OwnWrite<'a> {
+/// Converts a buffered write for [`merge`].
+pub fn overlay_write<'a>((key, written): (&'a Bytes, &'a BufferedValue)) -> OverlayWrite<'a> {
     (key, written.value().map(|value| &value[..]))
 }
 
-impl Intents {
-    fn source(&mut self, bytes: Bytes) -> Place {
-        let place = Place { source: self.sources.len() as u32, start: 0, end: bytes.len() as u32 };
+impl LoadedIntents {
+    fn source(&mut self, bytes: Bytes) -> SourceSlice {
+        let slice = SourceSlice { source: self.sources.len() as u32, start: 0, end: bytes.len() as u32 };
         self.bytes += bytes.len();
         self.sources.push(bytes);
-        place
+        slice
     }
 
-    fn add(&mut self, key: Bytes, written: &Written, rank: (usize, SeqNum)) {
+    fn add(&mut self, key: Bytes, written: &BufferedValue, rank: (usize, SeqNum)) {
         let (key, value) = (self.source(key), written.value().map(|value| self.source(value.clone())));
-        self.found.push(Intent { key, value, rank });
+        self.found.push(LoadedIntent { key, value, rank });
     }
 
-    /// Adds those of a block that lie in `[start, end)`.
+    /// Adds the intents of a block that lie in `[start, end)`.
     fn add_block(
         &mut self,
         block: &Block,
@@ -146,29 +156,30 @@ impl Intents {
         end: &[u8],
     ) -> Result<(), TxnError> {
         let whole = self.source(block.entries.clone());
-        let place = |part: Range<usize>| Place { start: part.start as u32, end: part.end as u32, ..whole };
+        let slice =
+            |part: Range<usize>| SourceSlice { start: part.start as u32, end: part.end as u32, ..whole };
         let ends_within = in_span(&block.last, start, end);
         let (mut rows, mut is_within) = (block.rows(), false);
-        while let Some(row) = rows.next_place() {
+        while let Some(row) = rows.next_offsets() {
             let (key, value) = row?;
-            // Keys ascend: mostly one look is enough.
+            // The keys are ascending, so one bounds check is usually enough.
             is_within = is_within && ends_within || in_span(&block.entries[key.clone()], start, end);
             if is_within {
-                self.found.push(Intent { key: place(key), value: value.map(place), rank });
+                self.found.push(LoadedIntent { key: slice(key), value: value.map(slice), rank });
             }
         }
         Ok(())
     }
 
-    fn bytes(&self, place: Place) -> &[u8] {
-        &self.sources[place.source as usize][place.start as usize..place.end as usize]
+    fn bytes(&self, slice: SourceSlice) -> &[u8] {
+        &self.sources[slice.source as usize][slice.start as usize..slice.end as usize]
     }
 
-    fn key(&self, intent: &Intent) -> &[u8] {
+    fn key(&self, intent: &LoadedIntent) -> &[u8] {
         self.bytes(intent.key)
     }
 
-    /// Leaves one for each key, ascending.
+    /// Sorts by key, and keeps only the highest-ranked intent of each.
     fn sort(&mut self) {
         if self.found.is_sorted_by(|a, b| self.key(a) < self.key(b)) {
             return;
@@ -179,155 +190,168 @@ impl Intents {
         self.found = found;
     }
 
-    fn iter(&self) -> impl DoubleEndedIterator<Item = OwnWrite<'_>> {
+    fn iter(&self) -> impl DoubleEndedIterator<Item = OverlayWrite<'_>> {
         self.found.iter().map(|intent| (self.key(intent), intent.value.map(|value| self.bytes(value))))
     }
 }
 
-/// What a read of a point found; the value is in the caller's buffer.
+/// The result of a point read. The value is in the caller's buffer.
 #[derive(Clone, Copy, Debug)]
-pub struct FoundPoint {
-    /// Whether there is one.
+pub struct PointLookup {
     pub exists: bool,
-    /// While the slot still has it, the key has no version that the read did not see.
-    pub stamp: Stamp,
+    /// While the slot has this version, the key has no version that the read missed.
+    pub slot_version: SlotVersion,
 }
 
-/// What was found on a locked key; the value is in the caller's buffer.
+/// The result of reading a locked key. The value is in the caller's buffer.
 #[derive(Clone, Copy, Debug)]
-pub struct FoundLocked {
-    /// Timestamp of the newest version, a tombstone's, too; zero: `data` has none.
+pub struct LockedLookup {
+    /// The newest version's timestamp, even for a tombstone. Zero if the `data` column family has
+    /// no version.
     pub ts: Timestamp,
-    /// Whether there is a value.
     pub exists: bool,
     /// Whether the key was written after the reader's snapshot.
     pub newer: bool,
-    /// The slot's stamp before the read.
-    pub stamp: Stamp,
+    /// The slot version before the read.
+    pub slot_version: SlotVersion,
 }
 
-/// A part of a span that was scanned.
-pub struct Chunk {
-    /// Rows shown.
+/// The result of scanning one chunk.
+pub struct ScanChunk {
+    /// The number of rows passed to the callback.
     pub rows: usize,
-    /// Where to go on: the start, or in reverse the end, of the next part. `None`: it is the last.
+    /// The start of the next chunk, or its end for a reverse scan. `None` at the end of the span.
     pub resume: Option<Bytes>,
 }
 
 impl Leaseholder {
-    /// Reads the version of `key` at `ts` into `out`; the read is recorded.
+    /// Reads the version of `key` at `ts` into `out`, and records the read in the timestamp cache.
     #[inline]
     pub async fn read_point(
         &self,
         key: &[u8],
         hash: KeyHash,
         ts: Timestamp,
-        own: Own<'_>,
+        own: OwnWrites<'_>,
         cancel: &CancelToken,
         out: &mut Vec<u8>,
-    ) -> Result<FoundPoint, TxnError> {
-        let stamp = loop {
+    ) -> Result<PointLookup, TxnError> {
+        let slot_version = loop {
             match self.admit_point(key, hash, (ts, ts), own) {
-                Ok(stamp) => break stamp,
-                Err(obstacle) => Box::pin(self.wait_for(obstacle, ts, cancel)).await?,
+                Ok(slot_version) => break slot_version,
+                Err(blocker) => Box::pin(self.wait_for(blocker, ts, cancel)).await?,
             }
         };
         if let Some(written) = self.unresolved_value(key, ts)? {
             out.clear();
             out.extend_from_slice(written.value().map_or(&[], |value| &value[..]));
             self.confirm_read(ts, cancel).await?;
-            return Ok(FoundPoint { exists: written.value().is_some(), stamp });
+            return Ok(PointLookup { exists: written.value().is_some(), slot_version });
         }
         let found = mvcc::get(self.engine(), key, ts, out)?;
         self.check_not_collected(ts)?;
         self.confirm_read(ts, cancel).await?;
-        let stamp = if found.newer { stamp.before_last_write() } else { stamp };
-        Ok(FoundPoint { exists: found.exists, stamp })
+        let slot_version = if found.newer { slot_version.before_last_write() } else { slot_version };
+        Ok(PointLookup { exists: found.exists, slot_version })
     }
 
-    /// What an admitted read of `key` at `ts` sees that is committed and not resolved. Asked before versions are looked at.
+    /// Returns the committed but unresolved write of `key` that an admitted read at `ts` sees. Call
+    /// this before reading versions.
     #[inline]
-    fn unresolved_value(&self, key: &[u8], ts: Timestamp) -> Result<Option<Written>, TxnError> {
-        if self.holders.is_empty() || injected!(self.faults, blind_to_unresolved) {
+    fn unresolved_value(&self, key: &[u8], ts: Timestamp) -> Result<Option<BufferedValue>, TxnError> {
+        if self.intent_holders.is_empty() || injected!(self.faults, blind_to_unresolved) {
             return Ok(None);
         }
-        for holder in self.holders.committed(key, &behind(key), ts).iter().rev() {
-            if let Some(written) = self.seen_intent(holder.as_versions(), key)? {
+        for holder in self.intent_holders.committed(key, &next_key(key), ts).iter().rev() {
+            if let Some(written) = self.visible_intent(holder.as_versions(), key)? {
                 return Ok(Some(written));
             }
         }
         Ok(None)
     }
 
-    /// Reads the newest version of a key that the reader, whose snapshot is `read_ts`, has locked
-    /// exclusively, into `out`. Nobody writes the key while it is locked, so this is the version to
-    /// change. The read is not recorded in the timestamp cache, where it would push the reader's own
-    /// write; if it comes to none, the commit makes up for it. The caller has it confirmed
-    /// ([`Leaseholder::confirm_newest`]).
+    /// Reads the newest version of a key that the reader has locked into `out`, and compares it
+    /// with the snapshot `read_ts`. No other transaction can write the key while it is locked, so
+    /// this is the version to update.
+    ///
+    /// The read is not recorded in the timestamp cache, where it would push the reader's own write.
+    /// If no write follows, the commit records it. The caller must confirm the lease afterwards
+    /// ([`Leaseholder::confirm_lease`]).
     pub fn read_locked(
         &self,
         key: &[u8],
         hash: KeyHash,
         read_ts: Timestamp,
         out: &mut Vec<u8>,
-    ) -> Result<FoundLocked, TxnError> {
-        let stamp = self.slots.stamp(hash);
+    ) -> Result<LockedLookup, TxnError> {
+        let slot_version = self.slots.version(hash);
         let found = mvcc::get(self.engine(), key, Timestamp::MAX, out)?;
-        let newer = found.ts > read_ts || (found.ts.is_zero() && self.is_forgotten_since(key, read_ts)?);
-        Ok(FoundLocked { ts: found.ts, exists: found.exists, newer, stamp })
+        let newer = found.ts > read_ts || (found.ts.is_zero() && self.was_deleted_since(key, read_ts)?);
+        Ok(LockedLookup { ts: found.ts, exists: found.exists, newer, slot_version })
     }
 
-    /// Whether a key that `data` lacks was deleted after `read_ts`, by a tombstone that is collected.
-    fn is_forgotten_since(&self, key: &[u8], read_ts: Timestamp) -> Result<bool, TxnError> {
-        // Asked after the look at `data`: a filter drops what lies below a threshold that is known here.
+    /// Returns whether a key that is missing from the `data` column family was deleted after
+    /// `read_ts`, by a tombstone that has been collected.
+    fn was_deleted_since(&self, key: &[u8], read_ts: Timestamp) -> Result<bool, TxnError> {
+        // Read the threshold after `data`: a compaction filter drops only what is below a threshold
+        // that is already visible here.
         if read_ts >= self.engine().thresholds().tombstone {
             return Ok(false);
         }
         Ok(mvcc::changed_since(self.engine(), key, read_ts, &mut Vec::new())?)
     }
 
-    /// Records a read of `[start, end)` at `ts`, waiting for what is in its way; then chunks of it may be
-    /// read.
+    /// Admits a read of `[start, end)` at `ts`, waiting for whatever blocks it. Chunks of the span
+    /// may then be read.
     pub async fn admit_scan(
         &self,
         start: &[u8],
         end: &[u8],
         ts: Timestamp,
-        own: Own<'_>,
+        own: OwnWrites<'_>,
         cancel: &CancelToken,
     ) -> Result<(), TxnError> {
-        while let Err(obstacle) = self.admit_span(start, end, (ts, ts), own) {
-            Box::pin(self.wait_for(obstacle, ts, cancel)).await?;
+        while let Err(blocker) = self.admit_span(start, end, (ts, ts), own) {
+            Box::pin(self.wait_for(blocker, ts, cancel)).await?;
         }
         Ok(())
     }
 
-    /// Reads a chunk of an admitted span: shows committed rows, with own intents and what the reader has
-    /// `buffered` of the span (in the scan's order) merged in, later ones winning. The caller has it confirmed
-    /// ([`Leaseholder::confirm_read`]).
+    /// Reads one chunk of an admitted span. The reader's own intents override committed rows, and
+    /// its `buffered` writes (in scan order) override both. The caller must confirm the lease
+    /// afterwards ([`Leaseholder::confirm_read`]).
     pub fn scan_chunk<'a>(
         self: &Arc<Leaseholder>,
         (start, end): (&Bytes, &Bytes),
         reverse: bool,
         read_ts: Timestamp,
-        own: Option<SeenIntents<'_>>,
-        buffered: impl Iterator<Item = (&'a Bytes, &'a Written)>,
-        row: &mut Row<'_>,
-    ) -> Result<Chunk, TxnError> {
-        let mut unresolved = self.holders.committed(start, end, read_ts);
+        own: Option<IntentView<'_>>,
+        buffered: impl Iterator<Item = (&'a Bytes, &'a BufferedValue)>,
+        row: &mut RowCallback<'_>,
+    ) -> Result<ScanChunk, TxnError> {
+        let mut unresolved = self.intent_holders.committed(start, end, read_ts);
         if injected!(self.faults, blind_to_unresolved) {
             unresolved.clear();
         }
-        // Who is resolving them says afterwards where he has written: until then gaps may lie over it.
-        let gaps = unresolved.is_empty().then_some(&*self.gaps);
-        let mut views: Vec<SeenIntents<'_>> = unresolved.iter().map(|holder| holder.as_versions()).collect();
+        // Resolution invalidates the tombstone span cache only after writing, so bypass the cache
+        // while intents are unresolved.
+        let tombstone_spans = unresolved.is_empty().then_some(&*self.tombstone_spans);
+        let mut views: Vec<IntentView<'_>> = unresolved.iter().map(|holder| holder.as_versions()).collect();
         views.extend(own.filter(|own| own.holder.may_overlap(start, end)));
         if views.is_empty() {
-            return self.merge_chunk((start, end), reverse, read_ts, gaps, buffered.map(own_write), row);
+            return self.merge_chunk(
+                (start, end),
+                reverse,
+                read_ts,
+                tombstone_spans,
+                buffered.map(overlay_write),
+                row,
+            );
         }
-        // Before versions are looked at: what is resolved meanwhile is there then.
-        let (mut intents, upto) = self.seen_intents(&views, (start, end), reverse)?;
-        // Intents are merged as far as they were loaded; the chunk ends there.
+        // Load intents before versions, so that an intent resolved in between is found as a
+        // version.
+        let (mut intents, upto) = self.load_intents(&views, (start, end), reverse)?;
+        // The chunk must end where the loaded intents end.
         let (start, end) = match (&upto, reverse) {
             (None, _) => (start, end),
             (Some(upto), false) => (start, upto),
@@ -338,29 +362,32 @@ impl Leaseholder {
         }
         intents.sort();
         let chunk = if reverse {
-            self.merge_chunk((start, end), true, read_ts, gaps, intents.iter().rev(), row)?
+            self.merge_chunk((start, end), true, read_ts, tombstone_spans, intents.iter().rev(), row)?
         } else {
-            self.merge_chunk((start, end), false, read_ts, gaps, intents.iter(), row)?
+            self.merge_chunk((start, end), false, read_ts, tombstone_spans, intents.iter(), row)?
         };
-        Ok(Chunk { rows: chunk.rows, resume: chunk.resume.or(upto) })
+        Ok(ScanChunk { rows: chunk.rows, resume: chunk.resume.or(upto) })
     }
 
-    /// Merges versions with what goes before them, both in the scan's order. It goes over `gaps`, where there are any to rely on.
+    /// Merges versions with the writes that override them, both in scan order. Skips the spans in
+    /// the tombstone span cache, if one is given.
     fn merge_chunk<'a>(
         self: &Arc<Leaseholder>,
         (start, end): (&Bytes, &Bytes),
         reverse: bool,
         read_ts: Timestamp,
-        gaps: Option<&Gaps>,
-        own: impl Iterator<Item = OwnWrite<'a>>,
-        row: &mut Row<'_>,
-    ) -> Result<Chunk, TxnError> {
-        let behind = gaps.filter(|_| !reverse).and_then(|gaps| gaps.behind(start, read_ts));
+        tombstone_spans: Option<&TombstoneCache>,
+        own: impl Iterator<Item = OverlayWrite<'a>>,
+        row: &mut RowCallback<'_>,
+    ) -> Result<ScanChunk, TxnError> {
+        let behind = tombstone_spans
+            .filter(|_| !reverse)
+            .and_then(|tombstone_spans| tombstone_spans.skip_ahead(start, read_ts));
         let first = behind.as_deref().filter(|first| in_span(first, start, end)).unwrap_or(start);
         let mut scanner = Scanner::new(self.engine(), first, end, read_ts, reverse)?;
         self.check_not_collected(read_ts)?;
-        if let Some(gaps) = gaps {
-            scanner.go_over(gaps);
+        if let Some(tombstone_spans) = tombstone_spans {
+            scanner.use_tombstone_cache(tombstone_spans);
         }
         let chunk =
             merge((start, end), reverse, own, row, |visit| scanner.for_each(visit).map_err(TxnError::from))?;
@@ -369,25 +396,29 @@ impl Leaseholder {
             Some(at) => (start, at),
             None => (start, end),
         };
-        garbage::passed_dead_entries(self, from, to, scanner.skipped());
+        gc::report_dead_entries(self, from, to, scanner.skipped());
         if let Some(run) = scanner.take_run() {
-            self.gaps.examine(self.engine(), &run)?;
+            self.tombstone_spans.verify_and_insert(self.engine(), &run)?;
         }
         Ok(chunk)
     }
 
-    /// What is seen of a transaction's intents on `key`.
-    pub fn seen_intent(&self, view: SeenIntents<'_>, key: &[u8]) -> Result<Option<Written>, TxnError> {
-        self.seen_among(view, key, &mut BlockReader::new(view.holder))
+    /// Returns the value of a transaction's intent on `key` that is visible in `view`.
+    pub fn visible_intent(
+        &self,
+        view: IntentView<'_>,
+        key: &[u8],
+    ) -> Result<Option<BufferedValue>, TxnError> {
+        self.visible_intent_with(view, key, &mut BlockReader::new(view.holder))
     }
 
-    /// The same for several keys, ascending, with one reader.
-    pub(super) fn seen_among(
+    /// Like [`Leaseholder::visible_intent`], but reuses a block reader across ascending keys.
+    pub(super) fn visible_intent_with(
         &self,
-        view: SeenIntents<'_>,
+        view: IntentView<'_>,
         key: &[u8],
         blocks: &mut BlockReader<'_>,
-    ) -> Result<Option<Written>, TxnError> {
+    ) -> Result<Option<BufferedValue>, TxnError> {
         if !view.holder.may_hold(key) {
             return Ok(None);
         }
@@ -405,32 +436,32 @@ impl Leaseholder {
         Ok(seen.map(|(_, written)| written))
     }
 
-    /// What is seen of some transactions' intents in `[start, end)`, of which later ones go before earlier ones, from the side
-    /// where a scan begins, and up to where they were loaded, if that is not all.
-    fn seen_intents(
+    /// Loads the visible intents in `[start, end)`, from the end at which the scan starts. Later
+    /// `views` override earlier ones. Also returns the key at which loading stopped, if it did.
+    fn load_intents(
         &self,
-        views: &[SeenIntents<'_>],
+        views: &[IntentView<'_>],
         (start, end): (&Bytes, &Bytes),
         reverse: bool,
-    ) -> Result<(Intents, Option<Bytes>), TxnError> {
+    ) -> Result<(LoadedIntents, Option<Bytes>), TxnError> {
         let view_of = |txn_id: &TxnId| views.iter().position(|view| view.holder.identity.txn_id == *txn_id);
-        // A block lies at its first key, which may be before.
+        // A block is stored under its first key, which may precede `start`.
         let first_around = |key: &Bytes| {
-            let around = views.iter().filter_map(|view| view.holder.block_over(key));
+            let around = views.iter().filter_map(|view| view.holder.block_containing(key));
             around.min().unwrap_or_else(|| key.clone())
         };
-        // One iterator, as of now, for all that is loaded.
+        // A single iterator gives a consistent view of all intents loaded.
         let mut iter = self.engine().iter(Cf::Lock, &first_around(start), &physical_end(end))?;
         let (mut from, mut upto) = (start.clone(), None);
         if reverse {
-            let mut passed = 0;
+            let mut counted = 0;
             iter.seek_to_last();
             while let Some((stored, _)) = iter.entry() {
                 let (key, strength, txn_id) = mvcc::parse_lock_key(stored)?;
                 if view_of(&txn_id).is_some() {
-                    passed += if strength == Strength::Block { KEYS_OF_A_BLOCK } else { 1 };
+                    counted += if strength == Strength::Block { ASSUMED_BLOCK_KEYS } else { 1 };
                 }
-                if passed >= CHUNK_INTENTS && key > &start[..] && in_span(key, start, end) {
+                if counted >= CHUNK_INTENTS && key > &start[..] && in_span(key, start, end) {
                     from = Bytes::copy_from_slice(key);
                     upto = Some(from.clone());
                     break;
@@ -442,24 +473,24 @@ impl Leaseholder {
         } else {
             iter.seek_to_first();
         }
-        let mut intents = Intents::default();
+        let mut intents = LoadedIntents::default();
         while let Some((stored, value)) = iter.entry() {
             let (key, strength, txn_id) = mvcc::parse_lock_key(stored)?;
-            let is_much = intents.found.len() >= CHUNK_INTENTS || intents.bytes >= CHUNK_BYTES;
-            if !reverse && is_much && key > &start[..] && in_span(key, start, end) {
+            let is_full = intents.found.len() >= CHUNK_INTENTS || intents.bytes >= CHUNK_INTENT_BYTES;
+            if !reverse && is_full && key > &start[..] && in_span(key, start, end) {
                 upto = Some(Bytes::copy_from_slice(key));
                 break;
             }
-            if let Some(whose) = view_of(&txn_id).filter(|_| strength >= Strength::Intent) {
+            if let Some(view_index) = view_of(&txn_id).filter(|_| strength >= Strength::Intent) {
                 let lock = mvcc::decode_lock_value(stored, Bytes::copy_from_slice(value))?;
                 if let Some(block) = &lock.block {
-                    if views[whose].sees(block.seq) {
-                        intents.add_block(block, (whose, block.seq), &from, end)?;
+                    if views[view_index].sees(block.seq) {
+                        intents.add_block(block, (view_index, block.seq), &from, end)?;
                     }
                 } else if in_span(key, &from, end)
-                    && let Some((seq, written)) = views[whose].visible(lock)
+                    && let Some((seq, written)) = views[view_index].visible(lock)
                 {
-                    intents.add(Bytes::copy_from_slice(key), &written, (whose, seq));
+                    intents.add(Bytes::copy_from_slice(key), &written, (view_index, seq));
                 }
             }
             iter.next();
@@ -474,53 +505,53 @@ impl Leaseholder {
     }
 }
 
-/// Shows the rows of a span that `committed` visits, and own writes, both in the scan's order; own writes
-/// win. `committed` says whether it came to its end.
+/// Merges the rows that `committed` visits with the overriding writes `own`, both in scan order,
+/// and passes the result to `row`. `committed` returns whether it reached the end of the span.
 pub fn merge<'a>(
     (start, end): (&Bytes, &Bytes),
     reverse: bool,
-    own: impl Iterator<Item = OwnWrite<'a>>,
-    row: &mut Row<'_>,
+    own: impl Iterator<Item = OverlayWrite<'a>>,
+    row: &mut RowCallback<'_>,
     committed: impl FnOnce(&mut RowVisitor<'_>) -> Result<bool, TxnError>,
-) -> Result<Chunk, TxnError> {
+) -> Result<ScanChunk, TxnError> {
     let mut own: Peekable<_> = own.peekable();
     let mut rows = 0;
-    // The last key shown; set where the scan stops.
+    // The last key emitted, if the scan stops early.
     let mut stopped_at: Option<Bytes> = None;
-    let mut show = |key: &[u8], value: &[u8]| {
+    let mut emit = |key: &[u8], value: &[u8]| {
         rows += 1;
-        let go_on = row(key, value) && rows < CHUNK_ROWS;
-        if !go_on {
+        let keep_going = row(key, value) && rows < CHUNK_ROWS;
+        if !keep_going {
             stopped_at = Some(Bytes::copy_from_slice(key));
         }
-        go_on
+        keep_going
     };
     let comes_before = |a: &[u8], b: &[u8]| if reverse { a > b } else { a < b };
     let ended = committed(&mut |key, value, _| {
         while let Some((own_key, written)) = own.next_if(|(own_key, _)| comes_before(own_key, key)) {
             if let Some(own_value) = written
-                && !show(own_key, own_value)
+                && !emit(own_key, own_value)
             {
                 return false;
             }
         }
         match own.next_if(|(own_key, _)| *own_key == key) {
-            Some((_, Some(own_value))) => show(key, own_value),
+            Some((_, Some(own_value))) => emit(key, own_value),
             Some((_, None)) => true,
-            None => show(key, value),
+            None => emit(key, value),
         }
     })?;
     if ended {
         for (own_key, written) in own {
             if let Some(own_value) = written
-                && !show(own_key, own_value)
+                && !emit(own_key, own_value)
             {
                 break;
             }
         }
     }
-    let resume = stopped_at.map(|key| if reverse { key } else { Bytes::from(behind(&key)) });
-    // Behind the last key of the span there is nothing left to do.
+    let resume = stopped_at.map(|key| if reverse { key } else { Bytes::from(next_key(&key)) });
+    // There is nothing to resume after the last key of the span.
     let resume = resume.filter(|at| if reverse { at > start } else { end.is_empty() || at < end });
-    Ok(Chunk { rows, resume })
+    Ok(ScanChunk { rows, resume })
 }

@@ -1,9 +1,12 @@
-//! Transaction records: what a transaction with intents leaves in `local` about itself.
+//! Transaction records, stored in the `local` column family under the transaction's anchor key.
 //!
-//! Pending (with the first intents) → committed (with the spans of the intents) → resolved and
-//! removed. A transaction that aborts resolves its intents and removes the record; after a crash,
-//! pending means aborted. A small commit over crews begins with a staging record instead ([`super::staging`]), and one over
-//! the ranges of one crew has a record and no intents ([`super::ranges`]).
+//! A large transaction writes a *pending* record with its first intents. The commit replaces it
+//! with a *committed* record that lists the spans of the intents, and it is removed after their
+//! resolution. An abort resolves the intents and removes the record. After a crash, pending means
+//! aborted.
+//!
+//! A small multi-shard commit starts with a *staging* record instead ([`super::staging`]). A
+//! multi-range commit within one shard has a record but no intents ([`super::ranges`]).
 
 use bytes::Bytes;
 use cairn_kv::effects::{RawWrite, VersionWrite};
@@ -14,33 +17,33 @@ use prost::Message;
 use super::Leaseholder;
 use super::commit::TxnIdentity;
 
-/// The format of records that are pending or committed.
+/// The format of pending and committed records.
 const RECORD_FORMAT: u32 = 1;
 
-/// That of those which are staging or owe versions, which earlier binaries must not just remove; the newest that this one reads.
+/// The format of staging records and of records with secondary writes, which older binaries must
+/// not simply remove. It is the newest format that this binary reads.
 const NEWEST_FORMAT: u32 = 2;
 
-/// How far a transaction has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum RecordStatus {
-    /// Not a status.
+    /// Invalid.
     Unspecified = 0,
-    /// Under way; aborted if nobody is left to end it.
+    /// In progress. Counts as aborted if no gateway continues the transaction.
     Pending = 1,
-    /// Committed; its intents are as good as versions.
+    /// Committed. Its intents are read as versions.
     Committed = 2,
-    /// Committed if there is an intent at each of its keys.
+    /// Committed if and only if each listed key has an intent.
     Staging = 3,
 }
 
-/// A span of keys with intents.
+/// A span that contains intents.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RecordSpan {
-    /// First key.
+    /// Inclusive.
     #[prost(bytes = "bytes", tag = "1")]
     pub start: Bytes,
-    /// First key behind.
+    /// Exclusive.
     #[prost(bytes = "bytes", tag = "2")]
     pub end: Bytes,
 }
@@ -48,34 +51,33 @@ pub struct RecordSpan {
 /// A transaction record.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TxnRecord {
-    /// Says which binaries can read it.
+    /// Determines which binaries can read the record.
     #[prost(uint32, tag = "1")]
     pub format: u32,
-    /// Status.
     #[prost(enumeration = "RecordStatus", tag = "2")]
     pub status: i32,
     /// [`TxnIdentity::start_ts`].
     #[prost(uint64, tag = "3")]
     pub start_ts: u64,
-    /// Commit timestamp, when staging or committed.
+    /// The commit timestamp, if staging or committed.
     #[prost(uint64, tag = "4")]
     pub commit_ts: u64,
-    /// Where its intents are, when staging or committed.
+    /// The spans of its intents, if staging or committed.
     #[prost(message, repeated, tag = "5")]
     pub spans: Vec<RecordSpan>,
-    /// Rolled-back sequence numbers, as pairs first, last.
+    /// Rolled-back sequence numbers, as flattened inclusive pairs.
     #[prost(uint32, repeated, tag = "6")]
     pub ignored_seqs: Vec<u32>,
-    /// All keys that it writes, when staging.
+    /// All keys that it writes, if staging.
     #[prost(bytes = "bytes", repeated, tag = "7")]
     pub keys: Vec<Bytes>,
-    /// Versions that other ranges of its crew are to get, or have got.
+    /// Versions for the shard's other ranges. They may already be applied.
     #[prost(message, repeated, tag = "8")]
-    pub owed: Vec<VersionWrite>,
+    pub secondary_writes: Vec<VersionWrite>,
 }
 
 impl TxnRecord {
-    /// The record of a transaction that lays its first intents.
+    /// Builds the record that accompanies a transaction's first intents.
     pub fn pending(identity: &TxnIdentity) -> TxnRecord {
         TxnRecord {
             format: RECORD_FORMAT,
@@ -85,7 +87,7 @@ impl TxnRecord {
         }
     }
 
-    /// The record of a transaction that has committed, and has intents in these spans, whose values of some numbers are rolled back.
+    /// Builds the record of a committed transaction with intents in `spans`.
     pub fn committed(
         identity: &TxnIdentity,
         commit_ts: Timestamp,
@@ -100,24 +102,30 @@ impl TxnRecord {
             spans,
             ignored_seqs,
             keys: Vec::new(),
-            owed: Vec::new(),
+            secondary_writes: Vec::new(),
         }
     }
 
-    /// The same of one that owes versions to other ranges of its crew, and has intents only where other crews have the keys.
-    pub fn owing(
+    /// Builds the record of a multi-range commit. `remote_spans` are the spans of its intents at
+    /// other shards, if any.
+    pub fn with_secondary_writes(
         identity: &TxnIdentity,
         commit_ts: Timestamp,
-        elsewhere: Vec<RecordSpan>,
-        owed: &[VersionWrite],
+        remote_spans: Vec<RecordSpan>,
+        secondary: &[VersionWrite],
     ) -> TxnRecord {
-        // Who pays by the record looks what is superseded.
+        // Recovery must look up the superseded versions itself.
         let plain = |write: &VersionWrite| VersionWrite { fresh: false, supersedes: None, ..write.clone() };
-        let committed = TxnRecord::committed(identity, commit_ts, elsewhere, Vec::new());
-        TxnRecord { format: NEWEST_FORMAT, owed: owed.iter().map(plain).collect(), ..committed }
+        let committed = TxnRecord::committed(identity, commit_ts, remote_spans, Vec::new());
+        TxnRecord {
+            format: NEWEST_FORMAT,
+            secondary_writes: secondary.iter().map(plain).collect(),
+            ..committed
+        }
     }
 
-    /// The record of a transaction that has committed once each of `keys`, which lie in `spans`, has its intent.
+    /// Builds the record of a transaction that is committed once each of `keys`, which lie in
+    /// `spans`, has its intent.
     pub fn staging(
         identity: &TxnIdentity,
         commit_ts: Timestamp,
@@ -128,21 +136,21 @@ impl TxnRecord {
         TxnRecord { format: NEWEST_FORMAT, status: RecordStatus::Staging.into(), keys, ..committed }
     }
 
-    /// Takes a transaction's record out of what is to be stored, if it is there.
+    /// Removes a transaction's record from a list of writes and returns it, if present.
     pub fn take(identity: &TxnIdentity, local: &mut Vec<RawWrite>) -> Option<TxnRecord> {
         let key = local_keys::txn_record(&identity.anchor, &identity.txn_id);
         let at = local.iter().position(|write| write.key == key)?;
         TxnRecord::read(&local.remove(at).value?).ok()
     }
 
-    /// The write that stores it.
-    pub fn store(&self, identity: &TxnIdentity) -> RawWrite {
+    /// Builds the write that stores this record.
+    pub fn to_write(&self, identity: &TxnIdentity) -> RawWrite {
         let key = local_keys::txn_record(&identity.anchor, &identity.txn_id);
         RawWrite { key, value: Some(self.encode_to_vec().into()) }
     }
 
-    /// The write that removes a transaction's record.
-    pub fn remove(identity: &TxnIdentity) -> RawWrite {
+    /// Builds the write that removes a transaction's record.
+    pub fn removal(identity: &TxnIdentity) -> RawWrite {
         RawWrite { key: local_keys::txn_record(&identity.anchor, &identity.txn_id), value: None }
     }
 
@@ -163,8 +171,8 @@ impl TxnRecord {
 }
 
 impl Leaseholder {
-    /// The record of a transaction whose anchor is here, if it has one.
-    pub(super) fn record_of(&self, identity: &TxnIdentity) -> Result<Option<TxnRecord>, Error> {
+    /// Reads the record of a transaction anchored in this shard.
+    pub(super) fn read_record(&self, identity: &TxnIdentity) -> Result<Option<TxnRecord>, Error> {
         let (key, mut stored) = (local_keys::txn_record(&identity.anchor, &identity.txn_id), Vec::new());
         self.engine().get(Cf::Local, &key, &mut stored)?.then(|| TxnRecord::read(&stored)).transpose()
     }

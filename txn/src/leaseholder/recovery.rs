@@ -1,23 +1,28 @@
-//! What a start makes of transactions that the last stop cut off.
+//! Recovery of unfinished transactions when a lease begins.
 //!
-//! What records say is owed to other ranges is paid ([`super::ranges`]). Beside that their intents are the whole truth about where they wrote, and there are none but theirs: one pass
-//! over `lock` finds the transactions, their records say how they ended (none, or a pending one:
-//! aborted), and resolution by span ends them, in the order of their commits: blocks of intents may lie on those of an
-//! earlier transaction. Then the records that are left are removed.
+//! Secondary writes listed in records are rolled forward ([`super::ranges`]). Apart from those, the
+//! intents show exactly where unfinished transactions wrote. One pass over the `lock` column family
+//! finds these transactions, and their records give the outcome; no record, or a pending one, means
+//! aborted. They are resolved by span in commit order, because intent blocks may lie on top of an
+//! earlier transaction's intents. Finally, the remaining records are removed.
 //!
-//! The pass reads no block that another one of the same transaction and table follows: it is taken to reach up to that one. So its time goes by the
-//! number of entries, and not by their rows.
+//! The pass does not read a block that is followed by another of the same transaction and table; it
+//! assumes that the block extends to the next. Its duration therefore depends on the number of
+//! entries, not of rows.
 //!
-//! What a large one has committed is not waited for: reads take its intents for versions ([`super::intent_holder`]), as they did
-//! before the stop, and it is resolved in the background. On a cluster a large one is aborted there, too.
+//! Recovery does not wait for a large committed transaction. Reads treat its intents as versions
+//! ([`super::intent_holder`]), as they did before, and it is resolved in the background. In a
+//! cluster, large transactions are also aborted in the background.
 //!
-//! Where only the lease has changed, other nodes' gateways may go on with transactions that have not committed
-//! ([`super::resume`]). Their intents stay.
+//! After a lease change, gateways may resume transactions that have not committed
+//! ([`super::resume`]). Their intents are kept.
 //!
-//! Where there are several crews, each looks after its own keys, and passes no others: else a node that takes over many crews would go, for each,
-//! through what the engine still has of the commits of all. Of a transaction whose anchor another one has the intents are latched, and
-//! that one is asked; of one whose anchor is here others may have intents, and need the record ([`super::prepared`]). Those of one whose record is staging are
-//! latched, too, until it is judged ([`super::staging`]).
+//! Each shard scans only its own keys. Otherwise a node that takes over many shards would scan the
+//! remains of all shards' commits once per shard. If a transaction's anchor is in another shard,
+//! its intents are latched and that shard is asked for the outcome. If the anchor is here, other
+//! shards may still have intents and need the record ([`super::prepared`]). The intents of a
+//! transaction with a staging record are latched too, until its outcome is determined
+//! ([`super::staging`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -31,60 +36,63 @@ use cairn_kv::{Timestamp, local_keys};
 use futures_util::future::try_join_all;
 
 use super::Leaseholder;
-use super::admit::behind;
+use super::admit::next_key;
 use super::commit::TxnIdentity;
-use super::commit_intents::end;
+use super::commit_intents::resolve_and_finish;
 use super::intent_holder::{SAMPLE_BYTES, SAMPLE_KEYS};
 use super::lock_table::Requester;
 use super::record::{RecordSpan, RecordStatus, TxnRecord};
 use crate::TxnError;
 
-/// Intents to a command of the resolution, and what a block of them counts for.
+/// Number of intents per resolution command.
 const RESOLVE_KEYS: usize = 2_048;
-const KEYS_OF_A_BLOCK: usize = 512;
+/// The number of intents assumed for a block.
+const ASSUMED_BLOCK_KEYS: usize = 512;
 
-/// What a transaction has left.
-pub struct Unfinished {
+/// The intents that an unfinished transaction has left.
+pub struct UnfinishedTxn {
     identity: TxnIdentity,
-    /// Where its intents are: the last one ends right behind a key.
+    /// The spans of its intents. The last one ends at the successor of a key.
     pub spans: Vec<(Bytes, Bytes)>,
-    in_span: usize,
-    /// Some of their keys.
+    keys_in_last_span: usize,
+    /// Sampled keys, at which resolution is divided.
     pub samples: Vec<Bytes>,
-    /// Keys and bytes since the last of these.
+    /// Keys and bytes since the last sample.
     unsampled: (usize, usize),
-    /// Of each of its blocks the first key, and the last one or the first of the next block.
+    /// For each block, its first key and either its last key or the first key of the next block.
     pub blocks: Vec<(Bytes, Bytes)>,
-    /// First key of the block that was found last, until it is known how far that reaches.
+    /// The first key of the last block found, while its extent is unknown.
     open_block: Option<Bytes>,
-    /// Where no record here says how it has ended: its keys, unless there are many, and the highest timestamp of the entries that were read.
+    /// Set if no record here gives the outcome: its keys, unless there are many, and the highest
+    /// timestamp of the entries read.
     in_doubt: Option<(Vec<Bytes>, Timestamp)>,
 }
 
-impl Unfinished {
-    /// Whether it is ended by more than one command, or may lie on what others have left.
+impl UnfinishedTxn {
+    /// Returns whether it needs several commands to resolve, or may lie on top of other
+    /// transactions' intents.
     fn is_large(&self) -> bool {
         self.spans.len() > 1 || !self.blocks.is_empty()
     }
 
-    /// Adds an entry at `key` that reaches up to `end`, with what it counts for.
+    /// Adds an entry from `key` to `end` that counts as the given number of keys and bytes.
     fn add(&mut self, key: &[u8], end: Bytes, (keys, bytes): (usize, usize)) {
-        if let Some((doubted, _)) = &mut self.in_doubt
+        if let Some((in_doubt_list, _)) = &mut self.in_doubt
             && self.spans.len() <= 1
         {
-            doubted.push(Bytes::copy_from_slice(key));
+            in_doubt_list.push(Bytes::copy_from_slice(key));
         }
         match self.spans.last_mut() {
-            // What its keys have beside a block is resolved with that.
-            Some((_, last_end)) if self.in_span < RESOLVE_KEYS || key < &last_end[..] => {
+            // Individual intents within a block's bounds are resolved together with the block.
+            Some((_, last_end)) if self.keys_in_last_span < RESOLVE_KEYS || key < &last_end[..] => {
                 *last_end = end.max(last_end.clone());
             }
             _ => {
-                self.in_span = 0;
+                self.keys_in_last_span = 0;
                 self.spans.push((Bytes::copy_from_slice(key), end));
             }
         }
-        self.in_span += keys;
+        self.keys_in_last_span += keys;
         self.unsampled = (self.unsampled.0 + keys, self.unsampled.1 + bytes);
         if self.unsampled.0 >= SAMPLE_KEYS || self.unsampled.1 >= SAMPLE_BYTES {
             self.unsampled = (0, 0);
@@ -92,24 +100,24 @@ impl Unfinished {
         }
     }
 
-    /// The same of a block, which is a sample whatever its bytes.
+    /// Adds a block. It always yields a sample, regardless of its size.
     fn add_block(&mut self, first: Bytes, last: Bytes, end: Bytes) {
-        self.add(&first, end, (KEYS_OF_A_BLOCK, 0));
+        self.add(&first, end, (ASSUMED_BLOCK_KEYS, 0));
         self.blocks.push((first, last));
     }
 
-    /// Adds the block at `first` by reading it; `iter` stands there then.
+    /// Reads and adds the block at `first`, leaving `iter` there.
     fn read_block(&mut self, iter: &mut dyn EngineIter, first: Bytes) -> Result<(), TxnError> {
         let stored = mvcc::lock_key(&first, Strength::Block, &self.identity.txn_id);
         let value = value_at(iter, &stored)?;
         self.note_write_ts(&stored, value)?;
         let last = block::last_key(&stored, &Bytes::copy_from_slice(value))?;
-        let end = behind(&last).into();
+        let end = next_key(&last).into();
         self.add_block(first, last, end);
         Ok(())
     }
 
-    /// It commits at or above the timestamp of each of its entries.
+    /// Raises the lower bound of the commit timestamp to an entry's write timestamp.
     fn note_write_ts(&mut self, stored: &[u8], value: &[u8]) -> Result<(), TxnError> {
         if let Some((_, write_ts)) = &mut self.in_doubt {
             let value = mvcc::decode_lock_value(stored, Bytes::copy_from_slice(value))?;
@@ -119,14 +127,14 @@ impl Unfinished {
     }
 }
 
-/// Ends every transaction found in the store, save those of `awaited` that have not committed: these are returned. Runs before
-/// anything else.
+/// Ends every unfinished transaction in the shard, except the uncommitted ones in `to_resume`,
+/// which it returns. Must run before any request is served.
 pub async fn recover(
     leaseholder: &Arc<Leaseholder>,
-    awaited: &BTreeSet<TxnId>,
-) -> Result<BTreeMap<TxnId, Unfinished>, TxnError> {
+    to_resume: &BTreeSet<TxnId>,
+) -> Result<BTreeMap<TxnId, UnfinishedTxn>, TxnError> {
     let records = read_records(leaseholder)?;
-    let committed = |unfinished: &Unfinished| {
+    let committed = |unfinished: &UnfinishedTxn| {
         let TxnIdentity { anchor, txn_id, .. } = &unfinished.identity;
         let record = records.get(&(anchor.clone(), *txn_id));
         record.filter(|record| record.status() == RecordStatus::Committed)
@@ -134,24 +142,27 @@ pub async fn recover(
     let staging = records.iter().filter(|(_, record)| record.status() == RecordStatus::Staging);
     let staging: BTreeMap<TxnId, &TxnRecord> =
         staging.map(|((_, txn_id), record)| (*txn_id, record)).collect();
-    let (mut all, mut going_on, mut taken_up) = (Vec::new(), BTreeMap::new(), BTreeSet::new());
+    let (mut all, mut resumed, mut in_background) = (Vec::new(), BTreeMap::new(), BTreeSet::new());
     let found = find_unfinished(leaseholder, &staging)?;
-    // Blocks may lie on intents of which only another crew knows that they are committed. So these are known before anything is resolved, and
-    // asked for when all else is: then each waits for those before it.
-    let (has_blocks, mut doubted) =
+    // Blocks may lie on top of intents whose commit is known only to another shard. So register
+    // in-doubt transactions before resolving anything, and query them only after all others are
+    // registered. Each then waits for the earlier ones.
+    let (has_blocks, mut in_doubt_list) =
         (found.values().any(|unfinished| !unfinished.blocks.is_empty()), Vec::new());
     for (txn_id, mut unfinished) in found {
-        if awaited.contains(&txn_id) && committed(&unfinished).is_none() {
-            going_on.insert(txn_id, unfinished);
+        if to_resume.contains(&txn_id) && committed(&unfinished).is_none() {
+            resumed.insert(txn_id, unfinished);
         } else if let Some((keys, write_ts)) = unfinished.in_doubt.take() {
-            taken_up.insert(txn_id);
+            in_background.insert(txn_id);
             let staging = staging.get(&txn_id).copied().cloned();
             if staging.is_none() && (has_blocks || unfinished.is_large()) {
-                let Unfinished { identity, spans, samples, blocks, .. } = unfinished;
-                let (who, spans) = (nobody(leaseholder), (&spans[..], samples));
-                doubted.push(leaseholder.holders.doubt(identity, who, spans, blocks, write_ts));
+                let UnfinishedTxn { identity, spans, samples, blocks, .. } = unfinished;
+                let (requester, spans) = (anonymous_requester(leaseholder), (&spans[..], samples));
+                in_doubt_list.push(
+                    leaseholder.intent_holders.recover_in_doubt(identity, requester, spans, blocks, write_ts),
+                );
             } else {
-                leaseholder.recall(unfinished.identity, keys, write_ts, staging);
+                leaseholder.recover_prepared(unfinished.identity, keys, write_ts, staging);
             }
         } else {
             all.push(unfinished);
@@ -162,112 +173,137 @@ pub async fn recover(
         let committed = committed(&unfinished);
         let commit_ts = committed.map_or(Timestamp::ZERO, |record| Timestamp(record.commit_ts));
         let ignored = committed.map_or(Vec::new(), |record| record.ignored_seqs.clone());
-        tracing::info!(spans = unfinished.spans.len(), %commit_ts, "ending an unfinished transaction");
+        tracing::info!(spans = unfinished.spans.len(), %commit_ts, "recovering an unfinished transaction");
         let txn_id = unfinished.identity.txn_id;
-        // Its record goes with its intents. It has both these and debts where the crew that had the intents has joined.
+        // The record is removed with the intents, so roll forward first. A transaction has both if
+        // the shard with its intents was merged into this one.
         if let Some(record) = committed {
-            pay_owed(leaseholder, record).await?;
+            roll_forward_record(leaseholder, record).await?;
         }
-        // Blocks may lie on what is taken up, too.
-        let others_need = committed.filter(|record| is_elsewhere(leaseholder, record));
+        // Blocks may also lie on top of intents that are resolved in the background.
+        let shared_record = committed.filter(|record| has_remote_intents(leaseholder, record));
         if !commit_ts.is_zero() && unfinished.is_large() {
-            taken_up.insert(txn_id);
-            let elsewhere = others_need.map_or(Vec::new(), |record| record.spans.clone());
-            take_up(leaseholder, unfinished, (commit_ts, ignored), elsewhere);
+            in_background.insert(txn_id);
+            let remote_spans = shared_record.map_or(Vec::new(), |record| record.spans.clone());
+            resolve_in_background(leaseholder, unfinished, (commit_ts, ignored), remote_spans);
             continue;
         }
-        // Whoever meets them meanwhile waits. A store that is alone may be that of a stopped follower, whose debts must not find them.
+        // Requests that meet these intents wait for the abort. A single store aborts synchronously:
+        // it may be a stopped follower, whose secondary writes must not find them.
         if unfinished.is_large() && !leaseholder.store.is_alone() {
-            taken_up.insert(txn_id);
-            let Unfinished { identity, spans, samples, blocks, .. } = unfinished;
-            let holder =
-                leaseholder.holders.go_on(identity, nobody(leaseholder), (&spans[..], samples), blocks);
+            in_background.insert(txn_id);
+            let UnfinishedTxn { identity, spans, samples, blocks, .. } = unfinished;
+            let holder = leaseholder.intent_holders.recover_pending(
+                identity,
+                anonymous_requester(leaseholder),
+                (&spans[..], samples),
+                blocks,
+            );
             drop(leaseholder.abort_intents(&holder));
             continue;
         }
-        let last = others_need.is_none().then(|| TxnRecord::remove(&unfinished.identity));
+        let last = shared_record.is_none().then(|| TxnRecord::removal(&unfinished.identity));
         leaseholder.resolve(txn_id, &unfinished.spans, (commit_ts, &ignored), last, None).await?;
     }
-    doubted.into_iter().for_each(|holder| leaseholder.recall_many(holder));
-    // All at once, as the outage lasts for as long: a key that is still owed was latched, so no two have it.
-    try_join_all(records.values().map(|record| pay_owed(leaseholder, record))).await?;
-    // Records whose intents are gone: the stop came between. Or, of staging ones, those have never come.
+    in_doubt_list.into_iter().for_each(|holder| leaseholder.recover_prepared_large(holder));
+    // Roll forward concurrently, because the shard is unavailable meanwhile. A pending key was
+    // latched, so no two records share one.
+    try_join_all(records.values().map(|record| roll_forward_record(leaseholder, record))).await?;
+    // These records have no intents: the lease ended after the resolution or, for staging records,
+    // before the intents arrived.
     let left = read_records(leaseholder)?.into_iter().filter(|((_, txn_id), record)| {
-        let goes_on = awaited.contains(txn_id) && record.status() == RecordStatus::Pending;
-        !taken_up.contains(txn_id) && !goes_on
+        let is_resumed = to_resume.contains(txn_id) && record.status() == RecordStatus::Pending;
+        !in_background.contains(txn_id) && !is_resumed
     });
     let mut removals = Vec::new();
     for ((anchor, txn_id), record) in left {
         let identity = TxnIdentity { txn_id, anchor, start_ts: Timestamp(record.start_ts) };
-        if is_elsewhere(leaseholder, &record) {
+        if has_remote_intents(leaseholder, &record) {
             let commit_ts = Timestamp(record.commit_ts);
-            let task = Arc::clone(leaseholder).conclude_elsewhere(identity, commit_ts, record.spans);
-            leaseholder.store.env().runtime.spawn("end of an earlier commit over crews", Box::pin(task));
+            let task = Arc::clone(leaseholder).resolve_remote_intents(identity, commit_ts, record.spans);
+            leaseholder.store.env().runtime.spawn("resolve a recovered multi-shard commit", Box::pin(task));
             continue;
         }
-        removals.push(TxnRecord::remove(&identity));
+        removals.push(TxnRecord::removal(&identity));
     }
     leaseholder.remove_records(removals).await?;
-    Ok(going_on)
+    Ok(resumed)
 }
 
-/// Pays what a record says is owed, unless that is done.
-async fn pay_owed(leaseholder: &Arc<Leaseholder>, record: &TxnRecord) -> Result<(), TxnError> {
-    leaseholder.pay(leaseholder.unpaid(payable(leaseholder, &record.owed)?)?).await
+/// Applies a record's secondary writes, unless they already are.
+async fn roll_forward_record(leaseholder: &Arc<Leaseholder>, record: &TxnRecord) -> Result<(), TxnError> {
+    leaseholder
+        .roll_forward(
+            leaseholder.unapplied_writes(writes_without_intents(leaseholder, &record.secondary_writes)?)?,
+        )
+        .await
 }
 
-/// Those of some versions that were owed whose keys have no intents. Where a range leads, others were paid. In a stopped follower, whose ranges have come
-/// differently far, the intents may be older, and must not find a version above them.
-fn payable(leaseholder: &Leaseholder, owed: &[VersionWrite]) -> Result<Vec<VersionWrite>, TxnError> {
-    let mut payable = Vec::new();
-    for write in owed {
+/// Returns the secondary writes whose keys have no intents. On a leader, the others have already
+/// been applied. On a stopped follower, whose ranges have applied their logs to different points,
+/// the intents may be older and must not find a version above them.
+fn writes_without_intents(
+    leaseholder: &Leaseholder,
+    secondary: &[VersionWrite],
+) -> Result<Vec<VersionWrite>, TxnError> {
+    let mut writes = Vec::new();
+    for write in secondary {
         if leaseholder.latches.holding(&write.key).is_none()
             && leaseholder.intent_of_other(&write.key, None)?.is_none()
         {
-            payable.push(write.clone());
+            writes.push(write.clone());
         }
     }
-    Ok(payable)
+    Ok(writes)
 }
 
-/// Whether a transaction has committed that other crews may have intents of.
-fn is_elsewhere(leaseholder: &Leaseholder, record: &TxnRecord) -> bool {
+/// Returns whether the transaction has committed and may have intents at other shards.
+fn has_remote_intents(leaseholder: &Leaseholder, record: &TxnRecord) -> bool {
     record.status() == RecordStatus::Committed
-        && record.spans.iter().any(|span| !leaseholder.has_span(&span.start, &span.end))
+        && record.spans.iter().any(|span| !leaseholder.owns_span(&span.start, &span.end))
 }
 
-/// Whose intents they are, in the lock table.
-fn nobody(leaseholder: &Leaseholder) -> Requester {
+/// Creates a lock table identity for a recovered transaction that has no session.
+fn anonymous_requester(leaseholder: &Leaseholder) -> Requester {
     Requester { owner: leaseholder.new_owner(), session: 0, node: leaseholder.store.identity().store }
 }
 
-/// Goes on with what has committed, and is read as it is; `elsewhere`: others may have intents there.
-fn take_up(
+/// Registers a committed transaction, so that reads see its intents, and resolves it in the
+/// background. Other shards may have intents in `remote_spans`.
+fn resolve_in_background(
     leaseholder: &Arc<Leaseholder>,
-    unfinished: Unfinished,
+    unfinished: UnfinishedTxn,
     (commit_ts, ignored_seqs): (Timestamp, Vec<u32>),
-    elsewhere: Vec<RecordSpan>,
+    remote_spans: Vec<RecordSpan>,
 ) {
-    let Unfinished { identity, spans, blocks, .. } = unfinished;
-    let who = nobody(leaseholder);
+    let UnfinishedTxn { identity, spans, blocks, .. } = unfinished;
+    let requester = anonymous_requester(leaseholder);
     let ignored = ignored_seqs.as_chunks::<2>().0.iter().map(|[first, last]| (*first, *last)).collect();
-    let holder = leaseholder.holders.take_up(identity, who, &spans, blocks, commit_ts, ignored);
+    let holder =
+        leaseholder.intent_holders.recover_committed(identity, requester, &spans, blocks, commit_ts, ignored);
     let task = {
         let leaseholder = Arc::clone(leaseholder);
         async move {
-            end(&leaseholder, &holder, &spans, (commit_ts, &ignored_seqs), !elsewhere.is_empty()).await;
-            if !elsewhere.is_empty() {
-                leaseholder.conclude_elsewhere(holder.identity.clone(), commit_ts, elsewhere).await;
+            resolve_and_finish(
+                &leaseholder,
+                &holder,
+                &spans,
+                (commit_ts, &ignored_seqs),
+                !remote_spans.is_empty(),
+            )
+            .await;
+            if !remote_spans.is_empty() {
+                leaseholder.resolve_remote_intents(holder.identity.clone(), commit_ts, remote_spans).await;
             }
         }
     };
-    leaseholder.store.env().runtime.spawn("end of an earlier transaction", Box::pin(task));
+    leaseholder.store.env().runtime.spawn("resolve a recovered transaction", Box::pin(task));
 }
 
 fn read_records(leaseholder: &Leaseholder) -> Result<BTreeMap<(Bytes, TxnId), TxnRecord>, TxnError> {
     let mut records = BTreeMap::new();
     for (start, end) in leaseholder.own_spans() {
-        let [_, (from, to), _] = local_keys::anchored_in(&start, &end);
+        let [_, (from, to), _] = local_keys::anchored_spans(&start, &end);
         let mut iter = leaseholder.engine().iter(Cf::Local, &from, &to)?;
         iter.seek_to_first();
         while iter.valid() {
@@ -282,20 +318,20 @@ fn read_records(leaseholder: &Leaseholder) -> Result<BTreeMap<(Bytes, TxnId), Tx
 fn find_unfinished(
     leaseholder: &Leaseholder,
     staging: &BTreeMap<TxnId, &TxnRecord>,
-) -> Result<BTreeMap<TxnId, Unfinished>, TxnError> {
+) -> Result<BTreeMap<TxnId, UnfinishedTxn>, TxnError> {
     let mut found = BTreeMap::new();
     for (start, end) in leaseholder.own_spans() {
-        find_in(leaseholder, (&start, &end), staging, &mut found)?;
+        scan_intents(leaseholder, (&start, &end), staging, &mut found)?;
     }
     Ok(found)
 }
 
-/// Adds what is left in a span, which lies behind all that was found before.
-fn find_in(
+/// Adds the intents in a span, which must come after all spans scanned so far.
+fn scan_intents(
     leaseholder: &Leaseholder,
     (start, end): (&[u8], &[u8]),
     staging: &BTreeMap<TxnId, &TxnRecord>,
-    found: &mut BTreeMap<TxnId, Unfinished>,
+    found: &mut BTreeMap<TxnId, UnfinishedTxn>,
 ) -> Result<(), TxnError> {
     let mut iter = leaseholder.engine().iter(Cf::Lock, start, &physical_end(end))?;
     let mut stored = Vec::new();
@@ -313,14 +349,14 @@ fn find_in(
             std::collections::btree_map::Entry::Vacant(vacant) => {
                 let value = Bytes::copy_from_slice(value_at(&mut *iter, &stored)?);
                 let value = mvcc::decode_lock_value(key, value)?;
-                let is_in_doubt = !leaseholder.has_key(&value.anchor) || staging.contains_key(&txn_id);
+                let is_in_doubt = !leaseholder.owns_key(&value.anchor) || staging.contains_key(&txn_id);
                 let identity =
                     TxnIdentity { txn_id, anchor: value.anchor, start_ts: Timestamp(value.start_ts) };
-                vacant.insert(Unfinished {
+                vacant.insert(UnfinishedTxn {
                     in_doubt: is_in_doubt.then(Default::default),
                     identity,
                     spans: Vec::new(),
-                    in_span: RESOLVE_KEYS,
+                    keys_in_last_span: RESOLVE_KEYS,
                     samples: Vec::new(),
                     unsampled: (0, 0),
                     blocks: Vec::new(),
@@ -329,13 +365,15 @@ fn find_in(
             }
         };
         if let Some(first) = unfinished.open_block.take() {
-            if strength == Strength::Block && first.get(..block::COMMON) == key.get(..block::COMMON) {
+            if strength == Strength::Block
+                && first.get(..block::COMMON_PREFIX_LEN) == key.get(..block::COMMON_PREFIX_LEN)
+            {
                 // Blocks of one transaction do not overlap.
                 let next = Bytes::copy_from_slice(key);
                 unfinished.add_block(first, next.clone(), next);
             } else {
                 unfinished.read_block(&mut *iter, first)?;
-                // Back to where the pass is.
+                // Return to the scan position.
                 value_at(&mut *iter, &stored)?;
             }
         }
@@ -344,7 +382,7 @@ fn find_in(
         } else {
             let value = value_at(&mut *iter, &stored)?;
             unfinished.note_write_ts(&stored, value)?;
-            unfinished.add(key, behind(key).into(), (1, value.len()));
+            unfinished.add(key, next_key(key).into(), (1, value.len()));
         }
         iter.next_key();
     }
@@ -357,7 +395,8 @@ fn find_in(
     Ok(())
 }
 
-/// The value of an entry that `iter` has come to or passed; it stands there then. None of `lock` is empty but one that was left unread.
+/// Returns the value of an entry that `iter` has reached or passed, leaving `iter` there. Values in
+/// `lock` are never empty, so an empty one was skipped by a key-only step.
 fn value_at<'a>(iter: &'a mut dyn EngineIter, stored: &[u8]) -> Result<&'a [u8], TxnError> {
     if iter.entry().is_none_or(|(at, value)| at != stored || value.is_empty()) {
         iter.seek(stored);

@@ -1,75 +1,85 @@
-//! Letting go of locks before their transaction ends: it goes back to a savepoint, and whoever waits for what it has
-//! locked since goes on.
+//! Releasing locks before the transaction ends, as on a rollback to a savepoint.
 //!
-//! What a transaction sees under an exclusive lock is recorded nowhere, as the read would push its own write. While it
-//! has the lock nobody can write the key, and the commit makes up for the rest. Where the lock goes before, what was
-//! seen has to become a read first, or a SERIALIZABLE transaction would rest on something that nobody checks:
+//! A read under a lock is not recorded in the timestamp cache, because it would push the
+//! transaction's own write. While the lock is held, no other transaction can write the key, and the
+//! commit records the read. If the lock is released earlier, the observed version must first become
+//! an ordinary read, or a SERIALIZABLE transaction would depend on something that is never checked:
 //!
-//! 1. the timestamp cache is told that the key was read at the transaction's snapshot, wherever that has moved since.
-//!    The version seen is the newest, and nobody has latched the key, since writers ask for locks once they have their
-//!    latches; so from here on no write takes effect at or below the snapshot that the read has not seen;
-//! 2. the lease is confirmed for that timestamp, so that the next one begins above it, too;
-//! 3. the locks go, and the transaction remembers the key with its stamp, to be refreshed with all that it has read.
+//! 1. The read is recorded in the timestamp cache at the transaction's current snapshot. The
+//!    observed version is still the newest, and no writer has latched the key, because writers
+//!    check the lock table after latching. From now on, no write that the read has missed can
+//!    commit at or below the snapshot.
+//! 2. The lease is confirmed for that timestamp, so that the next lease starts above it too.
+//! 3. The locks are released, and the transaction adds the key and its slot version to its read
+//!    set.
 //!
-//! An error before the third step leaves all locks as they were.
+//! An error before step 3 leaves all locks unchanged.
 
 use cairn_kv::{Timestamp, injected, mvcc};
 
 use super::Leaseholder;
-use super::commit::{changed_leaseholder, concurrent_update};
-use super::lock_table::Owner;
-use super::slot::{KeyHash, Stamp};
-use crate::gateway::held_locks::{HeldLocks, Released, Seen};
+use super::commit::{concurrent_update, leaseholder_changed};
+use super::lock_table::LockOwner;
+use super::slot::{KeyHash, SlotVersion};
+use crate::gateway::held_locks::{HeldLocks, LockRelease, ObservedVersion};
 use crate::{CancelToken, TxnError};
 
 impl Leaseholder {
-    /// Lets go of some of the `locks` of `owner`. What was seen under them becomes reads at `read_ts`, of which the
-    /// stamps are returned, in the order of `released`; zero: it need not stay true.
-    pub async fn let_go(
+    /// Releases or downgrades some of the `locks` of `owner`. Unless `read_ts` is zero, the
+    /// versions observed under them become reads at that timestamp. Returns their slot versions, in
+    /// the order of `released`.
+    pub async fn release_locks(
         &self,
-        owner: Owner,
+        owner: LockOwner,
         locks: &mut HeldLocks,
-        released: &[Released],
+        released: &[LockRelease],
         read_ts: Timestamp,
         cancel: &CancelToken,
-    ) -> Result<Vec<Stamp>, TxnError> {
-        let mut stamps = vec![Stamp(0); released.len()];
+    ) -> Result<Vec<SlotVersion>, TxnError> {
+        let mut slot_versions = vec![SlotVersion(0); released.len()];
         if !read_ts.is_zero() {
-            for (lock, stamp) in released.iter().zip(&mut stamps).filter(|(lock, _)| lock.was_seen) {
+            for (lock, slot_version) in
+                released.iter().zip(&mut slot_versions).filter(|(lock, _)| lock.was_observed)
+            {
                 let held = locks.find(&lock.key, lock.hash);
-                // Its gateway has let go of it before, and was not answered.
-                let seen = held.and_then(|held| held.seen.as_ref()).ok_or_else(changed_leaseholder)?;
-                *stamp = self.confirm_seen(&lock.key, lock.hash, seen, read_ts)?;
+                // The lock is missing if the gateway has released it before without receiving the
+                // response.
+                let observed =
+                    held.and_then(|held| held.observed.as_ref()).ok_or_else(leaseholder_changed)?;
+                *slot_version = self.validate_observed(&lock.key, lock.hash, observed, read_ts)?;
             }
             self.confirm_read(read_ts, cancel).await?;
         }
-        locks.let_go(released);
-        for Released { key, hash, kept, .. } in released {
-            self.locks.keep(owner, key, *hash, *kept);
+        locks.record_release(released);
+        for LockRelease { key, hash, retained, .. } in released {
+            self.locks.downgrade(owner, key, *hash, *retained);
         }
-        Ok(stamps)
+        Ok(slot_versions)
     }
 
-    /// Records that what was seen under a lock that is still held is true at `ts`, too. The caller has it confirmed
-    /// ([`Leaseholder::confirm_read`]).
+    /// Validates a version observed under a lock that is still held, and records it as read at
+    /// `ts`. The caller must confirm the lease afterwards ([`Leaseholder::confirm_read`]).
     ///
-    /// Nothing need be waited for: no write of the key is under way while it is locked, and a large transaction that may
-    /// have intents all around has none there. So who commits at its snapshot waits for nobody once it has chosen that
-    /// timestamp, which another clock may have given out and a writer here has, too ([`super::latch`]).
-    pub(super) fn confirm_seen(
+    /// This never needs to wait: no write of a locked key is in flight, and a large transaction has
+    /// no intent on it even if it has some nearby. A transaction that commits at its snapshot
+    /// therefore never waits after choosing that timestamp. That matters because the timestamp may
+    /// come from another clock and equal that of a writer here ([`super::latch`]).
+    pub(super) fn validate_observed(
         &self,
         key: &[u8],
         hash: KeyHash,
-        seen: &Seen,
+        observed: &ObservedVersion,
         ts: Timestamp,
-    ) -> Result<Stamp, TxnError> {
+    ) -> Result<SlotVersion, TxnError> {
         if !injected!(self.faults, no_timestamp_cache) {
             self.slots.read(hash, ts);
         }
-        let stamp = self.slots.stamp(hash);
-        if stamp != seen.stamp && mvcc::changed_since(self.engine(), key, seen.upto, &mut Vec::new())? {
-            return Err(self.told_who(concurrent_update(key)));
+        let slot_version = self.slots.version(hash);
+        if slot_version != observed.slot_version
+            && mvcc::changed_since(self.engine(), key, observed.upto, &mut Vec::new())?
+        {
+            return Err(self.with_other_session(concurrent_update(key)));
         }
-        Ok(stamp)
+        Ok(slot_version)
     }
 }

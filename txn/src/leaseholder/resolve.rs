@@ -1,11 +1,13 @@
-//! Resolving intents: one replicated command per span moves what a transaction wrote from `lock` to
-//! `data` without carrying the values again.
+//! Intent resolution. One replicated command per span moves a transaction's values from the `lock`
+//! column family to `data`, without carrying the values again.
 //!
-//! No latches: others that want to write such a key wait for the holder; readers above the commit
-//! timestamp see what is committed before and after, those below are not concerned.
+//! Resolution takes no latches. Writers of these keys wait for the intent holder. Readers above the
+//! commit timestamp see the same values before and after, and readers below it are unaffected.
 //!
-//! So there is no hurry until somebody waits, and then only for what he waits for ([`super::unresolved`]): while others are at work,
-//! most of the time is theirs. And each command is small while they commit, hurry or not, as their commits wait for it.
+//! Resolution is therefore not urgent until a request waits for it, and then only for that span
+//! ([`super::unresolved`]). While other transactions are active, it leaves them most of the time.
+//! While they are committing, it also keeps its commands small, urgent or not, because their
+//! commits queue behind them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,38 +20,41 @@ use parking_lot::Mutex;
 
 use super::Leaseholder;
 use super::intent_holder::IntentHolder;
-use super::ranges::does_nothing;
-use super::unresolved::Unresolved;
+use super::multi_range::has_no_effects;
+use super::unresolved::UnresolvedSpans;
 use crate::{CancelToken, TxnError};
 
-/// No pause between two commands is longer.
-const LONGEST_PAUSE: Duration = Duration::from_millis(50);
+/// Maximum pause between two commands.
+const MAX_PAUSE: Duration = Duration::from_millis(50);
 
-/// How a resolution shares the log and the processors.
+/// How resolution shares the log and the CPUs with other work.
 struct Pace {
-    /// Pieces in a command, each of some 500 keys or 64 KiB.
+    /// Pieces per command, each of about 500 keys or 64 KiB.
     pieces: usize,
-    /// Between two commands others have so many times as long as the last one took.
+    /// The pause after a command, as a multiple of the command's duration.
     pause: u32,
 }
 
 impl Pace {
-    /// For new rows a command makes a table.
-    const ALONE: Pace = Pace { pieces: 16, pause: 0 };
-    const BESIDE_READERS: Pace = Pace { pieces: 4, pause: 3 };
-    const BESIDE_WRITERS: Pace = Pace { pieces: 1, pause: 3 };
-    const AWAITED_BESIDE_WRITERS: Pace = Pace { pieces: 4, pause: 1 };
+    /// Large enough for a command with new rows to be ingested as an SST file.
+    const IDLE: Pace = Pace { pieces: 16, pause: 0 };
+    const WITH_READERS: Pace = Pace { pieces: 4, pause: 3 };
+    const WITH_WRITERS: Pace = Pace { pieces: 1, pause: 3 };
+    const URGENT_WITH_WRITERS: Pace = Pace { pieces: 4, pause: 1 };
 }
 
-/// Who has committed so lately is still at work.
-const AT_WORK_MICROS: u64 = 1_000_000;
+/// Writers count as active for this long after the last commit.
+const WRITER_ACTIVITY_MICROS: u64 = 1_000_000;
 
-/// Between two attempts where most replicas are out of reach, or another node leads a range for a moment.
-const TRY_AGAIN: Duration = Duration::from_millis(20);
+/// Delay between attempts while a quorum is unreachable or another node briefly leads a range.
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Leaseholder {
-    /// Resolves the intents of `txn_id` in `spans`, ascending, as committed at `commit_ts` or, with zero, as aborted; `last` (the
-    /// removal of the record) goes with the last command. `holder`: the transaction, where it is known who waits for it.
+    /// Resolves the intents of `txn_id` in `spans`, which are ascending: as committed at
+    /// `commit_ts`, or as aborted if that is zero.
+    ///
+    /// `last`, the removal of the record, goes with the last command. If `holder` is given, the
+    /// spans that requests wait for are resolved first.
     pub async fn resolve(
         self: &Arc<Leaseholder>,
         txn_id: TxnId,
@@ -59,20 +64,20 @@ impl Leaseholder {
         holder: Option<&IntentHolder>,
     ) -> Result<(), TxnError> {
         if let Some(holder) = holder {
-            self.unless_over(&CancelToken::default(), holder.has_laid()).await?;
+            self.while_leased(&CancelToken::default(), holder.wait_for_writes()).await?;
         }
-        let (env, alone) = (self.store.env(), Mutex::<Unresolved>::default());
-        let unresolved = holder.map_or(&alone, |holder| &holder.unresolved);
+        let (env, untracked) = (self.store.env(), Mutex::<UnresolvedSpans>::default());
+        let unresolved = holder.map_or(&untracked, |holder| &holder.unresolved);
         unresolved.lock().begin(spans);
         loop {
             let pace = self.pace(holder, commit_ts);
             let Some(((start, end), is_last)) = unresolved.lock().next(pace.pieces) else { break };
             if let Some(holder) = holder
-                && self.waits_for_earlier(holder, &start, &end, commit_ts).await?
+                && self.wait_for_earlier(holder, &start, &end, commit_ts).await?
             {
                 continue;
             }
-            // Keys of other crews may lie between.
+            // The span may include keys of other shards.
             let parts = self.own_parts(&start, &end).into_iter();
             let parts = parts.map(|(start, end)| ResolveSpan {
                 start,
@@ -87,25 +92,25 @@ impl Leaseholder {
                 local: if is_last { last.take().into_iter().collect() } else { Vec::new() },
                 ..Effects::default()
             };
-            self.make_room().await?;
+            self.wait_for_write_capacity().await?;
             let began = env.clock.monotonic_nanos();
             self.propose_until_done(effects).await?;
-            self.tell_resolved(&start, &end, commit_ts);
+            self.record_resolved(&start, &end, commit_ts);
             match holder {
-                Some(holder) => holder.has_resolved(&start, &end),
-                None => alone.lock().remove(&start, &end),
+                Some(holder) => holder.mark_resolved(&start, &end),
+                None => untracked.lock().remove(&start, &end),
             }
             match holder.filter(|_| !is_last && pace.pause > 0) {
                 Some(holder) => {
                     let took = Duration::from_nanos(env.clock.monotonic_nanos().saturating_sub(began));
                     tokio::select! {
                         biased;
-                        () = holder.is_wanted.notified() => {}
-                        () = env.runtime.sleep((took * pace.pause).min(LONGEST_PAUSE)) => {}
+                        () = holder.resolution_wanted.notified() => {}
+                        () = env.runtime.sleep((took * pace.pause).min(MAX_PAUSE)) => {}
                     }
                 }
-                // Nothing here need wait, and what was spawned meanwhile (a flush) may stand behind this task,
-                // where no other worker takes it.
+                // Nothing here necessarily awaits, and a task spawned meanwhile, such as a flush,
+                // may be queued behind this one where no other worker can steal it.
                 None => env.runtime.yield_now().await,
             }
         }
@@ -116,74 +121,79 @@ impl Leaseholder {
         Ok(())
     }
 
-    /// Waits for a transaction whose intents in a span are to be resolved before those of `holder`, or until somebody may want another
-    /// span. False: there is none.
-    async fn waits_for_earlier(
+    /// Waits for a transaction whose intents in the span must be resolved before those of `holder`,
+    /// or until a request asks for another span. Returns false if there is no such transaction.
+    async fn wait_for_earlier(
         &self,
         holder: &IntentHolder,
         start: &[u8],
         end: &[u8],
         commit_ts: Timestamp,
     ) -> Result<bool, TxnError> {
-        let Some((earlier, until, at)) = self.holders.earlier(start, end, commit_ts) else {
+        let Some((earlier, condition, at)) = self.intent_holders.find_earlier(start, end, commit_ts) else {
             return Ok(false);
         };
         if holder.is_awaited() {
-            earlier.has_come_or_left(until, at).await;
+            earlier.wait_until_or_raised(condition, at).await;
         } else {
             tokio::select! {
                 biased;
-                () = holder.is_wanted.notified() => {}
-                () = earlier.comes(until, at) => {}
+                () = holder.resolution_wanted.notified() => {}
+                () = earlier.wait_passively(condition, at) => {}
             }
         }
-        if earlier.is_lost() { Err(self.outcome_unknown()) } else { Ok(true) }
+        if earlier.is_outcome_unknown() { Err(self.outcome_unknown()) } else { Ok(true) }
     }
 
     fn pace(&self, holder: Option<&IntentHolder>, commit_ts: Timestamp) -> Pace {
-        let Some(holder) = holder.filter(|_| !commit_ts.is_zero()) else { return Pace::ALONE };
+        let Some(holder) = holder.filter(|_| !commit_ts.is_zero()) else { return Pace::IDLE };
         match (self.has_commits_since(commit_ts), holder.is_awaited()) {
-            (true, true) => Pace::AWAITED_BESIDE_WRITERS,
-            (true, false) => Pace::BESIDE_WRITERS,
-            (false, false) if !self.live.is_idle() => Pace::BESIDE_READERS,
-            (false, _) => Pace::ALONE,
+            (true, true) => Pace::URGENT_WITH_WRITERS,
+            (true, false) => Pace::WITH_WRITERS,
+            (false, false) if !self.snapshots.is_idle() => Pace::WITH_READERS,
+            (false, _) => Pace::IDLE,
         }
     }
 
-    /// Before anybody goes on who has waited for the span: what says that nothing was written there must not say so any more.
-    fn tell_resolved(&self, start: &[u8], end: &[u8], commit_ts: Timestamp) {
-        self.slots.wrote_span();
+    /// Invalidates everything that could claim that the span is unwritten. Must run before its
+    /// waiters continue.
+    fn record_resolved(&self, start: &[u8], end: &[u8], commit_ts: Timestamp) {
+        self.slots.record_span_write();
         if !commit_ts.is_zero() {
-            self.gaps.wrote_span(start, end);
+            self.tombstone_spans.invalidate_span(start, end);
             if !injected!(self.faults, forget_writes) {
-                self.last_writes.wrote_span(start, end, commit_ts);
+                self.last_writes.record_span(start, end, commit_ts);
             }
-            self.committed(commit_ts);
+            self.record_commit(commit_ts);
         }
     }
 
-    /// Whether others have committed lately, and behind `own`.
+    /// Returns whether another transaction has committed recently and after `own`.
     fn has_commits_since(&self, own: Timestamp) -> bool {
         let last = self.last_commit();
-        last > own && last.add_micros(AT_WORK_MICROS) > self.store.hlc().reading()
+        last > own && last.add_micros(WRITER_ACTIVITY_MICROS) > self.store.hlc().reading()
     }
 
-    /// Proposes effects until all of them are applied, for as long as the lease lasts: nobody else does until the next one. Their
-    /// versions are owed ([`super::debts`]); all else changes nothing where it has taken effect before.
+    /// Proposes effects repeatedly until all are applied or the lease ends. Nothing else would
+    /// apply them before the next lease.
+    ///
+    /// Their versions are secondary writes, which are filtered before each retry
+    /// ([`super::debts`]). All other effects are idempotent.
     pub(super) async fn propose_until_done(
         self: &Arc<Leaseholder>,
         mut effects: Effects,
     ) -> Result<(), TxnError> {
-        while !does_nothing(&effects) {
+        while !has_no_effects(&effects) {
             let lease = self.lease()?;
             match self.propose(lease, effects.clone(), None, &CancelToken::default()).await {
-                // What the log refuses for want of support is a `Retry`, though the lease may go on.
+                // A rejection for lack of liveness support is a `Retry`, even though the lease may
+                // continue.
                 Err(error @ (TxnError::Retry { .. } | TxnError::Unavailable(_) | TxnError::Ambiguous(_)))
-                    if !self.is_over() =>
+                    if !self.has_lost_lease() =>
                 {
-                    tracing::debug!(%error, "what a transaction has left is tidied up later");
-                    self.store.env().runtime.sleep(TRY_AGAIN).await;
-                    effects.writes = self.unpaid(std::mem::take(&mut effects.writes))?;
+                    tracing::debug!(%error, "failed to clean up after a transaction; will retry");
+                    self.store.env().runtime.sleep(RETRY_INTERVAL).await;
+                    effects.writes = self.unapplied_writes(std::mem::take(&mut effects.writes))?;
                 }
                 outcome => return outcome,
             }

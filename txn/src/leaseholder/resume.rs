@@ -1,35 +1,57 @@
-//! Sessions that outlive a lease.
+//! Resuming transactions under a new lease (lock recovery).
 //!
-//! What a leaseholder has in memory is void when its lease is over. Of a transaction of another node's gateway that is
-//! a session ([`crate::wire`]): its locks, and what was seen under them. The gateway knows all of this, too, as it was
-//! told with each answer ([`crate::gateway::open_sessions`]). So before a new leaseholder serves anything it *gathers*: it asks
-//! each gateway what sessions it has, and makes them anew. Steps that were under way are sent again as any request
-//! that is not answered, and find their session. Nobody can have taken a lock in between. A gateway that says nothing in time is
-//! not waited for; then its transactions fail with 40001, as do those that have called the old leaseholder as functions.
-//! One that is to last ([`crate::TxnOptions::is_lasting`], [`crate::Txn::make_lasting`]) does not: it has a session also at its own node, of which all this is true.
+//! A leaseholder's in-memory state is void once its lease ends. For a remote transaction
+//! ([`crate::wire`]), that state is its locks and the versions observed under them. The gateway has
+//! a copy, built from the responses ([`crate::gateway::open_txns`]). Before a new leaseholder
+//! serves anything, it asks every gateway for its open transactions and recreates them, so no other
+//! transaction can take their locks in between. Requests that were in flight are resent like any
+//! unanswered request, and find their transaction.
 //!
-//! Why this is safe. A session goes on only if its gateway is certain that it was there, with these locks, until the last
-//! lease ended: it was answered under just that lease, and lately enough that it cannot have been taken for dead, unless the
-//! log says so ([`super::expel`]). From when a
-//! gateway has told of its sessions, answers under earlier leases count for nothing there: a step or an end
-//! that the old leaseholder has answered in the meantime is asked for again, of the new one. What was seen under a lock
-//! is seen again here; that must be the very version, and the commit validates it as ever (R12). A commit may have taken
-//! effect under the old lease though its answer did not come: its marker tells (R7).
+//! A gateway that does not respond in time is skipped, and its transactions fail with 40001. So do
+//! local transactions of the old leaseholder, unless they are resumable
+//! ([`crate::TxnOptions::is_resumable`], [`crate::Txn::make_resumable`]); those use RPCs even on
+//! their own node.
 //!
-//! **A session that takes no step** is answered all the same: a gateway that has told of some announces at once, and the answer names
-//! those that were *taken up*. That is as good as an answer to the last step under this lease. The session had its locks when the lease
-//! before ended, and here before anything was served; so, lease by lease, nobody else has had them. Having told proves nothing: that may
-//! have come too late, or a lock have been refused. From then on it loses them as any session does: with its gateway, which then is not
-//! certain or is expelled, or by a step that its gateway has sent. One such step only a resumed session has: that which skips one, and
-//! ends it. So who has sent more than the next step does not count on having been taken up. A lease that is over before its
-//! answer has come ends the sessions that are not answered under it.
+//! # Safety
 //!
-//! **Intents** stay where they are: recovery leaves them to their gateway ([`super::recovery`]). They are all there. What was
-//! answered is in the log, what was not is laid again. The old leaseholder has removed none of them, unless it was told to end
-//! the transaction, which then does nothing but end, or to commit it, and of those a gateway does not tell. Of others with
-//! intents it tells only once, as a leaseholder that has not heard it removes them.
+//! A gateway reports a transaction only if it is certain that the transaction held these locks
+//! until the previous lease ended. That requires a response under exactly that lease, recent enough
+//! that the gateway cannot have been expired, unless the log has a fence marker for it
+//! ([`super::expire`]).
 //!
-//! A session with reads that were staged does not go on.
+//! Once it has reported, the gateway ignores responses under earlier leases. A request that the old
+//! leaseholder answered in the meantime is sent again to the new one.
+//!
+//! The new leaseholder rereads each version observed under a lock. It must be the same version, and
+//! the commit validates it as usual (invariant `validate-locks`). A commit may have taken effect
+//! under the old lease without a response; its marker reveals that (invariant
+//! `apply-at-most-once`).
+//!
+//! # Idle transactions
+//!
+//! A transaction that sends no request gets a response all the same. A gateway that has reported
+//! transactions sends a heartbeat at once, and the response lists those that were *resumed*. This
+//! counts as a response to the transaction's last request under the new lease. The transaction held
+//! its locks when the previous lease ended, and here before anything was served, so by induction no
+//! other transaction has held them. The report alone proves nothing: it may have arrived too late,
+//! or a lock may have been refused.
+//!
+//! Afterwards the transaction can lose its locks only in the usual ways: with its gateway, which
+//! then is uncertain or fenced, or through a request that the gateway sent. One such request is
+//! specific to resumed transactions: a gap in the sequence numbers ends them. A gateway that has
+//! sent more than the next request therefore does not rely on the confirmation. If a lease ends
+//! before the heartbeat response arrives, the transactions with no response under it are lost.
+//!
+//! # Intents
+//!
+//! Recovery leaves the intents of reported transactions in place ([`super::recovery`]). They are
+//! complete: acknowledged writes are in the log, and the others are sent again. The old leaseholder
+//! removed none of them unless it was asked to end the transaction, which then does nothing but
+//! end, or to commit it, in which case the gateway does not report it. A gateway reports a
+//! transaction with intents only once per lease, because a leaseholder that missed the report
+//! removes them.
+//!
+//! A transaction that has sent part of its read set ahead of the commit is not resumed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -44,161 +66,181 @@ use tokio::sync::mpsc;
 
 use super::Leaseholder;
 use super::commit::TxnIdentity;
-use super::lock_table::{Attempt, Requester};
-use super::recovery::Unfinished;
-use super::session::{Over, Session};
+use super::lock_table::{LockAttempt, Requester};
+use super::recovery::UnfinishedTxn;
+use super::remote_txn::{RemoteTxn, ResumeRejected};
 use super::slot::KeyHash;
-use crate::gateway::held_locks::{HeldLocks, Seen};
-use crate::gateway::remote::RemoteLeaseholder;
-use crate::wire::{Answer, Gateway, NodeId, OpenSession, Outcome, Request, Told, WIRE_VERSION};
+use crate::gateway::client::LeaseholderClient;
+use crate::gateway::held_locks::{HeldLocks, ObservedVersion};
+use crate::wire::{
+    GatewayId, NodeId, OpenTxn, OpenTxnsResponse, Request, Response, ResponseBody, WIRE_VERSION,
+};
 use crate::{LockStrength, TxnError};
 
-/// A new leaseholder waits for gateways for so long.
-const PATIENCE: Duration = Duration::from_millis(50);
+/// How long a new leaseholder waits for the gateways' reports.
+const REPORT_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// And for one whose store is silent. Mostly that is dead, and this adds to the outage; but it may be the last leaseholder, which has stood still
-/// for a moment or waits for its disk.
-const PATIENCE_FOR_SILENT: Duration = Duration::from_millis(10);
+/// The timeout for a gateway whose store is unresponsive. Usually it is dead, and waiting prolongs
+/// the outage. But it may be the previous leaseholder, briefly paused or waiting for its disk.
+const UNRESPONSIVE_REPORT_TIMEOUT: Duration = Duration::from_millis(10);
 
-/// A session that a gateway has told of.
-pub type ToldSession = (Gateway, OpenSession);
+/// An open transaction and the gateway that reported it.
+pub type ReportedTxn = (GatewayId, OpenTxn);
 
-/// The transactions that go on with intents.
-pub fn with_intents(told: &[ToldSession]) -> BTreeSet<TxnId> {
-    let laid = told.iter().filter_map(|(_, open)| open.laid.as_ref());
-    laid.filter_map(|identity| TxnId::try_from(&identity.txn_id[..]).ok()).collect()
+/// Returns the ids of the reported transactions that have intents.
+pub fn with_intents(reported: &[ReportedTxn]) -> BTreeSet<TxnId> {
+    let intent_identity = reported.iter().filter_map(|(_, open)| open.intent_identity.as_ref());
+    intent_identity.filter_map(|identity| TxnId::try_from(&identity.txn_id[..]).ok()).collect()
 }
 
 impl Leaseholder {
-    /// Asks the gateways of `nodes`, by way of `link`, what sessions they have. Before anything is served.
-    pub async fn gather(&self, link: &Arc<RemoteLeaseholder>, nodes: BTreeSet<NodeId>) -> Vec<ToldSession> {
+    /// Asks the gateways of `nodes` for their open transactions. Must run before any request is
+    /// served.
+    pub async fn collect_open_txns(
+        &self,
+        client: &Arc<LeaseholderClient>,
+        nodes: BTreeSet<NodeId>,
+    ) -> Vec<ReportedTxn> {
         let runtime = &self.store.env().runtime;
-        let (sender, mut answers) = mpsc::unbounded_channel();
+        let (sender, mut responses) = mpsc::unbounded_channel();
         for node in nodes {
-            let (link, sender, lease) = (Arc::clone(link), sender.clone(), self.lease.sequence);
-            let silent_for = self.store.is_silent(node).then(|| runtime.sleep(PATIENCE_FOR_SILENT));
-            let ask = async move {
-                let answer = tokio::select! {
+            let (client, sender, lease) = (Arc::clone(client), sender.clone(), self.lease.sequence);
+            let short_timeout =
+                self.store.is_unresponsive(node).then(|| runtime.sleep(UNRESPONSIVE_REPORT_TIMEOUT));
+            let request = async move {
+                let response = tokio::select! {
                     biased;
-                    answer = link.ask_for_sessions(node, lease) => answer,
-                    Some(()) = OptionFuture::from(silent_for) => None,
+                    response = client.request_open_txns(node, lease) => response,
+                    Some(()) = OptionFuture::from(short_timeout) => None,
                 };
-                // Nobody may wait any more.
-                let _ = sender.send(answer);
+                // The receiver may have been dropped.
+                let _ = sender.send(response);
             };
-            runtime.spawn("sessions of a gateway", Box::pin(ask));
+            runtime.spawn("collect open transactions", Box::pin(request));
         }
         drop(sender);
-        let (mut patience, mut told) = (runtime.sleep(PATIENCE), Vec::new());
+        let (mut timeout, mut reported) = (runtime.sleep(REPORT_TIMEOUT), Vec::new());
         loop {
             tokio::select! {
                 biased;
-                answer = answers.recv() => match answer {
-                    Some(answer) => told.extend(answer.into_iter().flat_map(|answer| self.take_told(answer))),
-                    None => return told,
+                response = responses.recv() => match response {
+                    Some(response) => reported.extend(response.into_iter().flat_map(|response| self.accept_report(response))),
+                    None => return reported,
                 },
-                () = &mut patience => {
-                    tracing::info!("a gateway has not told of its transactions in time");
-                    return told;
+                () = &mut timeout => {
+                    tracing::info!("timed out waiting for a gateway's open transactions");
+                    return reported;
                 }
             }
         }
     }
 
-    fn take_told(&self, answer: Bytes) -> Vec<ToldSession> {
-        let answer = Answer::decode(answer).ok().filter(|answer| answer.version == WIRE_VERSION);
-        let Some(Answer { now, outcome: Some(Outcome::Told(told)), .. }) = answer else { return Vec::new() };
+    fn accept_report(&self, response: Bytes) -> Vec<ReportedTxn> {
+        let response = Response::decode(response).ok().filter(|response| response.version == WIRE_VERSION);
+        let Some(Response { now, body: Some(ResponseBody::OpenTxns(reported)), .. }) = response else {
+            return Vec::new();
+        };
         if !self.store.observe(Timestamp(now)) {
             return Vec::new();
         }
-        let Told { gateway, announcement, oldest_read, oldest_txn, sessions } = told;
-        let announced = Request { gateway, announcement, oldest_read, oldest_txn, ..Request::default() };
+        let OpenTxnsResponse { gateway, heartbeat_seq, oldest_read, oldest_txn, txns } = reported;
+        let heartbeat = Request { gateway, heartbeat_seq, oldest_read, oldest_txn, ..Request::default() };
         let nanos = self.store.env().clock.monotonic_nanos();
-        self.gateways.announce(&announced, &self.live, nanos);
-        // Where that cannot be read it may be.
-        if self.is_expelled(gateway).unwrap_or(true) && !injected!(self.faults, resume_unsure) {
-            // It has not heard of it, and has to go on as another one: else it loses its sessions with every lease. It has none here.
-            drop(self.gateways.expel(gateway));
+        self.gateways.heartbeat(&heartbeat, &self.snapshots, nanos);
+        // If the fence marker cannot be read, assume that the gateway is fenced.
+        if self.is_fenced(gateway).unwrap_or(true) && !injected!(self.faults, resume_unsure) {
+            // The gateway does not know that it is fenced. Force a new incarnation, or it would
+            // lose its transactions with every lease. It has none here yet.
+            drop(self.gateways.expire(gateway));
             return Vec::new();
         }
-        sessions.into_iter().map(|open| (gateway, open)).collect()
+        txns.into_iter().map(|open| (gateway, open)).collect()
     }
 
-    /// Goes on with the sessions that gateways have told of, and with the intents that these have left. Returns their number.
-    pub fn go_on(
+    /// Resumes the reported transactions, with the intents that they left. Returns how many were
+    /// resumed.
+    pub fn resume_txns(
         self: &Arc<Leaseholder>,
-        told: Vec<ToldSession>,
-        mut unfinished: BTreeMap<TxnId, Unfinished>,
+        reported: Vec<ReportedTxn>,
+        mut unfinished: BTreeMap<TxnId, UnfinishedTxn>,
     ) -> Result<u64, TxnError> {
-        let (all, mut taken) = (told.len() as u64, 0);
-        for (gateway, open) in told {
-            taken += u64::from(self.take_session(gateway, open, &mut unfinished)?);
+        let (all, mut taken) = (reported.len() as u64, 0);
+        for (gateway, open) in reported {
+            taken += u64::from(self.resume_txn(gateway, open, &mut unfinished)?);
         }
         if all > 0 {
-            tracing::info!(taken, lost = all - taken, "transactions of an earlier lease go on");
+            tracing::info!(taken, lost = all - taken, "resumed transactions of an earlier lease");
         }
         Ok(taken)
     }
 
-    fn take_session(
+    fn resume_txn(
         self: &Arc<Leaseholder>,
-        gateway: Gateway,
-        open: OpenSession,
-        unfinished: &mut BTreeMap<TxnId, Unfinished>,
+        gateway: GatewayId,
+        open: OpenTxn,
+        unfinished: &mut BTreeMap<TxnId, UnfinishedTxn>,
     ) -> Result<bool, TxnError> {
-        let who = Requester { owner: self.new_owner(), session: open.txn.session, node: gateway.node };
-        let identity = open.laid.as_ref().and_then(|laid| TxnIdentity::try_from(laid).ok());
+        let requester = Requester { owner: self.new_owner(), session: open.txn.session, node: gateway.node };
+        let identity = open
+            .intent_identity
+            .as_ref()
+            .and_then(|intent_identity| TxnIdentity::try_from(intent_identity).ok());
         let holder = identity.map(|identity| {
-            // What it was about to lay first may not be there.
-            let left = unfinished.remove(&identity.txn_id);
-            let (spans, samples, blocks) =
-                left.map(|left| (left.spans, left.samples, left.blocks)).unwrap_or_default();
-            self.holders.go_on(identity, who, (&spans, samples), blocks)
+            // Its first intents may not have been written.
+            let recovered = unfinished.remove(&identity.txn_id);
+            let (spans, samples, blocks) = recovered
+                .map(|recovered| (recovered.spans, recovered.samples, recovered.blocks))
+                .unwrap_or_default();
+            self.intent_holders.recover_pending(identity, requester, (&spans, samples), blocks)
         });
         let mut locks = HeldLocks::default();
-        let relocked = self.relock(who, &open, &mut locks);
+        let relocked = self.relock(requester, &open, &mut locks);
         if matches!(relocked, Ok(true)) {
-            let session = Arc::new(Session::resumed(who, open.txn.step, locks, holder.clone()));
-            match self.gateways.resume(gateway, open.txn, session) {
+            let remote_txn =
+                Arc::new(RemoteTxn::resumed(requester, open.txn.request_seq, locks, holder.clone()));
+            match self.gateways.resume(gateway, open.txn, remote_txn) {
                 Ok(()) => return Ok(true),
-                Err(Over(refused)) => locks = refused,
+                Err(ResumeRejected(returned)) => locks = returned,
             }
         }
-        self.locks.release_all(who.owner, locks.iter().map(|lock| (&lock.key, lock.hash)));
+        self.locks.release_all(requester.owner, locks.iter().map(|lock| (&lock.key, lock.hash)));
         if let Some(holder) = holder {
-            // Whoever meets them meanwhile waits.
+            // Requests that meet the intents wait for the abort.
             drop(self.abort_intents(&holder));
         }
         relocked.map(|_| false)
     }
 
-    /// Takes the locks of a session, and sees under them what was seen before; false: that cannot be.
-    fn relock(&self, who: Requester, open: &OpenSession, locks: &mut HeldLocks) -> Result<bool, TxnError> {
+    /// Reacquires a transaction's locks and rereads the versions observed under them. Returns false
+    /// if a lock is unavailable or a version has changed.
+    fn relock(&self, requester: Requester, open: &OpenTxn, locks: &mut HeldLocks) -> Result<bool, TxnError> {
         let mut value = Vec::new();
         for lock in &open.locks {
             let hash = KeyHash::of(&lock.key);
-            let Some(strength) = LockStrength::from_number(lock.strength) else { return Ok(false) };
-            if !self.has_key(&lock.key) {
+            let Some(strength) = LockStrength::from_wire(lock.strength) else { return Ok(false) };
+            if !self.owns_key(&lock.key) {
                 return Ok(false);
             }
-            if !locks.are_enough(&lock.key, hash, strength) {
-                match self.locks.lock(who, &lock.key, hash, strength) {
-                    Attempt::Granted { .. } | Attempt::AlreadyHeld => {}
-                    Attempt::Waiting(_) | Attempt::Deadlock(_) => return Ok(false),
+            if !locks.covers(&lock.key, hash, strength) {
+                match self.locks.lock(requester, &lock.key, hash, strength) {
+                    LockAttempt::Granted { .. } | LockAttempt::AlreadyHeld => {}
+                    LockAttempt::Waiting(_) | LockAttempt::Deadlock(_) => return Ok(false),
                 }
-                locks.took(lock.key.clone(), hash, strength, 0);
+                locks.record_lock(lock.key.clone(), hash, strength, 0);
             }
-            if let Some(ts) = lock.seen {
-                // No write is under way, as nothing was served yet. An intent here is one that goes on: the transaction's own, or
-                // one that its lock goes with. Nothing was committed over either.
+            if let Some(ts) = lock.observed_ts {
+                // No write is in flight, because nothing has been served yet. An intent here
+                // belongs to a resumed transaction: this one, or one whose lock is compatible.
+                // Nothing was committed on top of either.
                 let upto = self.store.hlc().last();
                 let found = self.read_locked(&lock.key, hash, Timestamp::MAX, &mut value)?;
                 if found.ts != Timestamp(ts) {
                     return Ok(false);
                 }
                 let value = found.exists.then(|| Bytes::copy_from_slice(&value));
-                let seen = Seen { ts: found.ts, upto, stamp: found.stamp, version: None };
-                locks.saw(&lock.key, hash, seen, value.as_ref());
+                let seen =
+                    ObservedVersion { ts: found.ts, upto, slot_version: found.slot_version, version: None };
+                locks.record_observed(&lock.key, hash, seen, value.as_ref());
             }
         }
         Ok(true)

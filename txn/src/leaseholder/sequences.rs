@@ -6,7 +6,7 @@
 //!   lease is valid. The next leaseholder starts from the stored state.
 //! - A transaction that replaces the stored state locks the key and then suspends or discards the
 //!   counter. The counter restarts by locking and writing the key, so it either sees the new state
-//!   or, if that transaction has lost its lock, makes its commit fail (R12).
+//!   or, if that transaction has lost its lock, makes its commit fail (invariant `validate-locks`).
 //!
 //! The leaseholder never waits for that lock. The gateway does, so that the wait takes part in
 //! deadlock detection and honours the session's timeouts.
@@ -15,11 +15,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_kv::seam::BoxFuture;
+use cairn_kv::env::BoxFuture;
 use parking_lot::Mutex;
 
 use super::Leaseholder;
-use super::commit::changed_leaseholder;
+use super::commit::leaseholder_changed;
 use crate::sequence::{
     Block, CACHE_LEASE, Operation, Sequence, SequenceRequest, SequenceResponse, SequenceState, Version,
 };
@@ -91,7 +91,7 @@ impl Leaseholder {
     }
 
     fn serves_now(&self) -> bool {
-        self.store.is_alone() || self.store.serves(self.captain, self.lease, self.store.hlc().reading())
+        self.store.is_alone() || self.store.can_serve(self.shard_id, self.lease, self.store.hlc().reading())
     }
 
     /// See [`crate::Db::sequence_batch`].
@@ -131,7 +131,7 @@ impl Leaseholder {
                 }
             })),
             Operation::Suspend(()) => {
-                let _gate = self.unless_over(cancel, self.sequences.enter(sequence.id)).await?;
+                let _gate = self.while_leased(cancel, self.sequences.enter(sequence.id)).await?;
                 Ok(self.sequences.update(sequence.id, |counter| {
                     counter.is_suspended = true;
                     counter.available.version.changes += 1;
@@ -164,7 +164,7 @@ impl Leaseholder {
         if let Some(response) = from_memory() {
             return Ok(Some(response));
         }
-        let _gate = self.unless_over(cancel, self.sequences.enter(sequence.id)).await?;
+        let _gate = self.while_leased(cancel, self.sequences.enter(sequence.id)).await?;
         if let Some(response) = from_memory() {
             return Ok(Some(response));
         }
@@ -173,8 +173,8 @@ impl Leaseholder {
             Err(TxnError::LockTimeout) => return Ok(None),
             // If the commit took effect, its values are skipped.
             Err(TxnError::Ambiguous(_)) if cancel.is_canceled() => return Err(TxnError::Canceled),
-            Err(TxnError::Ambiguous(_)) if self.is_over() && !self.store.is_closed() => {
-                return Err(changed_leaseholder());
+            Err(TxnError::Ambiguous(_)) if self.has_lost_lease() && !self.store.is_closed() => {
+                return Err(leaseholder_changed());
             }
             logged => logged?,
         };
@@ -195,8 +195,8 @@ impl Leaseholder {
         count: u64,
         cancel: &CancelToken,
     ) -> Result<Counter, TxnError> {
-        self.check_tenure()?;
-        let db = self.db.upgrade().ok_or_else(changed_leaseholder)?;
+        self.check_lease()?;
+        let db = self.db.upgrade().ok_or_else(leaseholder_changed)?;
         let lock_timeout = Some(Duration::ZERO);
         let mut txn = db.begin(TxnOptions { lock_timeout, cancel: cancel.clone(), ..TxnOptions::default() });
         txn.begin_statement().await?;
@@ -211,7 +211,7 @@ impl Leaseholder {
 
     /// Drops the counter and waits until no gateway uses values that it has cached.
     async fn discard_counter(&self, sequence: &Sequence, cancel: &CancelToken) -> Result<(), TxnError> {
-        let gate = self.unless_over(cancel, self.sequences.enter(sequence.id)).await?;
+        let gate = self.while_leased(cancel, self.sequences.enter(sequence.id)).await?;
         let granted = self.sequences.with(sequence.id, |entry| {
             entry.counter = None;
             entry.cached_nanos
@@ -223,7 +223,7 @@ impl Leaseholder {
         let elapsed = Duration::from_nanos(env.clock.monotonic_nanos().saturating_sub(granted));
         // The extra quarter allows for clocks that run at different rates.
         match (CACHE_LEASE * 5 / 4).checked_sub(elapsed) {
-            Some(remaining) => self.unless_over(cancel, env.runtime.sleep(remaining)).await,
+            Some(remaining) => self.while_leased(cancel, env.runtime.sleep(remaining)).await,
             None => Ok(()),
         }
     }
@@ -283,7 +283,8 @@ impl CounterEntry {
         let adapted =
             if std::mem::take(&mut self.was_contended) { self.log_ahead * 4 } else { self.log_ahead / 2 };
         self.log_ahead = adapted.clamp(MIN_LOG_AHEAD, limit);
-        // A second batch lets a retry of the statement use values logged before its snapshot (R51).
+        // A second batch lets a retry of the statement use values logged before its snapshot
+        // (invariant `commit-after-allocation`).
         self.log_ahead.max(count.saturating_add(count.min(limit)))
     }
 }

@@ -1,5 +1,8 @@
-//! Requests of other nodes' gateways ([`crate::wire`]): decoded, carried out by the functions that the
-//! local gateway calls, and answered.
+//! The leaseholder's RPC handlers ([`crate::wire`]).
+//!
+//! Each request is checked against the lease and the shard's keys, and then executed by the same
+//! functions that the local gateway calls. Sequenced requests run within their remote transaction
+//! ([`super::session`]), which orders and deduplicates them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,711 +10,811 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::engine::Cf;
 use cairn_kv::{Timestamp, injected, local_keys};
-use cairn_raft::Boundary;
+use cairn_raft::SplitReason;
 use prost::Message;
 
-use super::commit::{CommitRequest, TxnIdentity, changed_leaseholder};
-use super::commit_intents::CommitIntents;
-use super::intent_holder::{IntentHolder, Until};
-use super::lock::{Patience, Wanted};
+use super::catalog_version::CatalogVersion;
+use super::commit::{CommitArgs, TxnIdentity, leaseholder_changed};
+use super::commit_intents::CommitIntentsArgs;
+use super::intent_holder::{IntentHolder, WaitCondition};
+use super::lock::{SkipLockedParams, WaitPolicy};
 use super::lock_table::Requester;
-use super::prepared::{Manner, Preparation, Settlement};
-use super::propose::no_timestamp;
-use super::read::SeenIntents;
+use super::propose::store_unavailable;
+use super::read::IntentView;
 use super::record::RecordSpan;
-use super::search::Passed;
-use super::session::{Begun, Kept, Lookup, Session};
+use super::remote_txn::{RemoteTxn, RemoteTxnState, RequestAdmission, TxnLookup};
+use super::skip_locked_scan::SkippedCommits;
 use super::slot::KeyHash;
-use super::watched::Watch;
-use super::write_blocks::BlockRequest;
-use super::write_intents::IntentRequest;
-use super::{Leaseholder, Own};
-use crate::gateway::buffer::Points;
-use crate::gateway::held_locks::{HeldLocks, Released, Seen};
-use crate::gateway::open_sessions::leaves_session;
+use super::two_phase_commit::{PrepareArgs, PrepareMode, ValidateArgs};
+use super::write_blocks::WriteBlocksArgs;
+use super::write_intents::WriteIntentsArgs;
+use super::{Leaseholder, OwnWrites};
+use crate::gateway::buffer::ReadPoints;
+use crate::gateway::client::clock_too_far_ahead;
+use crate::gateway::held_locks::{HeldLocks, LockRelease, ObservedVersion};
+use crate::gateway::open_txns::survives_failure;
 use crate::gateway::read_set::ReadSet;
-use crate::gateway::remote::clock_too_far_ahead;
 use crate::sequence::SequenceResponses;
-use crate::strength::Strengths;
-use crate::wire::convert::{add_reads, block_rows, intervals, key_writes, malformed};
+use crate::strength::StrengthSet;
+use crate::wire::convert::{decode_block_rows, decode_reads, decode_seq_ranges, decode_writes, malformed};
 use crate::wire::{
-    self, Answer, AppliedEntry, Body, Done, FoundPoint, FoundPoints, Gateway, Identity, Locked, LockedOne,
-    LockedSome, NodeId, NotLeaseholder, Objects, Outcome, ReleasedLock, Request, Row, Rows, Stamps, TxnRef,
-    WIRE_VERSION,
+    self, AppliedEntry, Done, GatewayId, GetResponse, GetResult, KeyValue, LockResponse,
+    LockSkipLockedResponse, LockedKey, NodeId, NotLeaseholder, ObjectLocks, ReleasedLock, Request,
+    RequestBody, Response, ResponseBody, ScanResponse, SlotVersions, TxnRef, WIRE_VERSION, WireTxnIdentity,
 };
-use crate::{CancelToken, LockStrength, TxnError, garbage};
+use crate::{CancelToken, LockStrength, TxnError, gc};
 
-/// An answer of rows or points takes no more once it has so many bytes.
-pub const ANSWER_BYTES: usize = 1 << 20;
+/// A response stops accepting rows or points once it has this many bytes.
+pub const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
-/// Bytes counted for a row or point beside key and value.
+/// Bytes counted per row or point in addition to its key and value.
 pub const ROW_OVERHEAD: usize = 16;
 
-/// For so long another node's question for commits into the followed span waits for one.
-const FOLLOW_FOR: Duration = Duration::from_secs(30);
+/// Maximum duration of a remote long poll on the subscribed span.
+const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The answer where all went well and nothing is to be told.
-const DONE: Outcome = Outcome::Done(Done {});
+/// The response for success without a result.
+const DONE: ResponseBody = ResponseBody::Done(Done {});
 
-/// An answer of rows that is being filled.
-pub struct Filling {
-    /// The rows so far.
-    pub rows: Vec<Row>,
+/// Collects the rows of a scan response.
+pub struct RowCollector {
+    pub rows: Vec<KeyValue>,
     bytes: usize,
     max_rows: usize,
 }
 
-impl Filling {
-    /// No rows yet; at most `max_rows` are wanted.
-    pub fn new(max_rows: u32) -> Filling {
-        Filling { rows: Vec::new(), bytes: 0, max_rows: max_rows as usize }
+impl RowCollector {
+    pub fn new(max_rows: u32) -> RowCollector {
+        RowCollector { rows: Vec::new(), bytes: 0, max_rows: max_rows as usize }
     }
 
-    /// Takes a row; says whether there is room for another one.
-    pub fn take(&mut self, key: &[u8], value: &[u8]) -> bool {
+    /// Adds a row, and returns whether there is room for another.
+    pub fn push(&mut self, key: &[u8], value: &[u8]) -> bool {
         self.bytes += key.len() + value.len() + ROW_OVERHEAD;
-        self.rows.push(Row { key: Bytes::copy_from_slice(key), value: Bytes::copy_from_slice(value) });
-        self.bytes < ANSWER_BYTES && self.rows.len() < self.max_rows
+        self.rows.push(KeyValue { key: Bytes::copy_from_slice(key), value: Bytes::copy_from_slice(value) });
+        self.bytes < MAX_RESPONSE_BYTES && self.rows.len() < self.max_rows
     }
 }
 
-/// A transaction's step under way.
-struct StepUnderWay<'a> {
-    session: &'a Arc<Session>,
-    kept: &'a mut Kept,
-    patience: Patience<'a>,
-    /// The node of its gateway.
+/// The context of a sequenced request while it executes.
+struct SequencedContext<'a> {
+    txn: &'a Arc<RemoteTxn>,
+    state: &'a mut RemoteTxnState,
+    wait_policy: WaitPolicy<'a>,
+    /// The gateway's node.
     node: NodeId,
-    expected: Option<Watch>,
+    expected_catalog: Option<CatalogVersion>,
 }
 
 impl Leaseholder {
-    /// Carries out a request, if it is one, and returns the encoded answer. The caller drives it to its end,
-    /// whether or not somebody still waits for the answer.
+    /// Executes a request and returns the encoded response. `None` stands for a request that failed
+    /// to decode. The caller must poll the future to completion even if the sender has stopped
+    /// waiting.
     pub async fn serve(self: &Arc<Leaseholder>, request: Option<Request>) -> Bytes {
-        let mut is_heard = false;
-        // Its keys are in use behind the answer: no later leaseholder may be at work on a copy of it then.
-        let is_load = matches!(request, Some(Request { body: Some(Body::Load(_)), .. }));
-        let (node, mut outcome) = match request {
-            Some(request) => (request.gateway.node, self.answer(request, &mut is_heard).await),
+        let mut is_registered = false;
+        // A load's keys are in use after the response, so no later leaseholder may be executing a
+        // duplicate by then.
+        let is_load = matches!(request, Some(Request { body: Some(RequestBody::Load(_)), .. }));
+        let (node, mut result) = match request {
+            Some(request) => (request.gateway.node, self.dispatch(request, &mut is_registered).await),
             None => (0, Err(malformed())),
         };
         let is_refused = matches!(
-            outcome,
-            Ok(Outcome::NoSession(_) | Outcome::GatewayGone(_) | Outcome::Elsewhere(_) | Outcome::Failed(_))
+            result,
+            Ok(ResponseBody::UnknownTxn(_)
+                | ResponseBody::GatewayExpired(_)
+                | ResponseBody::WrongShard(_)
+                | ResponseBody::Failed(_))
                 | Err(_)
         );
-        // That something did not happen may be said by nobody but who has the lease, as what did: under a later one it
-        // may have happened.
+        // Only a valid leaseholder may state that something did not happen: it may have happened
+        // under a later lease.
         if (is_refused || is_load)
-            && (self.is_over() || self.confirm_newest(&CancelToken::default()).await.is_err())
+            && (self.has_lost_lease() || self.confirm_lease(&CancelToken::default()).await.is_err())
         {
-            outcome = Ok(self.not_leaseholder(true));
+            result = Ok(self.not_leaseholder(true));
         }
-        let answer = Answer {
+        let response = Response {
             version: WIRE_VERSION,
             now: self.store.hlc().last().0,
-            // Who was not heard must not believe that his sessions were there.
-            lease: if is_heard { self.lease.sequence } else { 0 },
+            // If the heartbeat was not processed, the gateway must not conclude that its
+            // transactions were present.
+            lease: if is_registered { self.lease.sequence } else { 0 },
             gc_threshold: self.gc_threshold().0,
-            watch_count: self.watched.watch(node).count,
-            lacks_keys: self.keys.is_some(),
-            since: self.since.0,
-            outcome: Some(outcome.unwrap_or_else(|error| Outcome::Failed(error.into()))),
+            catalog_commit_count: self.catalog_commits.version(node).count,
+            is_multi_shard: self.keys.is_some(),
+            keys_gained_at: self.keys_gained_at.0,
+            body: Some(result.unwrap_or_else(|error| ResponseBody::Failed(error.into()))),
         };
-        answer.encode_to_vec().into()
+        response.encode_to_vec().into()
     }
 
-    /// The refusal of keys that are not its own, with what is known of whose they are.
-    fn elsewhere(&self) -> Outcome {
-        Outcome::Elsewhere(wire::Descriptors::of(&self.store.known()))
+    /// Rejects a request for keys of another shard, and includes this node's range cache.
+    fn wrong_shard(&self) -> ResponseBody {
+        ResponseBody::WrongShard(wire::Descriptors::of(&self.store.cached_ranges()))
     }
 
-    fn not_leaseholder(&self, was_begun: bool) -> Outcome {
-        let leaseholder = self.store.leaseholder_hint(self.captain);
-        Outcome::NotLeaseholder(NotLeaseholder { leaseholder, was_begun })
+    fn not_leaseholder(&self, was_started: bool) -> ResponseBody {
+        let leaseholder = self.store.leaseholder_hint(self.shard_id);
+        ResponseBody::NotLeaseholder(NotLeaseholder { leaseholder, was_started })
     }
 
-    /// The node of `gateway` is dead, or its gateway was closed: ends its transactions. Locks are
-    /// released and intents aborted, in the background.
-    pub fn gateway_gone(self: &Arc<Leaseholder>, gateway: Gateway) {
-        self.end_sessions(self.gateways.gone(gateway, &self.live));
+    /// Ends the transactions of a gateway that has died or shut down. Its locks are released and
+    /// its intents aborted in the background.
+    pub fn remove_gateway(self: &Arc<Leaseholder>, gateway: GatewayId) {
+        self.end_remote_txns(self.gateways.remove(gateway, &self.snapshots));
     }
 
-    /// Adds reads as they were sent to `set`.
+    /// Adds reads from a request to `set`.
     fn add_reads(&self, set: &mut ReadSet, reads: &wire::Reads) {
         let lease = if injected!(self.faults, old_stamps) { reads.lease } else { self.lease.sequence };
-        add_reads(set, reads, lease, &self.slots);
+        decode_reads(set, reads, lease, &self.slots);
     }
 
-    /// Carries out a request; `is_heard`: its gateway was.
-    async fn answer(
+    /// Executes a request. Sets `is_registered` once its heartbeat has been processed.
+    async fn dispatch(
         self: &Arc<Leaseholder>,
         request: Request,
-        is_heard: &mut bool,
-    ) -> Result<Outcome, TxnError> {
+        is_registered: &mut bool,
+    ) -> Result<ResponseBody, TxnError> {
         if request.version != WIRE_VERSION {
             let version = request.version;
-            return Err(TxnError::Unavailable(format!("a request of version {version} is not understood")));
+            return Err(TxnError::Unavailable(format!("unsupported wire protocol version {version}")));
         }
-        if request.range != self.captain || self.is_over() {
+        if request.shard_id != self.shard_id || self.has_lost_lease() {
             return Ok(self.not_leaseholder(false));
         }
-        self.pass(Timestamp(request.now)).await?;
-        let leaves_something = match &request.body {
-            Some(Body::WriteIntents(_) | Body::Load(_)) => true,
-            // It names the lease under which it may begin.
-            Some(Body::Commit(_)) => false,
-            // A store that is alone has its next lease only by a restart, and its clock may be far ahead then.
+        self.advance_clock(Timestamp(request.now)).await?;
+        let creates_state = match &request.body {
+            Some(RequestBody::WriteIntents(_) | RequestBody::Load(_)) => true,
+            // A commit names the lease under which it may begin.
+            Some(RequestBody::Commit(_)) => false,
+            // A single store gets a new lease only by restarting, and its clock may be far ahead
+            // afterwards.
             _ => self.lease.sequence > 1 && !self.store.is_alone(),
         };
-        if leaves_something
-            && request.txn.is_some_and(|txn| txn.step == 1)
+        if creates_state
+            && request.txn.is_some_and(|txn| txn.request_seq == 1)
             && Timestamp(request.now) < self.lease.start
         {
-            // Perhaps a late copy, of a transaction that has ended and has nothing left here: nobody would end its session, and the next
-            // leaseholder would commit its intents once more. Who still waits for it learns the time from the answer, and sends it again.
-            self.pass(self.lease.start).await?;
+            // This may be a late duplicate from a transaction that has ended and left nothing here.
+            // Nothing would end it again, and the next leaseholder would commit its intents a
+            // second time. A gateway that is still waiting advances its clock from the response and
+            // resends the request.
+            self.advance_clock(self.lease.start).await?;
             return Ok(self.not_leaseholder(false));
         }
-        *is_heard = true;
-        if !self.hear(&request) {
-            return self.answer_to_gone(&request).await;
+        *is_registered = true;
+        if !self.process_heartbeat(&request) {
+            return self.respond_to_expired(&request).await;
         }
-        let Request { gateway, txn, expected, objects, body: Some(body), .. } = request else {
+        let Request { gateway, txn, expected_catalog, objects, body: Some(body), .. } = request else {
             return Err(malformed());
         };
-        if self.keys.as_ref().is_some_and(|keys| !keys.are_asked_for(&body))
+        if self.keys.as_ref().is_some_and(|keys| !keys.contains_request(&body))
             && !injected!(self.faults, any_keys)
         {
-            // A range was split apart, and the gateway does not know it yet.
-            return Ok(self.elsewhere());
+            // A range has moved to another shard, and the gateway does not know yet.
+            return Ok(self.wrong_shard());
         }
-        let expected = expected.map(Watch::from);
-        let never = CancelToken::default();
-        // Points are also read as a step, behind locks.
-        let is_step = txn.is_some_and(|txn| txn.step > 0);
+        let expected_catalog = expected_catalog.map(CatalogVersion::from);
+        let no_cancel = CancelToken::default();
+        // Point reads are sequenced if they follow object locks.
+        let is_sequenced = txn.is_some_and(|txn| txn.request_seq > 0);
         let sees_own_intents = match &body {
-            Body::Points(points) => !is_step && points.own.is_some(),
-            Body::Chunk(chunk) => chunk.own.is_some(),
-            Body::Refresh(refresh) => refresh.has_intents,
+            RequestBody::Get(points) => !is_sequenced && points.own.is_some(),
+            RequestBody::Scan(chunk) => chunk.own.is_some(),
+            RequestBody::Refresh(refresh) => refresh.has_intents,
             _ => false,
         };
         let holder = if sees_own_intents { self.holder_of(gateway, txn) } else { None };
         if sees_own_intents && holder.is_none() {
-            return Ok(Outcome::NoSession(Done {}));
+            return Ok(ResponseBody::UnknownTxn(Done {}));
         }
-        let looked = match body {
-            Body::Announce(_) => {
-                return Ok(Outcome::TakenUp(wire::TakenUp { txns: self.gateways.taken_up(gateway) }));
+        let body_out = match body {
+            RequestBody::Heartbeat(_) => {
+                return Ok(ResponseBody::Heartbeat(wire::HeartbeatResponse {
+                    resumed: self.gateways.resumed_txns(gateway),
+                }));
             }
-            Body::Points(points) if !is_step => self.serve_points(points, holder, &never).await,
-            Body::Chunk(chunk) => self.serve_chunk(chunk, holder, &never).await,
-            Body::Refresh(refresh) => self.serve_refresh(refresh, holder, &never).await,
-            Body::Draw(_) | Body::DrawOver(_) => {
-                let drawn = self.draw().await?;
-                self.confirm_read(drawn, &never).await.map(|()| Outcome::Drawn(drawn.0))
+            RequestBody::Get(points) if !is_sequenced => self.handle_get(points, holder, &no_cancel).await,
+            RequestBody::Scan(chunk) => self.handle_scan(chunk, holder, &no_cancel).await,
+            RequestBody::Refresh(refresh) => self.handle_refresh(refresh, holder, &no_cancel).await,
+            RequestBody::GetTimestamp(_) | RequestBody::GetTimestampForSpans(_) => {
+                let ts = self.get_timestamp().await?;
+                self.confirm_read(ts, &no_cancel).await.map(|()| ResponseBody::Timestamp(ts.0))
             }
-            Body::AskWatch(_) => return self.ask_watch(gateway.node).await.map(|_| DONE),
-            Body::Warn(warn) => {
-                return self.heed(gateway.node, &warn, &never).await.map(|drawn| Outcome::Drawn(drawn.0));
+            RequestBody::GetCatalogVersion(_) => {
+                return self.stable_catalog_version(gateway.node).await.map(|_| DONE);
             }
-            Body::Follow(known) => return self.serve_follow(known.into()).await.map(Outcome::Followed),
-            Body::Sequences(batch) => {
-                let responses = self.serve_sequences(&batch.requests, &never).await?;
-                return Ok(Outcome::Sequences(SequenceResponses { responses }));
+            RequestBody::NotifyCatalog(notification) => {
+                return self
+                    .handle_catalog_notification(gateway.node, &notification, &no_cancel)
+                    .await
+                    .map(|ts| ResponseBody::Timestamp(ts.0));
             }
-            Body::AskLocks(_) => return Ok(Outcome::Locks(self.locks.list().into())),
-            Body::Merge(merge) => return self.merge(&merge.key).await.map(|()| DONE),
-            Body::FindCommit(find) if find.lease >= self.lease.sequence => {
+            RequestBody::WaitForSpanCommit(known) => {
+                return self.handle_long_poll(known.into()).await.map(ResponseBody::SpanCommitCount);
+            }
+            RequestBody::Sequences(batch) => {
+                let responses = self.serve_sequences(&batch.requests, &no_cancel).await?;
+                return Ok(ResponseBody::Sequences(SequenceResponses { responses }));
+            }
+            RequestBody::ListLocks(_) => return Ok(ResponseBody::Locks(self.locks.list().into())),
+            RequestBody::Merge(merge) => return self.merge(&merge.key).await.map(|()| DONE),
+            RequestBody::QueryCommit(find) if find.lease >= self.lease.sequence => {
                 return Ok(self.not_leaseholder(false));
             }
-            Body::FindCommit(find) => {
-                // Who asks does not go on with it.
-                self.bar_tries(&find.identity.anchor);
-                self.stop_laying(&TxnIdentity::try_from(&find.identity)?.txn_id).await?;
-                let found = self.find_commit(&find.identity).await?;
-                return self.confirm_newest(&never).await.map(|()| found);
+            RequestBody::QueryCommit(find) => {
+                // The gateway has abandoned this commit, so make sure that it cannot proceed.
+                self.block_one_round_commits(&find.identity.anchor);
+                self.quiesce_prepared(&TxnIdentity::try_from(&find.identity)?.txn_id).await?;
+                let found = self.find_commit_marker(&find.identity).await?;
+                return self.confirm_lease(&no_cancel).await.map(|()| found);
             }
-            Body::AskOutcome(asked) => {
-                let identity = TxnIdentity::try_from(&asked.identity)?;
-                self.bar_tries(&identity.anchor);
-                if asked.is_urgent && !injected!(self.faults, answer_undecided) {
-                    self.stop_laying(&identity.txn_id).await?;
+            RequestBody::QueryOutcome(query) => {
+                let identity = TxnIdentity::try_from(&query.identity)?;
+                self.block_one_round_commits(&identity.anchor);
+                if query.is_urgent && !injected!(self.faults, answer_undecided) {
+                    self.quiesce_prepared(&identity.txn_id).await?;
                 }
-                return self.outcome_of(&identity).await.map(Outcome::Ended);
+                return self.outcome_of(&identity).await.map(ResponseBody::TxnOutcome);
             }
-            Body::AskIntents(asked) => return self.answer_for_intents(&asked).await.map(Outcome::AreThere),
-            Body::Conclude(told) => return self.take_conclusions(&told.words).await.map(|()| DONE),
-            Body::Split(split) => return self.split(&split.key).await.map(|()| DONE),
-            Body::SplitApart(split) => {
-                return self.split_apart(&split.key, Boundary::Asked).await.map(|()| DONE);
+            RequestBody::QueryIntents(query) => {
+                return self.handle_query_intents(&query).await.map(ResponseBody::IntentsPresent);
             }
-            Body::Regroup(regroup) => return self.regroup(&regroup).await.map(|()| DONE),
-            Body::Cede(to) => return self.cede(to).await.map(|()| DONE),
-            Body::Clear(wire::Clear { span, given_up }) => {
-                return garbage::clear(self, &[(span.start, span.end)], Timestamp(given_up))
+            RequestBody::Resolve(resolve) => return self.handle_resolve(&resolve.txns).await.map(|()| DONE),
+            RequestBody::Split(split) => return self.split(&split.key).await.map(|()| DONE),
+            RequestBody::SplitWithNewShard(split) => {
+                return self.split_with_new_shard(&split.key, SplitReason::Manual).await.map(|()| DONE);
+            }
+            RequestBody::MoveRanges(regroup) => return self.move_ranges(&regroup).await.map(|()| DONE),
+            RequestBody::TransferLease(to) => return self.transfer_lease(to).await.map(|()| DONE),
+            RequestBody::ClearSpan(wire::ClearSpanRequest { span, dropped_at }) => {
+                return gc::clear(self, &[(span.start, span.end)], Timestamp(dropped_at))
                     .await
                     .map(|()| DONE);
             }
-            Body::DropBoundary(at) => return garbage::drop_boundary(self, &at.key).await.map(|()| DONE),
-            Body::Cancel(cancel) => {
+            RequestBody::DropBoundary(at) => return gc::drop_boundary(self, &at.key).await.map(|()| DONE),
+            RequestBody::Cancel(cancel) => {
                 let txn = TxnRef { number: cancel.number, ..TxnRef::default() };
-                if let Lookup::Session(session) = self.gateways.session(gateway, txn, None) {
-                    session.cancel(cancel.step);
+                if let TxnLookup::Found(remote_txn) = self.gateways.lookup(gateway, txn, None) {
+                    remote_txn.cancel(cancel.request_seq);
                 }
                 return Ok(DONE);
             }
-            step => {
+            ctx => {
                 let txn = txn.ok_or_else(malformed)?;
-                return self.serve_step(gateway, txn, step, objects.unwrap_or_default(), expected).await;
+                return self
+                    .handle_sequenced(gateway, txn, ctx, objects.unwrap_or_default(), expected_catalog)
+                    .await;
             }
         }?;
-        self.expect(gateway.node, expected)?;
-        Ok(looked)
+        self.check_catalog_version(gateway.node, expected_catalog)?;
+        Ok(body_out)
     }
 
-    /// Takes note of what a request announces; false: its gateway was taken for dead.
-    pub(crate) fn hear(self: &Arc<Leaseholder>, request: &Request) -> bool {
+    /// Processes the heartbeat fields of a request. Returns false if its gateway has been expired.
+    pub(crate) fn process_heartbeat(self: &Arc<Leaseholder>, request: &Request) -> bool {
         let nanos = self.store.env().clock.monotonic_nanos();
-        let Some(over) = self.gateways.announce(request, &self.live, nanos) else { return false };
-        self.end_sessions(over);
+        let Some(ended) = self.gateways.heartbeat(request, &self.snapshots, nanos) else { return false };
+        self.end_remote_txns(ended);
         true
     }
 
-    /// To a gateway that was taken for dead, and lives. Its transactions were ended, but a commit may have taken effect
-    /// before, and its answer have been lost: so that is looked for. Where it is not found it never takes effect.
-    async fn answer_to_gone(&self, request: &Request) -> Result<Outcome, TxnError> {
+    /// Responds to an expired gateway that is still alive. Its transactions were ended, but a
+    /// commit may have taken effect before and lost its response, so check for that. A commit that
+    /// is not found will never take effect.
+    async fn respond_to_expired(&self, request: &Request) -> Result<ResponseBody, TxnError> {
         let identity = match &request.body {
-            Some(Body::Commit(commit)) => &commit.identity,
-            Some(Body::CommitIntents(commit)) => &commit.identity,
-            Some(Body::Decide(decide)) => &decide.identity,
-            _ => return Ok(Outcome::GatewayGone(Done {})),
+            Some(RequestBody::Commit(commit)) => &commit.identity,
+            Some(RequestBody::CommitIntents(commit)) => &commit.identity,
+            Some(RequestBody::CommitPrepared(decide)) => &decide.identity,
+            _ => return Ok(ResponseBody::GatewayExpired(Done {})),
         };
-        self.gateways.closed(request.gateway, request.txn.ok_or_else(malformed)?.number).await;
-        match self.find_commit(identity).await? {
-            Outcome::NoSession(_) => Ok(Outcome::GatewayGone(Done {})),
+        self.gateways.wait_until_closed(request.gateway, request.txn.ok_or_else(malformed)?.number).await;
+        match self.find_commit_marker(identity).await? {
+            ResponseBody::UnknownTxn(_) => Ok(ResponseBody::GatewayExpired(Done {})),
             found => Ok(found),
         }
     }
 
-    /// Fails where a plan for the snapshot that was just drawn or moved was made under another watch.
-    pub fn expect(&self, node: NodeId, expected: Option<Watch>) -> Result<(), TxnError> {
-        let is_so = expected.is_none_or(|expected| self.watched.is(node, expected));
-        if is_so { Ok(()) } else { Err(TxnError::Stale) }
+    /// Fails with [`TxnError::StaleCatalog`] unless the catalog version for `node` is `expected`.
+    /// Call this after acquiring or moving a snapshot.
+    pub fn check_catalog_version(
+        &self,
+        node: NodeId,
+        expected: Option<CatalogVersion>,
+    ) -> Result<(), TxnError> {
+        let is_current = expected.is_none_or(|expected| self.catalog_commits.is_current(node, expected));
+        if is_current { Ok(()) } else { Err(TxnError::StaleCatalog) }
     }
 
-    /// What others than the gateway of `node` have committed into the watched span by now.
-    pub async fn ask_watch(&self, node: NodeId) -> Result<Watch, TxnError> {
-        let never = CancelToken::default();
-        let watch = self.unless_over(&never, self.watched.settled(node)).await?;
-        self.confirm_newest(&never).await?;
-        Ok(watch)
+    /// Returns the catalog version for the gateway of `node`, once no catalog commit is in flight.
+    pub async fn stable_catalog_version(&self, node: NodeId) -> Result<CatalogVersion, TxnError> {
+        let no_cancel = CancelToken::default();
+        let version = self.while_leased(&no_cancel, self.catalog_commits.stable(node)).await?;
+        self.confirm_lease(&no_cancel).await?;
+        Ok(version)
     }
 
-    /// What was committed into the followed span, once it is not what is known somewhere.
-    pub async fn follow(&self, known: Watch) -> Result<u64, TxnError> {
+    /// Waits until the commit count of the subscribed span differs from `known`, and returns it.
+    pub async fn wait_for_span_commit(&self, known: CatalogVersion) -> Result<u64, TxnError> {
         let known = (known.lease == self.lease.sequence).then_some(known.count);
-        self.unless_over(&CancelToken::default(), self.followed.beyond(known)).await
+        self.while_leased(&CancelToken::default(), self.subscription.wait_for_change(known)).await
     }
 
-    /// The same, or after a while what is known: its asker may be gone, and a node carries out only so many calls at a time.
-    async fn serve_follow(&self, known: Watch) -> Result<u64, TxnError> {
+    /// Like [`Leaseholder::wait_for_span_commit`], but returns the known count after a timeout. The
+    /// caller may be gone, and a node serves a limited number of calls at a time.
+    async fn handle_long_poll(&self, known: CatalogVersion) -> Result<u64, TxnError> {
         tokio::select! {
             biased;
-            count = self.follow(known) => count,
-            () = self.store.env().runtime.sleep(FOLLOW_FOR) => Ok(known.count),
+            count = self.wait_for_span_commit(known) => count,
+            () = self.store.env().runtime.sleep(LONG_POLL_TIMEOUT) => Ok(known.count),
         }
     }
 
-    /// Draws a snapshot: above all that was acknowledged before, if the lease lasts.
-    pub(crate) async fn draw(&self) -> Result<Timestamp, TxnError> {
-        self.store.now().await.map_err(no_timestamp)
+    /// Returns a snapshot timestamp. If the lease is still valid, it is above every acknowledged
+    /// commit.
+    pub(crate) async fn get_timestamp(&self) -> Result<Timestamp, TxnError> {
+        self.store.now().await.map_err(store_unavailable)
     }
 
-    async fn drawn_unless_given(&self, read_ts: u64) -> Result<Timestamp, TxnError> {
-        if read_ts == 0 { self.draw().await } else { Ok(Timestamp(read_ts)) }
+    async fn read_ts_or_now(&self, read_ts: u64) -> Result<Timestamp, TxnError> {
+        if read_ts == 0 { self.get_timestamp().await } else { Ok(Timestamp(read_ts)) }
     }
 
-    /// The node's clock passes `seen`, and its durable bound does: a later lease begins above it.
-    pub(super) async fn pass(&self, seen: Timestamp) -> Result<(), TxnError> {
+    /// Advances the node's clock and its durable bound past `seen`, so that any later lease starts
+    /// above it.
+    pub(super) async fn advance_clock(&self, seen: Timestamp) -> Result<(), TxnError> {
         if !self.store.observe(seen) {
             return Err(clock_too_far_ahead());
         }
         let hlc = self.store.hlc();
         while hlc.bound() <= seen {
-            self.store.now().await.map_err(no_timestamp)?;
+            self.store.now().await.map_err(store_unavailable)?;
         }
         Ok(())
     }
 
-    /// The intents of a transaction that looks at something.
-    fn holder_of(&self, gateway: Gateway, txn: Option<TxnRef>) -> Option<Arc<IntentHolder>> {
-        match self.gateways.session(gateway, txn?, None) {
-            Lookup::Session(session) => session.holder(),
+    /// Returns the intent holder of the transaction that sent an idempotent request.
+    fn holder_of(&self, gateway: GatewayId, txn: Option<TxnRef>) -> Option<Arc<IntentHolder>> {
+        match self.gateways.lookup(gateway, txn?, None) {
+            TxnLookup::Found(remote_txn) => remote_txn.holder(),
             _ => None,
         }
     }
 
-    async fn serve_points(
+    async fn handle_get(
         &self,
-        points: wire::Points,
+        points: wire::GetRequest,
         holder: Option<Arc<IntentHolder>>,
         cancel: &CancelToken,
-    ) -> Result<Outcome, TxnError> {
+    ) -> Result<ResponseBody, TxnError> {
         let view = points.own.unwrap_or_default();
         let ignored = view.ignored();
-        let intents = holder.as_ref().map(|holder| SeenIntents { holder, ignored: &ignored, seq: view.seq });
-        let own = Own { holder: holder.as_ref(), ..Own::default() };
-        let read_ts = self.drawn_unless_given(points.read_ts).await?;
+        let intents = holder.as_ref().map(|holder| IntentView { holder, ignored: &ignored, seq: view.seq });
+        let own = OwnWrites { holder: holder.as_ref(), ..OwnWrites::default() };
+        let read_ts = self.read_ts_or_now(points.read_ts).await?;
         let (mut found, mut bytes, mut value) = (Vec::with_capacity(points.keys.len()), 0, Vec::new());
         for key in &points.keys {
-            let written = intents.map(|intents| self.seen_intent(intents, key)).transpose()?.flatten();
+            let written = intents.map(|intents| self.visible_intent(intents, key)).transpose()?.flatten();
             let hash = KeyHash::of(key);
             let point = if let Some(written) = written {
-                FoundPoint { value: written.value().cloned(), stamp: 0, is_own: true }
-            } else if points.searches && self.is_passed(key, hash, read_ts) {
-                FoundPoint::default()
+                GetResult { value: written.value().cloned(), slot_version: 0, is_own: true }
+            } else if points.is_skip_locked_scan && self.is_skipped(key, hash, read_ts) {
+                GetResult::default()
             } else {
                 let read = self.read_point(key, hash, read_ts, own, cancel, &mut value).await?;
                 let value = read.exists.then(|| Bytes::copy_from_slice(&value));
-                FoundPoint { value, stamp: read.stamp.0, is_own: false }
+                GetResult { value, slot_version: read.slot_version.0, is_own: false }
             };
             bytes += point.value.as_ref().map_or(0, Bytes::len) + ROW_OVERHEAD;
-            if bytes > ANSWER_BYTES && !found.is_empty() {
+            if bytes > MAX_RESPONSE_BYTES && !found.is_empty() {
                 break;
             }
             found.push(point);
         }
         self.confirm_read(read_ts, cancel).await?;
-        Ok(Outcome::Points(FoundPoints { points: found, read_ts: read_ts.0 }))
+        Ok(ResponseBody::Get(GetResponse { points: found, read_ts: read_ts.0 }))
     }
 
-    async fn serve_chunk(
+    async fn handle_scan(
         self: &Arc<Leaseholder>,
-        chunk: wire::Chunk,
+        chunk: wire::ScanRequest,
         holder: Option<Arc<IntentHolder>>,
         cancel: &CancelToken,
-    ) -> Result<Outcome, TxnError> {
-        let wire::Chunk { span, reverse, read_ts, own: view, max_rows, goes_on_alone, searches } = chunk;
+    ) -> Result<ResponseBody, TxnError> {
+        let wire::ScanRequest {
+            span,
+            reverse,
+            read_ts,
+            own: view,
+            max_rows,
+            may_scan_locally,
+            is_skip_locked_scan,
+        } = chunk;
         let view = view.unwrap_or_default();
         let ignored = view.ignored();
-        let intents = holder.as_ref().map(|holder| SeenIntents { holder, ignored: &ignored, seq: view.seq });
-        let read_ts = self.drawn_unless_given(read_ts).await?;
-        let passed = if searches {
-            self.admit_search((&span.start, &span.end), read_ts, holder.as_ref(), cancel).await?
+        let intents = holder.as_ref().map(|holder| IntentView { holder, ignored: &ignored, seq: view.seq });
+        let read_ts = self.read_ts_or_now(read_ts).await?;
+        let skipped = if is_skip_locked_scan {
+            self.admit_skip_locked_scan((&span.start, &span.end), read_ts, holder.as_ref(), cancel).await?
         } else {
-            let own = Own { holder: holder.as_ref(), ..Own::default() };
+            let own = OwnWrites { holder: holder.as_ref(), ..OwnWrites::default() };
             self.admit_scan(&span.start, &span.end, read_ts, own, cancel).await?;
-            Passed::default()
+            SkippedCommits::default()
         };
-        let mut filling = Filling::new(max_rows);
-        let mut row = |key: &[u8], value: &[u8]| passed.has(key) || filling.take(key, value);
+        let mut collector = RowCollector::new(max_rows);
+        let mut row = |key: &[u8], value: &[u8]| skipped.contains(key) || collector.push(key, value);
         let nothing = std::iter::empty();
         let read = self.scan_chunk((&span.start, &span.end), reverse, read_ts, intents, nothing, &mut row)?;
-        let has_more = goes_on_alone && read.resume.is_some();
-        let applied = if has_more { self.applied_for(&span, read_ts)? } else { Vec::new() };
+        let has_more = may_scan_locally && read.resume.is_some();
+        let applied = if has_more { self.required_indexes(&span, read_ts)? } else { Vec::new() };
         self.confirm_read(read_ts, cancel).await?;
-        Ok(Outcome::Rows(Rows { rows: filling.rows, resume: read.resume, read_ts: read_ts.0, applied }))
+        Ok(ResponseBody::Scan(ScanResponse {
+            rows: collector.rows,
+            resume: read.resume,
+            read_ts: read_ts.0,
+            applied,
+        }))
     }
 
-    /// With which entries a replica has all that a scan at `read_ts` sees of a span, which was admitted. None: some of it is not
-    /// where versions stand yet.
-    fn applied_for(&self, span: &wire::Span, read_ts: Timestamp) -> Result<Vec<AppliedEntry>, TxnError> {
-        if !self.holders.committed(&span.start, &span.end, read_ts).is_empty() {
+    /// Returns the log indexes that a replica must have applied to serve an admitted scan at
+    /// `read_ts`. Returns none if some visible commit exists only as unresolved intents.
+    fn required_indexes(&self, span: &wire::Span, read_ts: Timestamp) -> Result<Vec<AppliedEntry>, TxnError> {
+        if !self.intent_holders.committed(&span.start, &span.end, read_ts).is_empty() {
             return Ok(Vec::new());
         }
         let ranges = self.store.ranges();
-        let over = ranges.over(&span.start, &span.end).unwrap_or_default();
-        let applied = over.iter().map(|range| {
+        let ended = ranges.covering(&span.start, &span.end).unwrap_or_default();
+        let applied = ended.iter().map(|range| {
             let index = self.store.applied(range.range)?.unwrap_or(u64::MAX);
             Ok(AppliedEntry { range: range.range, index })
         });
         applied.collect()
     }
 
-    async fn serve_refresh(
+    async fn handle_refresh(
         &self,
-        refresh: wire::Refresh,
+        refresh: wire::RefreshRequest,
         holder: Option<Arc<IntentHolder>>,
         cancel: &CancelToken,
-    ) -> Result<Outcome, TxnError> {
+    ) -> Result<ResponseBody, TxnError> {
         let mut reads = ReadSet::default();
         self.add_reads(&mut reads, &refresh.reads);
-        let own = Own { holder: holder.as_ref(), ..Own::default() };
+        let own = OwnWrites { holder: holder.as_ref(), ..OwnWrites::default() };
         let span = (Timestamp(refresh.after), Timestamp(refresh.upto));
         self.refresh(&mut reads, span, own, cancel, |_| false).await?;
-        let stamps = (0..reads.point_count()).map(|index| reads.point(index).stamp.0);
-        Ok(Outcome::Stamps(Stamps { stamps: stamps.collect() }))
+        let slot_versions = (0..reads.point_count()).map(|index| reads.point(index).slot_version.0);
+        Ok(ResponseBody::SlotVersions(SlotVersions { versions: slot_versions.collect() }))
     }
 
-    /// A step of a transaction, in its turn.
-    async fn serve_step(
+    /// Executes a sequenced request, in order and at most once.
+    async fn handle_sequenced(
         self: &Arc<Leaseholder>,
-        gateway: Gateway,
+        gateway: GatewayId,
         txn: TxnRef,
-        body: Body,
-        objects: Objects,
-        expected: Option<Watch>,
-    ) -> Result<Outcome, TxnError> {
-        // A commit or a load that may have been carried out under an earlier lease begins nothing.
+        body: RequestBody,
+        objects: ObjectLocks,
+        expected_catalog: Option<CatalogVersion>,
+    ) -> Result<ResponseBody, TxnError> {
+        // A commit or load that may have been executed under an earlier lease must not begin a
+        // transaction.
         let begins = match &body {
-            Body::Commit(commit) => commit.lease == self.lease.sequence,
-            Body::Load(load) => load.lease == self.lease.sequence,
-            Body::CommitIntents(_) | Body::Decide(_) | Body::End(_) => false,
+            RequestBody::Commit(commit) => commit.lease == self.lease.sequence,
+            RequestBody::Load(load) => load.lease == self.lease.sequence,
+            RequestBody::CommitIntents(_) | RequestBody::CommitPrepared(_) | RequestBody::End(_) => false,
             _ => true,
         };
         let begin = || Requester { owner: self.new_owner(), session: txn.session, node: gateway.node };
-        let session = match self.gateways.session(gateway, txn, if begins { Some(&begin) } else { None }) {
-            Lookup::Session(session) => session,
-            Lookup::Answered(answer) => return Ok(answer),
-            Lookup::Nothing => return self.without_session(gateway, txn, &body).await,
+        let remote_txn = match self.gateways.lookup(gateway, txn, if begins { Some(&begin) } else { None }) {
+            TxnLookup::Found(remote_txn) => remote_txn,
+            TxnLookup::Cached(response) => return Ok(response),
+            TxnLookup::NotFound => return self.handle_unknown_txn(gateway, txn, &body).await,
         };
-        let (mut kept, cancel) = match session.begin(txn.step, txn.lease == self.lease.sequence).await {
-            Begun::Step(kept, cancel) => (kept, cancel),
-            Begun::Answered(answer) => return Ok(answer),
-            Begun::Refused => return self.without_session(gateway, txn, &body).await,
-            Begun::Missing => {
-                self.end_sessions(self.gateways.lost(gateway, txn.number).into_iter().collect());
-                return self.without_session(gateway, txn, &body).await;
+        let (mut state, cancel) = match remote_txn
+            .admit_request(txn.request_seq, txn.lease == self.lease.sequence)
+            .await
+        {
+            RequestAdmission::Execute(state, cancel) => (state, cancel),
+            RequestAdmission::Cached(response) => return Ok(response),
+            RequestAdmission::Stale => return self.handle_unknown_txn(gateway, txn, &body).await,
+            RequestAdmission::Gap => {
+                self.end_remote_txns(self.gateways.remove_lost(gateway, txn.number).into_iter().collect());
+                return self.handle_unknown_txn(gateway, txn, &body).await;
             }
         };
-        let is_last = body.is_last();
-        if !matches!(body, Body::Settle(_) | Body::Decide(_) | Body::End(_)) {
-            // The transaction goes on otherwise.
-            self.give_up_prepared(&mut kept);
-            if std::mem::take(&mut kept.is_settled) {
-                self.locks.set_settled(session.who.owner, false);
+        let is_last = body.is_final();
+        if !matches!(body, RequestBody::Validate(_) | RequestBody::CommitPrepared(_) | RequestBody::End(_)) {
+            // Any other request means that the gateway has abandoned the commit in progress.
+            self.abandon_prepared(&mut state);
+            if std::mem::take(&mut state.is_validated) {
+                self.locks.set_validated(remote_txn.requester.owner, false);
             }
         }
-        let is_commit = matches!(body, Body::Commit(_));
-        let patience = Patience { cancel: &cancel, timeout: txn.lock_timeout.map(Duration::from_micros) };
-        let mut step =
-            StepUnderWay { session: &session, kept: &mut kept, patience, node: gateway.node, expected };
-        let prepared = self.take_objects(&mut step, objects).await;
+        let is_commit = matches!(body, RequestBody::Commit(_));
+        let wait_policy =
+            WaitPolicy { cancel: &cancel, timeout: txn.lock_timeout.map(Duration::from_micros) };
+        let mut ctx = SequencedContext {
+            txn: &remote_txn,
+            state: &mut state,
+            wait_policy,
+            node: gateway.node,
+            expected_catalog,
+        };
+        let prepared = self.lock_objects(&mut ctx, objects).await;
         let taken = match body {
             _ if prepared.is_err() => prepared.map(|()| DONE),
-            Body::Lock(lock) => self.take_lock(step, lock).await,
-            Body::Points(points) => {
-                self.serve_points(points, step.session.holder(), step.patience.cancel).await
+            RequestBody::Lock(lock) => self.handle_lock(ctx, lock).await,
+            RequestBody::Get(points) => {
+                self.handle_get(points, ctx.txn.holder(), ctx.wait_policy.cancel).await
             }
-            Body::LockSome(some) => self.take_some(step, some).await,
-            Body::Release(release) => self.take_release(step, release).await,
-            Body::Stage(stage) => {
-                self.add_reads(&mut step.kept.reads, &stage.reads);
+            RequestBody::LockSkipLocked(some) => self.handle_lock_skip_locked(ctx, some).await,
+            RequestBody::Release(release) => self.handle_release(ctx, release).await,
+            RequestBody::AddReads(stage) => {
+                self.add_reads(&mut ctx.state.reads, &stage.reads);
                 Ok(DONE)
             }
-            Body::WriteIntents(request) => self.take_intents(step, request).await,
-            Body::Commit(commit) => self.take_commit(step, commit).await,
-            Body::CommitIntents(commit) => self.take_commit_of_intents(step, commit).await,
-            Body::Prepare(prepare) => self.take_preparation(step, prepare).await,
-            Body::Settle(settle) => self.take_settlement(step, settle).await,
-            Body::Decide(decide) => self.take_decision(step, decide).await,
-            Body::End(end) => self.take_end(step, end).await,
-            Body::CollectGarbage(collect) => {
+            RequestBody::WriteIntents(request) => self.handle_write_intents(ctx, request).await,
+            RequestBody::Commit(commit) => self.handle_commit(ctx, commit).await,
+            RequestBody::CommitIntents(commit) => self.handle_commit_intents(ctx, commit).await,
+            RequestBody::Prepare(prepare) => self.handle_prepare(ctx, prepare).await,
+            RequestBody::Validate(validate) => self.handle_validate(ctx, validate).await,
+            RequestBody::CommitPrepared(decide) => self.handle_commit_prepared(ctx, decide).await,
+            RequestBody::End(end) => self.handle_end(ctx, end).await,
+            RequestBody::CollectGarbage(collect) => {
                 let spans = collect.spans.into_iter().map(|span| (span.start, span.end));
-                garbage::collect(self, &spans.collect::<Vec<_>>(), collect.retention_micros, &cancel)
+                gc::collect(self, &spans.collect::<Vec<_>>(), collect.retention_micros, &cancel)
                     .await
                     .map(|()| DONE)
             }
-            Body::Load(wire::LoadEntries { load, others_upto, .. }) => {
+            RequestBody::Load(wire::LoadRequest { load, others_upto, .. }) => {
                 let at = (load.ts != 0).then_some(Timestamp(load.ts));
                 Box::pin(self.load(load, Timestamp(others_upto), at)).await.map(|()| DONE)
             }
             _ => Err(malformed()),
         };
-        if taken.is_err() && self.is_over() {
-            // Its session is void, and the next leaseholder will say what has become of it.
-            self.end_session(&session, kept).await;
-            session.over(None);
+        if taken.is_err() && self.has_lost_lease() {
+            // The transaction's state is void. The next leaseholder will report its outcome.
+            self.clean_up_remote_txn(&remote_txn, state).await;
+            remote_txn.finish_final_request(None);
             return taken;
         }
-        let leaves_session = taken.is_err() && leaves_session(txn, is_commit);
-        let answer = taken.unwrap_or_else(|error| Outcome::Failed(error.into()));
+        let leaves_session = taken.is_err() && survives_failure(txn, is_commit);
+        let response = taken.unwrap_or_else(|error| ResponseBody::Failed(error.into()));
         if is_last && !leaves_session {
-            self.end_session(&session, kept).await;
-            session.over(Some(answer.clone()));
-            self.gateways.ended(gateway, txn, answer.clone());
+            self.clean_up_remote_txn(&remote_txn, state).await;
+            remote_txn.finish_final_request(Some(response.clone()));
+            self.gateways.record_ended(gateway, txn, response.clone());
         } else {
-            session.done(kept, answer.clone());
+            remote_txn.finish_request(state, response.clone());
         }
-        Ok(answer)
+        Ok(response)
     }
 
-    /// What can be said of a step whose session is not there (any more).
-    async fn without_session(&self, gateway: Gateway, txn: TxnRef, body: &Body) -> Result<Outcome, TxnError> {
+    /// Responds to a sequenced request whose transaction is unknown.
+    async fn handle_unknown_txn(
+        &self,
+        gateway: GatewayId,
+        txn: TxnRef,
+        body: &RequestBody,
+    ) -> Result<ResponseBody, TxnError> {
         match body {
-            Body::Commit(commit) => self.find_commit(&commit.identity).await,
-            Body::CommitIntents(commit) => self.find_commit(&commit.identity).await,
-            Body::Decide(decide) => self.find_commit(&decide.identity).await,
-            Body::End(end) if end.confirm_at == 0 => {
-                // Whatever of it is still under way will find that it has ended.
-                self.gateways.ended(gateway, txn, DONE);
+            RequestBody::Commit(commit) => self.find_commit_marker(&commit.identity).await,
+            RequestBody::CommitIntents(commit) => self.find_commit_marker(&commit.identity).await,
+            RequestBody::CommitPrepared(request) => self.find_commit_marker(&request.identity).await,
+            RequestBody::End(end) if end.confirm_at == 0 => {
+                // Record the end, so that any of its requests still in transit are rejected.
+                self.gateways.record_ended(gateway, txn, DONE);
                 Ok(DONE)
             }
-            _ => Ok(Outcome::NoSession(Done {})),
+            _ => Ok(ResponseBody::UnknownTxn(Done {})),
         }
     }
 
-    /// What became of a commit that is not under way here as a step (R7). Its command may be, where whoever waited for it
-    /// was canceled: that one has latched the anchor, or is of a transaction with intents that somebody ends.
-    async fn find_commit(&self, identity: &Identity) -> Result<Outcome, TxnError> {
+    /// Determines the outcome of a commit whose request is not executing here (invariant
+    /// `apply-at-most-once`).
+    ///
+    /// Its Raft command may still be in flight if the request was canceled. In that case it has
+    /// latched the anchor key, or belongs to an intent holder that is being ended, and this waits
+    /// for it.
+    async fn find_commit_marker(&self, identity: &WireTxnIdentity) -> Result<ResponseBody, TxnError> {
         let TxnIdentity { txn_id, anchor, start_ts } = TxnIdentity::try_from(identity)?;
-        if !self.has_key(&anchor) {
-            return Ok(self.elsewhere());
+        if !self.owns_key(&anchor) {
+            return Ok(self.wrong_shard());
         }
         let ambiguous = |error: TxnError| TxnError::Ambiguous(error.to_string());
-        if let Some(holder) = self.holders.find(&txn_id).filter(|holder| holder.is_ending()) {
-            holder.has_come(Until::Decided).await;
-            if holder.is_lost() {
+        if let Some(holder) = self.intent_holders.find(&txn_id).filter(|holder| holder.is_ending()) {
+            holder.wait_until(WaitCondition::Decided).await;
+            if holder.is_outcome_unknown() {
                 return Err(ambiguous(self.outcome_unknown()));
             }
         }
-        let (hash, never) = (KeyHash::of(&anchor), CancelToken::default());
-        self.wait_for_writer_of(&anchor, hash, &never).await.map_err(ambiguous)?;
+        let (hash, no_cancel) = (KeyHash::of(&anchor), CancelToken::default());
+        self.wait_for_writer_of(&anchor, hash, &no_cancel).await.map_err(ambiguous)?;
         let mut marker = Vec::new();
         if self.engine().get(
             Cf::Local,
             &local_keys::commit_marker(&anchor, start_ts, &txn_id),
             &mut marker,
         )? {
-            return Ok(Outcome::Committed(local_keys::parse_commit_marker_value(&marker)?.0));
+            return Ok(ResponseBody::Committed(local_keys::parse_commit_marker_value(&marker)?.0));
         }
-        // Asked after the look: a filter drops markers at or below a threshold that is known here.
+        // Read the threshold after the marker: a compaction filter drops only markers at or below a
+        // threshold that is already visible here.
         if start_ts <= self.store.thresholds().marker {
-            let reason = "it was asked for again too late";
+            let reason = "its commit marker may have been garbage-collected";
             return Err(TxnError::Ambiguous(reason.into()));
         }
-        Ok(Outcome::NoSession(Done {}))
+        Ok(ResponseBody::UnknownTxn(Done {}))
     }
 
-    /// Locks objects. They stay locked, also where what was planned with them is not to be done.
-    async fn take_objects(&self, step: &mut StepUnderWay<'_>, objects: Objects) -> Result<(), TxnError> {
+    /// Locks objects, then checks the catalog version. They stay locked even if that check fails.
+    async fn lock_objects(
+        &self,
+        ctx: &mut SequencedContext<'_>,
+        objects: ObjectLocks,
+    ) -> Result<(), TxnError> {
         for lock in objects.locks {
             let (hash, strength) = (KeyHash::of(&lock.key), lock.strength()?);
-            self.take_key(step, lock.key, hash, strength).await?;
+            self.lock_for_txn(ctx, lock.key, hash, strength).await?;
         }
-        self.expect(step.node, objects.expected.map(Watch::from))
+        self.check_catalog_version(ctx.node, objects.expected_catalog.map(CatalogVersion::from))
     }
 
-    async fn take_key(
+    async fn lock_for_txn(
         &self,
-        step: &mut StepUnderWay<'_>,
+        ctx: &mut SequencedContext<'_>,
         key: Bytes,
         hash: KeyHash,
         strength: LockStrength,
     ) -> Result<(), TxnError> {
-        if step.kept.locks.are_enough(&key, hash, strength) {
+        if ctx.state.locks.covers(&key, hash, strength) {
             return Ok(());
         }
-        let (who, holder) = (step.session.who, step.session.holder());
-        let taken = self.lock(who, holder.as_ref(), &key, hash, strength, step.patience).await?;
+        let (requester, holder) = (ctx.txn.requester, ctx.txn.holder());
+        let taken = self.lock(requester, holder.as_ref(), &key, hash, strength, ctx.wait_policy).await?;
         if let Some(taken) = taken {
             taken.keep();
         }
-        step.kept.locks.took(key, hash, strength, 0);
+        ctx.state.locks.record_lock(key, hash, strength, 0);
         Ok(())
     }
 
-    async fn take_lock(&self, mut step: StepUnderWay<'_>, lock: wire::Lock) -> Result<Outcome, TxnError> {
-        let wire::Lock { key, strength, read } = lock;
+    async fn handle_lock(
+        &self,
+        mut ctx: SequencedContext<'_>,
+        lock: wire::LockRequest,
+    ) -> Result<ResponseBody, TxnError> {
+        let wire::LockRequest { key, strength, read } = lock;
         let hash = KeyHash::of(&key);
-        let strength = LockStrength::from_number(strength).ok_or_else(malformed)?;
-        self.take_key(&mut step, key.clone(), hash, strength).await?;
-        let holder = step.session.holder();
-        let locks = &mut step.kept.locks;
+        let strength = LockStrength::from_wire(strength).ok_or_else(malformed)?;
+        self.lock_for_txn(&mut ctx, key.clone(), hash, strength).await?;
+        let holder = ctx.txn.holder();
+        let locks = &mut ctx.state.locks;
         let Some(read) = read else { return Ok(DONE) };
-        let draws = read.read_ts == 0;
-        let mut read_ts = self.drawn_unless_given(read.read_ts).await?;
+        let acquires_snapshot = read.read_ts == 0;
+        let mut read_ts = self.read_ts_or_now(read.read_ts).await?;
         if let (Some(holder), Some(view)) = (&holder, &read.own) {
-            let own = SeenIntents { holder, ignored: &view.ignored(), seq: view.seq };
-            if let Some(written) = self.seen_intent(own, &key)? {
+            let own = IntentView { holder, ignored: &view.ignored(), seq: view.seq };
+            if let Some(written) = self.visible_intent(own, &key)? {
                 let value = written.value().cloned();
-                self.confirm_read(read_ts, step.patience.cancel).await?;
-                self.expect(step.node, step.expected.filter(|_| draws))?;
-                let own = Locked { value, is_own: true, read_ts: read_ts.0, ..Locked::default() };
-                return Ok(Outcome::Locked(own));
+                self.confirm_read(read_ts, ctx.wait_policy.cancel).await?;
+                self.check_catalog_version(ctx.node, ctx.expected_catalog.filter(|_| acquires_snapshot))?;
+                let own = LockResponse { value, is_own: true, read_ts: read_ts.0, ..LockResponse::default() };
+                return Ok(ResponseBody::Locked(own));
             }
         }
-        // Above every version that is there, and below every one that could come if the lock were lost.
+        // This is above every existing version, and below any that could be written if the lock
+        // were lost.
         let upto = self.store.hlc().last();
         let mut value = Vec::new();
         let mut found = self.read_locked(&key, hash, read_ts, &mut value)?;
         if found.newer && read.may_move {
-            (read_ts, found.newer) = (self.draw().await?, false);
+            (read_ts, found.newer) = (self.get_timestamp().await?, false);
         }
-        self.confirm_newest(step.patience.cancel).await?;
-        self.expect(step.node, step.expected.filter(|_| draws))?;
+        self.confirm_lease(ctx.wait_policy.cancel).await?;
+        self.check_catalog_version(ctx.node, ctx.expected_catalog.filter(|_| acquires_snapshot))?;
         let value = found.exists.then(|| Bytes::from(value));
-        // As the gateway does ([`crate::Txn::get_locked`]).
+        // Same rule as at the gateway ([`crate::Txn::get_locked`]).
         if !found.newer && strength != LockStrength::KEY_SHARE {
-            let seen = Seen { ts: found.ts, upto, stamp: found.stamp, version: None };
-            locks.saw(&key, hash, seen, value.as_ref());
+            let seen =
+                ObservedVersion { ts: found.ts, upto, slot_version: found.slot_version, version: None };
+            locks.record_observed(&key, hash, seen, value.as_ref());
         }
         let (ts, read_ts) = (found.ts.0, read_ts.0);
         let writer = if found.newer { self.committers.find(found.ts) } else { None };
-        Ok(Outcome::Locked(Locked { value, ts, newer: found.newer, is_own: false, read_ts, writer }))
+        Ok(ResponseBody::Locked(LockResponse {
+            value,
+            ts,
+            newer: found.newer,
+            is_own: false,
+            read_ts,
+            writer,
+        }))
     }
 
-    async fn take_some(&self, step: StepUnderWay<'_>, some: wire::LockSome) -> Result<Outcome, TxnError> {
-        let wire::LockSome { keys, strength, read_ts, most, own } = some;
-        let strength = LockStrength::from_number(strength).ok_or_else(malformed)?;
-        let (holder, view) = (step.session.holder(), own.unwrap_or_default());
-        let ignored = view.ignored();
-        let own = holder.as_ref().map(|holder| SeenIntents { holder, ignored: &ignored, seq: view.seq });
-        let wanted = Wanted { strength, read_ts: Timestamp(read_ts), most, seq: 0 };
-        let (who, locks, cancel) = (step.session.who, &mut step.kept.locks, step.patience.cancel);
-        let locked = self.lock_some(who, own, locks, &keys, wanted, cancel).await?;
-        let locked =
-            locked.into_iter().map(|(position, seen)| LockedOne { position, seen: seen.map(|ts| ts.0) });
-        Ok(Outcome::LockedSome(LockedSome { locked: locked.collect() }))
-    }
-
-    async fn take_release(
+    async fn handle_lock_skip_locked(
         &self,
-        step: StepUnderWay<'_>,
-        release: wire::Release,
-    ) -> Result<Outcome, TxnError> {
-        let released = release.locks.into_iter().map(|ReleasedLock { key, was_seen, kept }| Released {
-            hash: KeyHash::of(&key),
-            key,
-            was_seen,
-            kept: Strengths::from_bits(kept),
-        });
-        let (released, read_ts) = (released.collect::<Vec<_>>(), Timestamp(release.read_ts));
-        let (owner, locks, cancel) = (step.session.who.owner, &mut step.kept.locks, step.patience.cancel);
-        let stamps = self.let_go(owner, locks, &released, read_ts, cancel).await?;
-        Ok(Outcome::Stamps(Stamps { stamps: stamps.into_iter().map(|stamp| stamp.0).collect() }))
+        ctx: SequencedContext<'_>,
+        request: wire::LockSkipLockedRequest,
+    ) -> Result<ResponseBody, TxnError> {
+        let wire::LockSkipLockedRequest { keys, strength, read_ts, limit, own } = request;
+        let strength = LockStrength::from_wire(strength).ok_or_else(malformed)?;
+        let (holder, view) = (ctx.txn.holder(), own.unwrap_or_default());
+        let ignored = view.ignored();
+        let own = holder.as_ref().map(|holder| IntentView { holder, ignored: &ignored, seq: view.seq });
+        let params = SkipLockedParams { strength, read_ts: Timestamp(read_ts), limit, seq: 0 };
+        let (requester, locks, cancel) = (ctx.txn.requester, &mut ctx.state.locks, ctx.wait_policy.cancel);
+        let locked = self.lock_skip_locked(requester, own, locks, &keys, params, cancel).await?;
+        let locked = locked
+            .into_iter()
+            .map(|(position, seen)| LockedKey { position, observed_ts: seen.map(|ts| ts.0) });
+        Ok(ResponseBody::LockedKeys(LockSkipLockedResponse { locked: locked.collect() }))
     }
 
-    async fn take_intents(
+    async fn handle_release(
+        &self,
+        ctx: SequencedContext<'_>,
+        release: wire::ReleaseRequest,
+    ) -> Result<ResponseBody, TxnError> {
+        let released =
+            release.locks.into_iter().map(|ReleasedLock { key, was_observed, retained }| LockRelease {
+                hash: KeyHash::of(&key),
+                key,
+                was_observed,
+                retained: StrengthSet::from_bits(retained),
+            });
+        let (released, read_ts) = (released.collect::<Vec<_>>(), Timestamp(release.read_ts));
+        let (owner, locks, cancel) = (ctx.txn.requester.owner, &mut ctx.state.locks, ctx.wait_policy.cancel);
+        let slot_versions = self.release_locks(owner, locks, &released, read_ts, cancel).await?;
+        Ok(ResponseBody::SlotVersions(SlotVersions {
+            versions: slot_versions.into_iter().map(|slot_version| slot_version.0).collect(),
+        }))
+    }
+
+    async fn handle_write_intents(
         self: &Arc<Leaseholder>,
-        step: StepUnderWay<'_>,
-        request: wire::WriteIntents,
-    ) -> Result<Outcome, TxnError> {
+        ctx: SequencedContext<'_>,
+        request: wire::WriteIntentsRequest,
+    ) -> Result<ResponseBody, TxnError> {
         let identity = TxnIdentity::try_from(&request.identity)?;
         let (isolation, read_ts) = (request.level().into(), Timestamp(request.read_ts));
-        let who = step.session.who;
-        if step.session.holder().is_none() && self.has_something_of(&identity)? {
-            // A late copy of a first step: its transaction has committed under an earlier lease, and is being resolved, here or at
-            // other crews. Whoever ended this session would abort what is left of it. Or the answer to that step was lost with the
-            // lease, and what it has laid is still to be ended, by its span: new intents would go with it.
-            return Err(changed_leaseholder());
+        let requester = ctx.txn.requester;
+        if ctx.txn.holder().is_none() && self.has_intents_or_record(&identity)? {
+            // There are two possible causes. This may be a late duplicate of the first request of a
+            // transaction that committed under an earlier lease and is still being resolved, here
+            // or at other shards; ending the duplicate would abort the remaining intents. Or the
+            // response was lost with the lease, and the intents that were written are still to be
+            // aborted by span, which would remove the new ones too.
+            return Err(leaseholder_changed());
         }
-        let holder = step.session.enter(|| self.holders.enter(identity, who));
+        let holder = ctx.txn.holder_or_register(|| self.intent_holders.register(identity, requester));
         if request.in_blocks {
-            let ((rows, seq), absent, patience) =
-                (block_rows(request.writes)?, request.absent, step.patience);
-            let request =
-                BlockRequest { holder: &holder, isolation, read_ts, rows: &rows, seq, absent, patience };
-            return Ok(if self.write_blocks(request).await? { DONE } else { Outcome::KeyByKey(Done {}) });
+            let ((rows, seq), absent, wait_policy) =
+                (decode_block_rows(request.writes)?, request.absent, ctx.wait_policy);
+            let request = WriteBlocksArgs {
+                holder: &holder,
+                isolation,
+                read_ts,
+                rows: &rows,
+                seq,
+                absent,
+                wait_policy,
+            };
+            return Ok(if self.write_blocks(request).await? {
+                DONE
+            } else {
+                ResponseBody::BlocksRejected(Done {})
+            });
         }
-        let writes = key_writes(request.writes, &step.kept.locks, true)?;
+        let writes = decode_writes(request.writes, &ctx.state.locks, true)?;
         let keys: Vec<Bytes> = writes.iter().map(|write| write.key.clone()).collect();
         let view = request.own.unwrap_or_default();
-        let (ignored, points) = (view.ignored(), Points(request.points.into()));
-        let own = SeenIntents { holder: &holder, ignored: &ignored, seq: view.seq };
-        let request = IntentRequest {
+        let (ignored, points) = (view.ignored(), ReadPoints(request.points.into()));
+        let own = IntentView { holder: &holder, ignored: &ignored, seq: view.seq };
+        let request = WriteIntentsArgs {
             holder: &holder,
             ignored: &ignored,
             points: &points,
@@ -719,228 +822,235 @@ impl Leaseholder {
             read_ts,
             writes,
             absent: request.absent.then_some(own),
-            patience: step.patience,
+            wait_policy: ctx.wait_policy,
         };
         self.write_intents(request).await?;
-        self.release_flushed(who.owner, &mut step.kept.locks, |key| keys.binary_search(key).is_ok());
+        self.release_flushed(requester.owner, &mut ctx.state.locks, |key| keys.binary_search(key).is_ok());
         Ok(DONE)
     }
 
-    /// Whether a large transaction has intents here, or its record.
-    fn has_something_of(&self, identity: &TxnIdentity) -> Result<bool, TxnError> {
-        Ok(self.holders.find(&identity.txn_id).is_some()
+    /// Returns whether a large transaction has intents or a record in this shard.
+    fn has_intents_or_record(&self, identity: &TxnIdentity) -> Result<bool, TxnError> {
+        Ok(self.intent_holders.find(&identity.txn_id).is_some()
             || self.prepared.find(&identity.txn_id).is_some()
-            || self.has_key(&identity.anchor) && self.record_of(identity)?.is_some())
+            || self.owns_key(&identity.anchor) && self.read_record(identity)?.is_some())
     }
 
-    async fn take_commit(
+    async fn handle_commit(
         self: &Arc<Leaseholder>,
-        step: StepUnderWay<'_>,
-        commit: wire::Commit,
-    ) -> Result<Outcome, TxnError> {
+        ctx: SequencedContext<'_>,
+        commit: wire::CommitRequest,
+    ) -> Result<ResponseBody, TxnError> {
         let (isolation, read_ts) = (commit.level().into(), Timestamp(commit.read_ts));
         let identity = TxnIdentity::try_from(&commit.identity)?;
-        let Kept { locks, reads, is_resumed, .. } = step.kept;
+        let RemoteTxnState { locks, reads, is_resumed, .. } = ctx.state;
         if commit.lease != self.lease.sequence && !injected!(self.faults, resume_unasked) {
-            // It may have been sent under an earlier lease, and have taken effect.
-            let found = self.find_commit(&commit.identity).await?;
-            if !*is_resumed || matches!(found, Outcome::Committed(_)) {
+            // It may have been sent under an earlier lease and taken effect there.
+            let found = self.find_commit_marker(&commit.identity).await?;
+            if !*is_resumed || matches!(found, ResponseBody::Committed(_)) {
                 return Ok(found);
             }
         }
         let written = commit.writes.first().zip(commit.writes.last());
-        self.check_unwarned(locks, written.map(|(first, last)| (&first.key, &last.key)))?;
+        self.check_no_notification_needed(locks, written.map(|(first, last)| (&first.key, &last.key)))?;
         self.add_reads(reads, &commit.reads);
-        let request = CommitRequest {
-            who: step.session.who,
-            node: step.node,
+        let request = CommitArgs {
+            requester: ctx.txn.requester,
+            node: ctx.node,
             identity,
             isolation,
             read_ts,
             floor: Timestamp(commit.floor),
-            writes: key_writes(commit.writes, locks, false)?,
+            writes: decode_writes(commit.writes, locks, false)?,
             locks: locks.iter(),
             reads: &mut *reads,
-            patience: step.patience,
-            answers_first: false,
+            wait_policy: ctx.wait_policy,
+            early_ack: false,
         };
-        let outcome = self.commit(request).await;
-        if outcome.is_err() {
-            // Where it begins anew with its locks, it has read nothing.
+        let result = self.commit(request).await;
+        if result.is_err() {
+            // If the transaction restarts with its locks, its read set starts empty.
             reads.clear();
         }
-        Ok(Outcome::Committed(outcome?.ts.0))
+        Ok(ResponseBody::Committed(result?.ts.0))
     }
 
-    async fn take_commit_of_intents(
+    async fn handle_commit_intents(
         self: &Arc<Leaseholder>,
-        step: StepUnderWay<'_>,
-        commit: wire::CommitIntents,
-    ) -> Result<Outcome, TxnError> {
+        ctx: SequencedContext<'_>,
+        commit: wire::CommitIntentsRequest,
+    ) -> Result<ResponseBody, TxnError> {
         let (isolation, read_ts) = (commit.level().into(), Timestamp(commit.read_ts));
-        // All its intents may have been refused.
-        let holder = step.session.holder().ok_or_else(changed_leaseholder)?;
-        let Kept { locks, reads, .. } = step.kept;
-        self.check_unwarned(locks, holder.written_bounds().as_ref().map(|(first, last)| (first, last)))?;
+        // All its intents may have been rejected.
+        let holder = ctx.txn.holder().ok_or_else(leaseholder_changed)?;
+        let RemoteTxnState { locks, reads, .. } = ctx.state;
+        self.check_no_notification_needed(
+            locks,
+            holder.written_bounds().as_ref().map(|(first, last)| (first, last)),
+        )?;
         self.add_reads(reads, &commit.reads);
-        let request = CommitIntents {
+        let request = CommitIntentsArgs {
             holder: &holder,
-            node: step.node,
-            ignored: &intervals(&commit.ignored),
+            node: ctx.node,
+            ignored: &decode_seq_ranges(&commit.ignored),
             isolation,
             read_ts,
             locks: locks.iter(),
             reads,
-            patience: step.patience,
+            wait_policy: ctx.wait_policy,
         };
-        Ok(Outcome::Committed(self.commit_intents(request).await?.0))
+        Ok(ResponseBody::Committed(self.commit_intents(request).await?.0))
     }
 
-    async fn take_preparation(
+    async fn handle_prepare(
         self: &Arc<Leaseholder>,
-        step: StepUnderWay<'_>,
-        prepare: wire::Prepare,
-    ) -> Result<Outcome, TxnError> {
-        let wire::Prepare { commit, waits, are_laid, ignored, settle } = prepare;
-        let Kept { locks, reads, prepared, .. } = step.kept;
+        ctx: SequencedContext<'_>,
+        prepare: wire::PrepareRequest,
+    ) -> Result<ResponseBody, TxnError> {
+        let wire::PrepareRequest { commit, waits, has_intents, ignored, validate } = prepare;
+        let RemoteTxnState { locks, reads, prepared, .. } = ctx.state;
         self.add_reads(reads, &commit.reads);
-        if are_laid {
-            let holder = step.session.holder().ok_or_else(changed_leaseholder)?;
-            let (made, ts) = self.prepare_intents(&holder, step.node, intervals(&ignored)).await?;
-            *prepared = Some(made);
-            return Ok(Outcome::Prepared(ts.0));
+        if has_intents {
+            let holder = ctx.txn.holder().ok_or_else(leaseholder_changed)?;
+            let (prepared_txn, ts) =
+                self.prepare_intents(&holder, ctx.node, decode_seq_ranges(&ignored)).await?;
+            *prepared = Some(prepared_txn);
+            return Ok(ResponseBody::Prepared(ts.0));
         }
-        let request = Preparation {
-            who: step.session.who,
-            node: step.node,
+        let request = PrepareArgs {
+            requester: ctx.txn.requester,
+            node: ctx.node,
             identity: TxnIdentity::try_from(&commit.identity)?,
             isolation: commit.level().into(),
             read_ts: Timestamp(commit.read_ts),
             floor: Timestamp(commit.floor),
-            writes: key_writes(commit.writes, locks, false)?,
+            writes: decode_writes(commit.writes, locks, false)?,
             reads: &*reads,
-            manner: match &settle {
-                Some(settle) => Manner::At(Timestamp(settle.commit_ts)),
-                None if waits => Manner::Waiting,
-                None => Manner::AtOnce,
+            mode: match &validate {
+                Some(validate) => PrepareMode::At(Timestamp(validate.commit_ts)),
+                None if waits => PrepareMode::Wait,
+                None => PrepareMode::NoWait,
             },
-            patience: step.patience,
+            wait_policy: ctx.wait_policy,
         };
-        let outcome = self.prepare(request).await;
-        if !matches!(outcome, Ok(Some(_))) {
-            // They come again with the next attempt.
+        let result = self.prepare(request).await;
+        if !matches!(result, Ok(Some(_))) {
+            // The next attempt sends the reads again.
             reads.clear();
         }
-        let Some((made, ts)) = outcome? else { return Ok(Outcome::Prepared(0)) };
-        *prepared = Some(made);
-        if let Some(settle) = settle {
-            self.take_settlement(step, *settle).await?;
+        let Some((prepared_txn, ts)) = result? else { return Ok(ResponseBody::Prepared(0)) };
+        *prepared = Some(prepared_txn);
+        if let Some(validate) = validate {
+            self.handle_validate(ctx, *validate).await?;
         }
-        Ok(Outcome::Prepared(ts.0))
+        Ok(ResponseBody::Prepared(ts.0))
     }
 
-    async fn take_settlement(
+    async fn handle_validate(
         self: &Arc<Leaseholder>,
-        step: StepUnderWay<'_>,
-        settle: wire::Settle,
-    ) -> Result<Outcome, TxnError> {
-        let isolation = settle.level().into();
-        let Kept { locks, reads, prepared, is_settled, .. } = step.kept;
-        if settle.lays && prepared.is_none() {
-            return Err(changed_leaseholder());
+        ctx: SequencedContext<'_>,
+        validate: wire::ValidateRequest,
+    ) -> Result<ResponseBody, TxnError> {
+        let isolation = validate.level().into();
+        let RemoteTxnState { locks, reads, prepared, is_validated, .. } = ctx.state;
+        if validate.writes_intents && prepared.is_none() {
+            return Err(leaseholder_changed());
         }
-        *is_settled = true;
-        self.locks.set_settled(step.session.who.owner, true);
-        self.add_reads(reads, &settle.reads);
-        let request = Settlement {
+        *is_validated = true;
+        self.locks.set_validated(ctx.txn.requester.owner, true);
+        self.add_reads(reads, &validate.reads);
+        let request = ValidateArgs {
             isolation,
-            read_ts: Timestamp(settle.read_ts),
-            commit_ts: Timestamp(settle.commit_ts),
+            read_ts: Timestamp(validate.read_ts),
+            commit_ts: Timestamp(validate.commit_ts),
             locks: locks.iter(),
             reads: &mut *reads,
-            lays: settle.lays,
-            staging: settle.staging,
-            patience: step.patience,
+            writes_intents: validate.writes_intents,
+            staging: validate.staging,
+            wait_policy: ctx.wait_policy,
         };
-        let settled = self.settle(prepared.as_ref(), request).await;
-        // Another attempt brings its own.
+        let validated = self.validate_prepared(prepared.as_ref(), request).await;
+        // Another attempt sends its own reads.
         reads.clear();
-        settled.map(|()| DONE)
+        validated.map(|()| DONE)
     }
 
-    async fn take_decision(
+    async fn handle_commit_prepared(
         self: &Arc<Leaseholder>,
-        step: StepUnderWay<'_>,
-        decide: wire::Decide,
-    ) -> Result<Outcome, TxnError> {
-        let prepared = step.kept.prepared.as_ref().ok_or_else(changed_leaseholder)?;
-        let elsewhere =
-            decide.elsewhere.into_iter().map(|wire::Span { start, end }| RecordSpan { start, end });
-        let committed = self.decide(prepared, elsewhere.collect(), step.patience.cancel).await?;
-        Ok(Outcome::Committed(committed.0))
+        ctx: SequencedContext<'_>,
+        request: wire::CommitPreparedRequest,
+    ) -> Result<ResponseBody, TxnError> {
+        let prepared = ctx.state.prepared.as_ref().ok_or_else(leaseholder_changed)?;
+        let remote_spans =
+            request.remote_spans.into_iter().map(|wire::Span { start, end }| RecordSpan { start, end });
+        let committed =
+            self.commit_prepared(prepared, remote_spans.collect(), ctx.wait_policy.cancel).await?;
+        Ok(ResponseBody::Committed(committed.0))
     }
 
-    /// What was prepared is of no use any more.
-    fn give_up_prepared(self: &Arc<Leaseholder>, kept: &mut Kept) {
-        if let Some(prepared) = kept.prepared.take() {
-            self.leave_prepared(&prepared, Timestamp::ZERO);
-            kept.reads.clear();
+    /// Ends the prepared state of a commit that the gateway has abandoned.
+    fn abandon_prepared(self: &Arc<Leaseholder>, state: &mut RemoteTxnState) {
+        if let Some(prepared) = state.prepared.take() {
+            self.end_prepared(&prepared, Timestamp::ZERO);
+            state.reads.clear();
         }
     }
 
-    async fn take_end(
+    async fn handle_end(
         self: &Arc<Leaseholder>,
-        step: StepUnderWay<'_>,
-        end: wire::End,
-    ) -> Result<Outcome, TxnError> {
-        if let Some(prepared) = &step.kept.prepared {
-            self.leave_prepared(prepared, Timestamp(end.committed));
+        ctx: SequencedContext<'_>,
+        end: wire::EndRequest,
+    ) -> Result<ResponseBody, TxnError> {
+        if let Some(prepared) = &ctx.state.prepared {
+            self.end_prepared(prepared, Timestamp(end.committed));
         }
         if end.confirm_at != 0 {
-            let (locks, cancel) = (step.kept.locks.iter(), step.patience.cancel);
-            self.confirm_locks(locks, Timestamp(end.confirm_at), cancel).await?;
+            let (locks, cancel) = (ctx.state.locks.iter(), ctx.wait_policy.cancel);
+            self.validate_locks(locks, Timestamp(end.confirm_at), cancel).await?;
         }
         Ok(DONE)
     }
 
-    pub(super) fn end_sessions(self: &Arc<Leaseholder>, sessions: Vec<Arc<Session>>) {
-        for session in sessions {
+    pub(super) fn end_remote_txns(self: &Arc<Leaseholder>, remote_txns: Vec<Arc<RemoteTxn>>) {
+        for remote_txn in remote_txns {
             let leaseholder = Arc::clone(self);
             let task = async move {
-                if let Some(kept) = session.close().await {
-                    leaseholder.end_session(&session, kept).await;
+                if let Some(state) = remote_txn.close().await {
+                    leaseholder.clean_up_remote_txn(&remote_txn, state).await;
                 }
             };
-            self.errands.spawn("end of a session", Box::pin(task));
+            self.inline_tasks.spawn("end remote transaction", Box::pin(task));
         }
     }
 
-    /// Nothing of a session is left: intents that no commit has decided about are aborted, locks go.
-    async fn end_session(self: &Arc<Leaseholder>, session: &Session, kept: Kept) {
-        if let Some(prepared) = &kept.prepared {
-            self.conclude_prepared(prepared, Timestamp::ZERO).await;
+    /// Cleans up a remote transaction: aborts the intents that no commit has decided, and releases
+    /// its locks.
+    async fn clean_up_remote_txn(self: &Arc<Leaseholder>, remote_txn: &RemoteTxn, state: RemoteTxnState) {
+        if let Some(prepared) = &state.prepared {
+            self.end_committed_prepared(prepared, Timestamp::ZERO).await;
         }
-        if let Some(holder) = session.holder()
+        if let Some(holder) = remote_txn.holder()
             && let Some(done) = self.abort_intents(&holder)
         {
-            // A closed channel: the node is stopping, and recovery aborts.
+            // A closed channel means that the node is stopping. Recovery will abort the
+            // transaction.
             let _ = done.await;
         }
-        let locks = kept.locks.iter().map(|lock| (&lock.key, lock.hash));
-        self.locks.release_all(session.who.owner, locks);
+        let locks = state.locks.iter().map(|lock| (&lock.key, lock.hash));
+        self.locks.release_all(remote_txn.requester.owner, locks);
     }
 
-    /// Keys that `is_flushed` says were written as intents: the transaction's exclusive locks on them go,
-    /// save those that others wait for.
+    /// Releases the exclusive locks on the keys that were flushed as intents, except those that
+    /// have waiters.
     pub fn release_flushed(
         &self,
-        owner: super::lock_table::Owner,
+        owner: super::lock_table::LockOwner,
         locks: &mut HeldLocks,
         is_flushed: impl Fn(&Bytes) -> bool,
     ) {
         locks.retain(|lock| {
-            let flushed = lock.strengths().allow_writing() && is_flushed(&lock.key);
-            !flushed || !self.locks.release_unless_awaited(owner, &lock.key, lock.hash)
+            let flushed = lock.strengths().allows_writing() && is_flushed(&lock.key);
+            !flushed || !self.locks.release_if_uncontended(owner, &lock.key, lock.hash)
         });
     }
 }

@@ -1,25 +1,26 @@
-//! Slots: what the leaseholder remembers of all keys that share a hash.
+//! Hash slots: per-key bookkeeping in a fixed-size array.
 //!
-//! A point read must cost nanoseconds, so its bookkeeping is one slot of a fixed array, chosen by
-//! the key's hash and worked with atomics. Keys that fall into one slot share it, which is only
-//! conservative: a write is pushed above the read of another key, a refresh looks at the engine
-//! although nothing changed. Memory is bounded by construction and nothing is ever evicted.
+//! A point read must cost only nanoseconds, so it touches one slot, selected by the key's hash and
+//! updated with atomics. Keys that hash to the same slot share it, which is merely conservative: a
+//! write may be pushed above the read of another key, or a refresh may check the engine although
+//! nothing has changed. Memory is bounded, and nothing is ever evicted.
 //!
-//! How readers and writers use a slot, and why no read is missed, is told in [`super::latch`].
+//! [`super::latch`] describes how readers and writers use slots, and why no read is missed.
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use cairn_kv::Timestamp;
 
-/// log₂ of the number of slots: 1 MiB in all.
+/// log₂ of the number of slots (1 MiB in total).
 const SLOT_BITS: u32 = 16;
 
-/// The hash of a user key; computed once per operation and handed around.
+/// The hash of a user key. Computed once per operation and passed along.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct KeyHash(pub u64);
 
 impl KeyHash {
-    /// Hashes a key. Fixed over time and machines: the simulator replays it.
+    /// Hashes a key. The function is the same across runs and machines, which deterministic
+    /// simulation requires.
     pub fn of(key: &[u8]) -> KeyHash {
         const MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
         let fold = |a: u64, b: u64| {
@@ -43,33 +44,35 @@ impl KeyHash {
     }
 }
 
-/// Counts the writes to a slot: equal stamps mean that none of its keys was written in between.
+/// A slot's write counter. If two readings are equal, none of the slot's keys was written in
+/// between.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Stamp(pub u32);
+pub struct SlotVersion(pub u32);
 
-impl Stamp {
-    /// The stamp of a read that missed a version because it is newer than the read's timestamp: that
-    /// write is counted already and must look as if it came after the read.
-    pub fn before_last_write(self) -> Stamp {
-        Stamp(self.0.wrapping_sub(1))
+impl SlotVersion {
+    /// Returns the slot version for a read that skipped a version above its timestamp. That write
+    /// is already counted, but must appear to have happened after the read.
+    pub fn before_last_write(self) -> SlotVersion {
+        SlotVersion(self.0.wrapping_sub(1))
     }
 }
 
-/// What is remembered of the keys of one hash.
+/// The state shared by all keys in one slot.
 #[derive(Default)]
 pub struct Slot {
-    /// Highest timestamp at which one of the keys was read; only rises.
+    /// The highest timestamp at which any of the keys was read.
     read_ts: AtomicU64,
-    /// Latch sets in flight that hold one of the keys.
+    /// The number of active latch sets that hold one of the keys.
     writers: AtomicU32,
-    /// Writes that took effect; wraps.
+    /// The number of writes that took effect. Wraps around.
     writes: AtomicU32,
 }
 
-/// All slots of a range.
+/// All slots of a shard.
 pub struct Slots {
     slots: Box<[Slot]>,
-    /// Writes whose keys are not known one by one (the resolution of spans); part of every stamp.
+    /// The number of writes whose keys are not known individually (span resolutions). Added to
+    /// every slot version.
     span_writes: AtomicU32,
 }
 
@@ -94,33 +97,34 @@ impl Slots {
         slot.writers.load(Ordering::SeqCst) != 0
     }
 
-    /// Whether a writer of the slot is in flight.
+    /// Returns whether a writer of the slot is in flight.
     #[inline]
     pub fn has_writer(&self, hash: KeyHash) -> bool {
         self.slots[hash.slot()].writers.load(Ordering::SeqCst) != 0
     }
 
-    /// The highest read recorded.
+    /// Returns the highest recorded read timestamp.
     #[inline]
     pub fn read_ts(&self, hash: KeyHash) -> Timestamp {
         Timestamp(self.slots[hash.slot()].read_ts.load(Ordering::SeqCst))
     }
 
-    /// The slot's stamp. Taken before the engine is read.
+    /// Returns the slot version. Take it before reading the engine.
     #[inline]
-    pub fn stamp(&self, hash: KeyHash) -> Stamp {
-        // Both counters only rise, so an equal sum means that both are equal.
+    pub fn version(&self, hash: KeyHash) -> SlotVersion {
+        // Both counters only increase, so an equal sum means that both are unchanged.
         let writes = self.slots[hash.slot()].writes.load(Ordering::SeqCst);
-        Stamp(writes.wrapping_add(self.span_writes.load(Ordering::SeqCst)))
+        SlotVersion(writes.wrapping_add(self.span_writes.load(Ordering::SeqCst)))
     }
 
-    /// A writer takes its latch.
-    pub fn enter(&self, hash: KeyHash) {
+    /// Records that a writer has latched the key.
+    pub fn add_writer(&self, hash: KeyHash) {
         self.slots[hash.slot()].writers.fetch_add(1, Ordering::SeqCst);
     }
 
-    /// A writer is done; `wrote` if it may have taken effect.
-    pub fn leave(&self, hash: KeyHash, wrote: bool) {
+    /// Records that a writer has released the key. `wrote` indicates that its write may have taken
+    /// effect.
+    pub fn remove_writer(&self, hash: KeyHash, wrote: bool) {
         let slot = &self.slots[hash.slot()];
         if wrote {
             slot.writes.fetch_add(1, Ordering::SeqCst);
@@ -129,8 +133,8 @@ impl Slots {
         assert!(before > 0, "a latch is released once");
     }
 
-    /// Something was written to keys that are not named: every stamp changes.
-    pub fn wrote_span(&self) {
+    /// Changes every slot version, after a write whose keys are not known individually.
+    pub fn record_span_write(&self) {
         self.span_writes.fetch_add(1, Ordering::SeqCst);
     }
 }
@@ -153,19 +157,19 @@ mod tests {
     }
 
     #[test]
-    fn a_stamp_changes_with_every_write_that_took_effect() {
+    fn slot_version_changes_with_every_applied_write() {
         let slots = Slots::default();
         let hash = KeyHash::of(b"k");
-        let before = slots.stamp(hash);
-        slots.enter(hash);
+        let before = slots.version(hash);
+        slots.add_writer(hash);
         assert!(slots.has_writer(hash));
-        slots.leave(hash, false);
-        assert_eq!(slots.stamp(hash), before);
-        slots.enter(hash);
-        slots.leave(hash, true);
-        assert_ne!(slots.stamp(hash), before);
-        let before = slots.stamp(hash);
-        slots.wrote_span();
-        assert_ne!(slots.stamp(hash), before);
+        slots.remove_writer(hash, false);
+        assert_eq!(slots.version(hash), before);
+        slots.add_writer(hash);
+        slots.remove_writer(hash, true);
+        assert_ne!(slots.version(hash), before);
+        let before = slots.version(hash);
+        slots.record_span_write();
+        assert_ne!(slots.version(hash), before);
     }
 }

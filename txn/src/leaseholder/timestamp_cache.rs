@@ -1,14 +1,15 @@
 //! The timestamp cache: the highest timestamp at which each key was read.
 //!
-//! A transaction that read at `ts` must never be contradicted: no later write may take effect at or
-//! below `ts` where it looked. Writers therefore ask here for the highest read of each key they
-//! write and commit above it. Point reads are in [`Slots`]; span reads in a step function over the
-//! key space, bounded in size: when it has too many steps, the older half is forgotten and the
-//! *floor* rises to what they said. An answer may be too high, never too low.
+//! After a read at `ts`, no write to the keys that it covered may commit at or below `ts`. Writers
+//! therefore look up the highest read of each key and commit above it.
 //!
-//! A new lease sets the floor to its start: what the old one served is not known here, but lies
-//! below. Raising the floor is also how the thresholds of garbage collection keep commits above
-//! themselves: it is a read of everything.
+//! Point reads are stored in [`Slots`]. Span reads form a step function over the key space. If it
+//! has too many steps, the older half is evicted and the *floor* rises to their timestamp. A result
+//! may be too high, but never too low.
+//!
+//! A new lease sets the floor to its start time, which is above every read that the previous lease
+//! served. Raising the floor acts as a read of all keys, which is also how commits are kept above
+//! the GC thresholds.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -21,21 +22,20 @@ use parking_lot::RwLock;
 
 use super::slot::{KeyHash, Slots};
 
-/// Steps kept of the span reads.
+/// Maximum number of steps in the span reads.
 const MAX_STEPS: usize = 4096;
 
-/// Highest reads of all keys.
 pub struct TimestampCache {
     slots: Arc<Slots>,
-    /// Every key counts as read here; only rises.
+    /// Every key counts as read at this timestamp. It only rises.
     floor: AtomicU64,
-    /// Highest span read ever recorded: a writer above it need not look at the spans.
+    /// The highest span read ever recorded. A writer above it can skip the spans.
     newest_span: AtomicU64,
     spans: RwLock<SpanReads>,
 }
 
 impl TimestampCache {
-    /// A cache that says `floor` of every key.
+    /// Creates a cache in which every key counts as read at `floor`.
     pub fn new(slots: Arc<Slots>, floor: Timestamp) -> TimestampCache {
         TimestampCache {
             slots,
@@ -45,30 +45,29 @@ impl TimestampCache {
         }
     }
 
-    /// Records a read of every key in `[start, end)` (an empty `end`: no bound).
+    /// Records a read of `[start, end)`. An empty `end` means no upper bound.
     pub fn read_span(&self, start: &[u8], end: &[u8], ts: Timestamp) {
         if ts <= self.floor() {
             return;
         }
         let mut spans = self.spans.write();
-        if let Some(forgotten) = spans.mark(start, end, ts) {
-            self.raise_floor(forgotten);
+        if let Some(evicted) = spans.mark(start, end, ts) {
+            self.raise_floor(evicted);
         }
         self.newest_span.fetch_max(ts.0, Ordering::SeqCst);
     }
 
-    /// Every key counts as read at `ts`.
+    /// Records a read of all keys at `ts`.
     pub fn raise_floor(&self, ts: Timestamp) {
         self.floor.fetch_max(ts.0, Ordering::SeqCst);
     }
 
-    /// The lowest answer for any key.
     pub fn floor(&self) -> Timestamp {
         Timestamp(self.floor.load(Ordering::SeqCst))
     }
 
-    /// The highest read of `key`, as far as it matters to a writer that would commit at
-    /// `candidate`: exact where it is at or above it.
+    /// Returns the highest read of `key`. A result below `candidate`, the writer's intended commit
+    /// timestamp, may ignore span reads.
     pub fn max_read(&self, key: &[u8], hash: KeyHash, candidate: Timestamp) -> Timestamp {
         let max = self.floor().max(self.slots.read_ts(hash));
         if self.newest_span.load(Ordering::SeqCst) < candidate.0 {
@@ -78,21 +77,21 @@ impl TimestampCache {
     }
 }
 
-/// Span reads as a step function: each entry holds from its key to the next entry; zero before the
-/// first. Neighbours differ.
+/// Span reads as a step function. Each entry applies from its key up to the next entry, and the
+/// value before the first is zero. Adjacent entries differ.
 struct SpanReads {
     steps: BTreeMap<Bytes, Timestamp>,
     max_steps: usize,
 }
 
 impl SpanReads {
-    /// The value at `key`.
     fn at(&self, key: &[u8]) -> Timestamp {
         let below = (Bound::Unbounded, Bound::Included(key));
         self.steps.range::<[u8], _>(below).next_back().map_or(Timestamp::ZERO, |(_, ts)| *ts)
     }
 
-    /// Raises `[start, end)` to at least `ts`. Returns what was forgotten to stay within bounds.
+    /// Raises `[start, end)` to at least `ts`. Returns the highest timestamp evicted to stay within
+    /// the size limit.
     fn mark(&mut self, start: &[u8], end: &[u8], ts: Timestamp) -> Option<Timestamp> {
         if !end.is_empty() && start >= end {
             return None;
@@ -101,7 +100,7 @@ impl SpanReads {
             let below = (Bound::Unbounded, Bound::Excluded(start));
             self.steps.range::<[u8], _>(below).next_back().map_or(Timestamp::ZERO, |(_, ts)| *ts)
         };
-        let behind = (!end.is_empty()).then(|| self.at(end));
+        let after_end = (!end.is_empty()).then(|| self.at(end));
         let within =
             (Bound::Included(start), if end.is_empty() { Bound::Unbounded } else { Bound::Excluded(end) });
         let old: Vec<(Bytes, Timestamp)> =
@@ -109,7 +108,7 @@ impl SpanReads {
         for (key, _) in &old {
             self.steps.remove(key);
         }
-        // Lay the steps again, raised, leaving out those that no longer are one.
+        // Reinsert the raised steps, omitting those that equal their predecessor.
         let mut last = before_start;
         let mut at_start = before_start;
         let mut rest = old.as_slice();
@@ -129,22 +128,22 @@ impl SpanReads {
                 self.steps.insert(key.clone(), last);
             }
         }
-        if let Some(behind) = behind {
-            if behind == last {
+        if let Some(after_end) = after_end {
+            if after_end == last {
                 self.steps.remove(end);
             } else {
-                self.steps.insert(Bytes::copy_from_slice(end), behind);
+                self.steps.insert(Bytes::copy_from_slice(end), after_end);
             }
         }
-        let mut forgotten = None;
+        let mut evicted = None;
         while self.steps.len() > self.max_steps {
-            forgotten = forgotten.max(Some(self.forget()));
+            evicted = evicted.max(Some(self.evict()));
         }
-        forgotten
+        evicted
     }
 
-    /// Forgets the older half of the steps.
-    fn forget(&mut self) -> Timestamp {
+    /// Evicts the older half of the steps, and returns the highest evicted timestamp.
+    fn evict(&mut self) -> Timestamp {
         let mut values: Vec<Timestamp> = self.steps.values().copied().filter(|ts| !ts.is_zero()).collect();
         values.sort_unstable();
         let cut = values[values.len() / 2];
@@ -172,8 +171,8 @@ mod tests {
     }
 
     proptest! {
-        /// Against a map that remembers the highest read of each of 32 keys: with room for all steps
-        /// the answer is exact; with little room it is never too low and never above all reads.
+        /// Compares with a map of the highest read of each of 32 keys. With room for all steps, the
+        /// result is exact. With little room, it is never too low.
         #[test]
         fn spans_agree_with_a_map(
             marks in prop::collection::vec((0_u8..32, 0_u8..34, 1_u64..50), 1..60),
@@ -185,19 +184,19 @@ mod tests {
             for (start, end, ts) in marks {
                 let ts = Timestamp(ts);
                 let upper = if end == 33 { Bytes::new() } else { key(end) };
-                if let Some(forgotten) = spans.mark(&key(start), &upper, ts) {
-                    floor = floor.max(forgotten);
+                if let Some(evicted) = spans.mark(&key(start), &upper, ts) {
+                    floor = floor.max(evicted);
                 }
                 for number in start..end.min(32) {
                     model[usize::from(number)] = model[usize::from(number)].max(ts);
                 }
                 for number in 0..32 {
                     let expected = model[usize::from(number)];
-                    let answer = spans.at(&key(number)).max(floor);
+                    let result = spans.at(&key(number)).max(floor);
                     if max_steps == 1000 {
-                        prop_assert_eq!(answer, expected);
+                        prop_assert_eq!(result, expected);
                     } else {
-                        prop_assert!(answer >= expected);
+                        prop_assert!(result >= expected);
                     }
                 }
                 prop_assert!(spans.steps.len() <= max_steps);
@@ -206,7 +205,7 @@ mod tests {
             }
         }
 
-        /// The whole cache: points and spans against a map, from whatever candidate.
+        /// Compares the whole cache, points and spans, with a map, for any candidate timestamp.
         #[test]
         fn cache_is_never_too_low(
             reads in prop::collection::vec((0_u8..32, 0_u8..33, 1_u64..50), 1..40),
@@ -227,12 +226,12 @@ mod tests {
                 }
             }
             for number in 0..32_u8 {
-                let answer = cache.max_read(&key(number), KeyHash::of(&key(number)), Timestamp(candidate));
+                let result = cache.max_read(&key(number), KeyHash::of(&key(number)), Timestamp(candidate));
                 let expected = model[usize::from(number)];
                 if expected >= Timestamp(candidate) {
-                    prop_assert_eq!(answer, expected);
+                    prop_assert_eq!(result, expected);
                 } else {
-                    prop_assert!(answer < Timestamp(candidate));
+                    prop_assert!(result < Timestamp(candidate));
                 }
             }
         }

@@ -1,89 +1,92 @@
-//! What is left to resolve of a transaction's intents, and which of it comes next.
+//! Tracks which spans of a transaction's intents remain to be resolved, and chooses the next one.
 //!
-//! Pieces go in the order of their keys, but those first that somebody waits for: who writes one row of millions waits for one piece.
+//! Pieces are resolved in key order, except that those with waiters go first. A writer of one row
+//! among millions thus waits for a single piece.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 
 use bytes::Bytes;
 
-/// The pieces of a resolution that are still to come.
+/// The pieces that remain to be resolved.
 #[derive(Default)]
-pub struct Unresolved {
-    /// By their first keys; `None` before the resolution has begun, when everything is.
+pub struct UnresolvedSpans {
+    /// By start key. `None` before resolution has begun, when everything is unresolved.
     pieces: Option<BTreeMap<Bytes, Piece>>,
-    /// Spans that somebody waits for, or did. They take turns.
-    wanted: VecDeque<(Bytes, Bytes)>,
+    /// Spans that requests are or were waiting for, served round-robin.
+    awaited: VecDeque<(Bytes, Bytes)>,
 }
 
 struct Piece {
     end: Bytes,
-    /// Pieces with consecutive numbers have nothing between them that was resolved.
+    /// Consecutive numbers mean that no resolved piece lies between the two.
     number: usize,
 }
 
-impl Unresolved {
-    /// The resolution begins. `spans` ascend, and each key with an intent lies in the one that resolves it.
+impl UnresolvedSpans {
+    /// Starts resolution. `spans` are ascending, and each intent lies in the span that resolves it.
     pub fn begin(&mut self, spans: &[(Bytes, Bytes)]) {
         let pieces = spans.iter().cloned().enumerate();
         self.pieces = Some(pieces.map(|(number, (start, end))| (start, Piece { end, number })).collect());
-        self.forget_served();
+        self.prune_awaited();
     }
 
-    /// Whether something of `[start, end)` is left; an empty `end` is no bound.
+    /// Returns whether any part of `[start, end)` is unresolved. An empty `end` means no upper
+    /// bound.
     pub fn overlaps(&self, start: &[u8], end: &[u8]) -> bool {
-        self.pieces.as_ref().is_none_or(|pieces| within(pieces, start, end).next().is_some())
+        self.pieces.as_ref().is_none_or(|pieces| overlapping(pieces, start, end).next().is_some())
     }
 
-    /// Somebody waits for `[start, end)`.
-    pub fn want(&mut self, start: &Bytes, end: &Bytes) {
+    /// Prioritizes `[start, end)`, because a request is waiting for it.
+    pub fn prioritize(&mut self, start: &Bytes, end: &Bytes) {
         if self.overlaps(start, end) {
-            self.wanted.push_front((start.clone(), end.clone()));
+            self.awaited.push_front((start.clone(), end.clone()));
         }
     }
 
-    /// Whether somebody waits for something that is left.
-    pub fn is_wanted(&self) -> bool {
-        !self.wanted.is_empty()
+    /// Returns whether a request is waiting for an unresolved span.
+    pub fn has_waiters(&self) -> bool {
+        !self.awaited.is_empty()
     }
 
-    /// The span to resolve next, of `most` pieces at most, and whether nothing is left beside it.
-    pub fn next(&mut self, most: usize) -> Option<((Bytes, Bytes), bool)> {
+    /// Returns the next span to resolve, of at most `max_pieces` pieces, and whether it is the
+    /// last.
+    pub fn next(&mut self, max_pieces: usize) -> Option<((Bytes, Bytes), bool)> {
         let pieces = self.pieces.as_ref()?;
-        let (start, end) = self.wanted.back().cloned().unwrap_or_default();
-        self.wanted.rotate_right(self.wanted.len().min(1));
-        let mut found = within(pieces, &start, &end).take(most).enumerate();
+        let (start, end) = self.awaited.back().cloned().unwrap_or_default();
+        self.awaited.rotate_right(self.awaited.len().min(1));
+        let mut found = overlapping(pieces, &start, &end).take(max_pieces).enumerate();
         let (_, (start, first)) = found.next()?;
-        let in_a_row = found.take_while(|(at, (_, piece))| piece.number == first.number + at);
-        let (at, last) = in_a_row.last().map_or((0, first), |(at, (_, piece))| (at, piece));
+        let consecutive = found.take_while(|(at, (_, piece))| piece.number == first.number + at);
+        let (at, last) = consecutive.last().map_or((0, first), |(at, (_, piece))| (at, piece));
         Some(((start.clone(), last.end.clone()), at + 1 == pieces.len()))
     }
 
-    /// A span that [`Unresolved::next`] has given is resolved.
+    /// Marks a span returned by [`UnresolvedSpans::next`] as resolved.
     pub fn remove(&mut self, start: &Bytes, end: &Bytes) {
         if let Some(pieces) = &mut self.pieces {
             pieces.extract_if(start.clone()..end.clone(), |_, _| true).for_each(drop);
         }
-        self.forget_served();
+        self.prune_awaited();
     }
 
-    fn forget_served(&mut self) {
-        let mut wanted = std::mem::take(&mut self.wanted);
-        wanted.retain(|(start, end)| self.overlaps(start, end));
-        self.wanted = wanted;
+    fn prune_awaited(&mut self) {
+        let mut awaited = std::mem::take(&mut self.awaited);
+        awaited.retain(|(start, end)| self.overlaps(start, end));
+        self.awaited = awaited;
     }
 }
 
-/// The pieces that have keys of `[start, end)`, ascending.
-fn within<'a>(
+/// Returns the pieces that overlap `[start, end)`, ascending.
+fn overlapping<'a>(
     pieces: &'a BTreeMap<Bytes, Piece>,
     start: &[u8],
     end: &[u8],
 ) -> impl Iterator<Item = (&'a Bytes, &'a Piece)> {
     let before = pieces.range::<[u8], _>((Bound::Unbounded, Bound::Included(start))).next_back();
-    let behind = pieces.range::<[u8], _>((Bound::Excluded(start), Bound::Unbounded));
-    let around = before.filter(|(_, piece)| &piece.end[..] > start);
-    around.into_iter().chain(behind).take_while(move |(first, _)| end.is_empty() || &first[..] < end)
+    let after = pieces.range::<[u8], _>((Bound::Excluded(start), Bound::Unbounded));
+    let containing = before.filter(|(_, piece)| &piece.end[..] > start);
+    containing.into_iter().chain(after).take_while(move |(first, _)| end.is_empty() || &first[..] < end)
 }
 
 #[cfg(test)]
@@ -96,19 +99,19 @@ mod tests {
     }
 
     #[test]
-    fn what_is_waited_for_comes_first_and_in_turns() {
-        let mut unresolved = Unresolved::default();
-        assert!(unresolved.overlaps(b"x", b"y"), "everything, before it has begun");
+    fn awaited_spans_resolve_first_round_robin() {
+        let mut unresolved = UnresolvedSpans::default();
+        assert!(unresolved.overlaps(b"x", b"y"), "everything is unresolved before resolution begins");
         for (start, end) in ["k-", "ee-ef", "x-y"].map(span) {
-            unresolved.want(&start, &end);
+            unresolved.prioritize(&start, &end);
         }
         unresolved.begin(&["a-c", "c-e", "e-g", "g-h", "i-l", "l-m", "m-n", "n-o"].map(span));
         assert!(!unresolved.overlaps(b"h", b"i") && unresolved.overlaps(b"h", b"ia"));
         let order = [(2, "i-m"), (9, "e-g"), (9, "m-o"), (9, "a-e"), (9, "g-h")];
-        for (at, (most, expected)) in order.into_iter().enumerate() {
-            assert_eq!(unresolved.is_wanted(), at < 3);
+        for (at, (max_pieces, expected)) in order.into_iter().enumerate() {
+            assert_eq!(unresolved.has_waiters(), at < 3);
             let (start, end) = span(expected);
-            assert_eq!(unresolved.next(most), Some((span(expected), at == 4)));
+            assert_eq!(unresolved.next(max_pieces), Some((span(expected), at == 4)));
             unresolved.remove(&start, &end);
             assert!(!unresolved.overlaps(&start, &end));
         }

@@ -1,18 +1,17 @@
-//! Writing intents: a part of a transaction too large for one command becomes replicated locks with
-//! provisional values.
+//! Writes a batch of a large transaction as intents: replicated locks with provisional values.
 //!
-//! What is written here is validated here: from then on the intent keeps others from the key, so the
-//! lock in memory is not needed any more. The intents' timestamp lies above every read of their keys
-//! so far; later reads push the transaction or wait for it.
+//! The writes are validated here. From then on the intents exclude other writers, so the in-memory
+//! locks are no longer needed. The intents' timestamp is above every earlier read of their keys;
+//! later reads push the transaction or wait for it.
 //!
-//! Keys may also be written that must not exist: this is asked here, under the latches, for all of
-//! them together, and needs neither a lock nor a read before. From then on the intents keep it true.
+//! A batch can require that its keys do not exist. That is checked here for all of them, under the
+//! latches, without a prior lock or read. The intents then keep it true.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_kv::effects::{EFFECTS_FORMAT, Effects, RawWrite};
-use cairn_kv::engine::{Ascending, Cf};
+use cairn_kv::engine::{AscendingReader, Cf};
 use cairn_kv::mvcc::{self, LOCK_FORMAT, LockValue, ProvisionalValue, SeqNum, Strength};
 use cairn_kv::{Timestamp, injected, version};
 use prost::Message;
@@ -21,90 +20,95 @@ use super::Leaseholder;
 use super::admit::unless_canceled;
 use super::commit::{KeyWrite, TxnIdentity};
 use super::intent_holder::IntentHolder;
-use super::lock::Patience;
-use super::read::{BlockReader, SeenIntents};
+use super::lock::WaitPolicy;
+use super::read::{BlockReader, IntentView};
 use super::record::TxnRecord;
-use crate::gateway::buffer::{Points, Values};
-use crate::gateway::held_locks::Seen;
+use crate::gateway::buffer::{ReadPoints, Values};
+use crate::gateway::held_locks::ObservedVersion;
 use crate::{Isolation, TxnError};
 
-/// A part of a transaction to write as intents.
-pub struct IntentRequest<'a> {
-    /// The transaction, its intents so far.
+/// The arguments of [`Leaseholder::write_intents`].
+pub struct WriteIntentsArgs<'a> {
     pub holder: &'a Arc<IntentHolder>,
-    /// Its isolation level.
     pub isolation: Isolation,
-    /// Where it read.
     pub read_ts: Timestamp,
-    /// Ascending by key; never empty. Those without a value only lock.
+    /// Ascending by key; never empty. A write without values becomes a lock-only intent.
     pub writes: Vec<KeyWrite>,
-    /// Rolled-back sequence numbers, both ends included.
+    /// Inclusive ranges of rolled-back sequence numbers.
     pub ignored: &'a [(SeqNum, SeqNum)],
-    /// Where the transaction still looks at its values.
-    pub points: &'a Points,
-    /// Set: none of the keys may exist, as far as the transaction sees its own earlier intents.
-    pub absent: Option<SeenIntents<'a>>,
-    /// How long it may wait for others.
-    pub patience: Patience<'a>,
+    /// The points at which the transaction can still see older values.
+    pub points: &'a ReadPoints,
+    /// If set, the keys must not exist, taking into account the transaction's own intents in this
+    /// view.
+    pub absent: Option<IntentView<'a>>,
+    pub wait_policy: WaitPolicy<'a>,
 }
 
-/// Drops the values of a key that its transaction cannot see any more.
-fn forget_hidden(values: &mut Vec<ProvisionalValue>, ignored: &[(SeqNum, SeqNum)], points: &Points) {
+/// Removes the values of a key that its transaction can no longer see.
+fn drop_invisible_values(
+    values: &mut Vec<ProvisionalValue>,
+    ignored: &[(SeqNum, SeqNum)],
+    points: &ReadPoints,
+) {
     values.retain(|value| !ignored.iter().any(|(first, last)| (*first..=*last).contains(&value.seq)));
     let seqs: Vec<SeqNum> = values.iter().map(|value| value.seq).collect();
     let mut at = 0;
     values.retain(|value| {
         at += 1;
-        seqs.get(at).is_none_or(|next| points.show(value.seq, *next))
+        seqs.get(at).is_none_or(|next| points.is_visible(value.seq, *next))
     });
 }
 
-/// Bytes that an intent takes in a command beside its key and values (and the anchor).
+/// Bytes per intent in a command, in addition to its key, values and anchor.
 const INTENT_OVERHEAD: usize = 112;
 
-/// About the bytes of an intent in a command, without the anchor.
+/// Returns the approximate size of an intent in a command, without the anchor.
 pub fn intent_bytes(key: &[u8], values: &Values) -> usize {
     let values = values.iter().map(|(_, value)| 16 + value.value().map_or(0, Bytes::len));
     key.len() + INTENT_OVERHEAD + values.sum::<usize>()
 }
 
 impl Leaseholder {
-    /// Writes intents, with the first ones the transaction's record; returns when they are replicated and
+    /// Writes intents, and with the first ones the transaction record. Returns once they are
     /// applied.
-    pub async fn write_intents(self: &Arc<Leaseholder>, request: IntentRequest<'_>) -> Result<(), TxnError> {
-        self.check_may_lay()?;
-        let (holder, cancel) = (request.holder, request.patience.cancel);
+    pub async fn write_intents(
+        self: &Arc<Leaseholder>,
+        request: WriteIntentsArgs<'_>,
+    ) -> Result<(), TxnError> {
+        self.check_intents_allowed()?;
+        let (holder, cancel) = (request.holder, request.wait_policy.cancel);
         let is_first = holder.will_write(&request.writes);
-        let result = self.lay_intents(request, is_first).await;
+        let result = self.propose_intents(request, is_first).await;
         if is_first && !matches!(result, Ok(()) | Err(TxnError::Ambiguous(_))) {
             holder.did_not_write();
         }
         match result {
-            // Intents decide nothing: what is still to come of them is resolved with the others.
+            // Intents decide nothing. Any that are still in flight are resolved with the others.
             Err(TxnError::Ambiguous(_)) if cancel.is_canceled() => Err(TxnError::Canceled),
             result => result,
         }
     }
 
-    async fn lay_intents(
+    async fn propose_intents(
         self: &Arc<Leaseholder>,
-        request: IntentRequest<'_>,
+        request: WriteIntentsArgs<'_>,
         is_first: bool,
     ) -> Result<(), TxnError> {
-        let IntentRequest { holder, isolation, read_ts, mut writes, ignored, points, absent, patience } =
+        let WriteIntentsArgs { holder, isolation, read_ts, mut writes, ignored, points, absent, wait_policy } =
             request;
         let identity = &holder.identity;
-        unless_canceled(patience.cancel, self.make_room()).await??;
+        unless_canceled(wait_policy.cancel, self.wait_for_write_capacity()).await??;
         let lease = self.lease()?;
-        let (latch, _taken) = self.latch_for_write(holder.who, Some(holder), &mut writes, patience).await?;
+        let (latch, _taken) =
+            self.latch_for_write(holder.requester, Some(holder), &mut writes, wait_policy).await?;
         self.validate_writes(&writes, isolation, read_ts, Some(holder))?;
         let mut committed = match absent {
-            Some(_) => self.see_committed(&mut writes)?,
+            Some(_) => self.observe_committed(&mut writes)?,
             None => Vec::new(),
         }
         .into_iter();
         let write_ts = self.choose_timestamp(&latch, read_ts, None).await?;
-        holder.rise_above(write_ts);
+        holder.push_above(write_ts);
         let trusted = !injected!(self.faults, no_validation);
         let (mut stored, mut blocks) = (Vec::new(), BlockReader::new(holder));
         let mut locks = Vec::with_capacity(writes.len());
@@ -116,14 +120,14 @@ impl Leaseholder {
                 anchor: identity.anchor.clone(),
                 start_ts: identity.start_ts.0,
                 write_ts: write_ts.0,
-                seen_ts: write.seen.as_ref().map_or(0, |seen| seen.ts.0),
+                seen_ts: write.observed.as_ref().map_or(0, |seen| seen.ts.0),
                 values: Vec::new(),
-                fresh: trusted && write.seen.as_ref().is_some_and(|seen| seen.ts.is_zero()),
+                fresh: trusted && write.observed.as_ref().is_some_and(|seen| seen.ts.is_zero()),
                 block: None,
             };
             let mut exists = committed.next().unwrap_or(false);
             if let Some(own) = absent
-                && let Some(written) = self.seen_among(own, &write.key, &mut blocks)?
+                && let Some(written) = self.visible_intent_with(own, &write.key, &mut blocks)?
             {
                 exists = written.value().is_some();
             }
@@ -134,7 +138,7 @@ impl Leaseholder {
                 intent.fresh = earlier.fresh;
             }
             if exists && !injected!(self.faults, blind_bulk) {
-                self.confirm_newest(patience.cancel).await?;
+                self.confirm_lease(wait_policy.cancel).await?;
                 return Err(TxnError::Exists { key: write.key.clone() });
             }
             for (seq, value) in &write.values {
@@ -144,7 +148,7 @@ impl Leaseholder {
                     _ => intent.values.push(value),
                 }
             }
-            forget_hidden(&mut intent.values, ignored, points);
+            drop_invisible_values(&mut intent.values, ignored, points);
             locks.push(RawWrite { key, value: Some(intent.encode_to_vec().into()) });
         }
         let [first, ..] = writes.as_slice() else { panic!("intents are written for some key") };
@@ -153,22 +157,23 @@ impl Leaseholder {
         let effects = Effects {
             format: EFFECTS_FORMAT,
             locks,
-            local: pending.map(|record| record.store(identity)).into_iter().collect(),
+            local: pending.map(|record| record.to_write(identity)).into_iter().collect(),
             ..Effects::default()
         };
-        holder.lays_under(latch.set());
-        self.propose(lease, effects, Some(latch), patience.cancel).await
+        holder.track_write(latch.set());
+        self.propose(lease, effects, Some(latch), wait_policy.cancel).await
     }
 
-    /// The record that goes with a transaction's first intents, if its anchor is here.
+    /// Returns the record that accompanies a transaction's first intents, if its anchor is in this
+    /// shard.
     pub(super) fn first_record(&self, identity: &TxnIdentity, is_first: bool) -> Option<TxnRecord> {
-        (is_first && self.has_key(&identity.anchor)).then(|| TxnRecord::pending(identity))
+        (is_first && self.owns_key(&identity.anchor)).then(|| TxnRecord::pending(identity))
     }
 
-    /// Whether each latched key has a committed value; notes what is there.
-    fn see_committed(&self, writes: &mut [KeyWrite]) -> Result<Vec<bool>, TxnError> {
+    /// Returns whether each latched key has a committed value, and records the observed versions.
+    fn observe_committed(&self, writes: &mut [KeyWrite]) -> Result<Vec<bool>, TxnError> {
         let (Some(first), Some(last)) = (writes.first(), writes.last()) else { return Ok(Vec::new()) };
-        let mut data = Ascending::new(self.engine(), Cf::Data, &first.key, &last.key);
+        let mut data = AscendingReader::new(self.engine(), Cf::Data, &first.key, &last.key);
         let mut exist = Vec::with_capacity(writes.len());
         let mut value = Vec::new();
         for write in writes {
@@ -178,7 +183,12 @@ impl Leaseholder {
             } else {
                 (Timestamp::ZERO, false)
             };
-            write.seen = Some(Seen { ts, upto: ts, stamp: self.slots.stamp(write.hash), version: None });
+            write.observed = Some(ObservedVersion {
+                ts,
+                upto: ts,
+                slot_version: self.slots.version(write.hash),
+                version: None,
+            });
             exist.push(exists);
         }
         Ok(exist)

@@ -1,6 +1,7 @@
-//! Where commits fall: a sample of them, and where a cut would part it.
+//! Load-based splitting: samples commits, and finds a key that divides them evenly.
 //!
-//! Of a commit only its first and last key are known. So it is taken to cross every cut between them, which it does.
+//! A sample has only the first and last key of a commit. That is sufficient, because a commit
+//! crosses exactly the split keys between those two.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,148 +12,164 @@ use cairn_kv::version::in_span;
 use cairn_raft::command::RangeDescriptor;
 use parking_lot::Mutex;
 
-/// One commit in two to the power of this is a sample.
-const RARITY: u32 = 4;
+/// One commit in 2 to this power is sampled.
+const SAMPLE_SHIFT: u32 = 4;
 
-/// Samples that are kept.
-const KEPT: usize = 4096;
+const MAX_SAMPLES: usize = 4096;
 
-/// Longer keys are not kept: they make no good bounds.
-const LONGEST_KEY: usize = 1024;
+/// Commits with longer keys are not sampled, because such keys make poor range boundaries.
+const MAX_KEY_LEN: usize = 1024;
 
-/// Fewer samples say nothing.
-const FEWEST: usize = 64;
+/// Minimum number of samples for a decision.
+const MIN_SAMPLES: usize = 64;
 
-/// A cut is good that at most one in so many commits crosses: each of them takes twice as long from then on.
-const CROSSING: usize = 50;
+/// At most one commit in this many may cross a split, because each such commit takes twice as long
+/// afterwards.
+const CROSSING_RATIO: usize = 50;
 
-/// And that has one in so many on its lesser side, at least.
-const LESSER: usize = 4;
+/// At least one commit in this many must be on the smaller side of a split.
+const BALANCE_RATIO: usize = 4;
 
-/// What a commit has written.
+/// The key bounds of a sampled commit.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Touched {
-    /// Its lowest key.
+pub struct CommitBounds {
     pub first: Bytes,
-    /// Its highest one.
+    /// Inclusive.
     pub last: Bytes,
 }
 
-/// A place where a range could begin, and how some commits lie to it.
+/// A possible split key, and how sampled commits are distributed around it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Cut {
-    /// The first key behind it.
+pub struct SplitCandidate {
+    /// The first key of the right-hand side.
     pub at: Bytes,
-    /// Commits with all keys before it.
-    pub before: usize,
-    /// Commits with all keys behind it.
-    pub behind: usize,
+    /// Commits entirely on the left.
+    pub left: usize,
+    /// Commits entirely on the right.
+    pub right: usize,
     /// Commits with keys on both sides.
     pub across: usize,
 }
 
-impl Cut {
-    /// Whether both sides have a fair share of the commits, and few cross.
+impl SplitCandidate {
+    /// Returns whether both sides get a fair share of the commits, and few cross.
     pub fn is_good(&self) -> bool {
-        let all = self.before + self.behind + self.across;
-        self.is_seldom_crossed() && self.before.min(self.behind) * LESSER >= all
+        let all = self.left + self.right + self.across;
+        self.is_seldom_crossed() && self.left.min(self.right) * BALANCE_RATIO >= all
     }
 
-    /// The latter alone.
+    /// Returns whether there are enough samples and few of them cross.
     pub(super) fn is_seldom_crossed(&self) -> bool {
-        let all = self.before + self.behind + self.across;
-        all >= FEWEST && self.across * CROSSING <= all
+        let all = self.left + self.right + self.across;
+        all >= MIN_SAMPLES && self.across * CROSSING_RATIO <= all
     }
 
-    /// How some commits lie to the key `at`.
-    pub(super) fn through(at: Bytes, commits: &[Touched]) -> Cut {
-        let before = commits.iter().filter(|commit| commit.last < at).count();
-        let behind = commits.iter().filter(|commit| commit.first >= at).count();
-        Cut { at, before, behind, across: commits.len() - before - behind }
+    /// Evaluates a split at `at` against `commits`.
+    pub(super) fn evaluate(at: Bytes, commits: &[CommitBounds]) -> SplitCandidate {
+        let left = commits.iter().filter(|commit| commit.last < at).count();
+        let right = commits.iter().filter(|commit| commit.first >= at).count();
+        SplitCandidate { at, left, right, across: commits.len() - left - right }
     }
 }
 
-/// The cuts before the first keys of some commits, ascending. No other one parts them better.
-fn cuts(commits: &[Touched]) -> Vec<Cut> {
+/// Returns the candidates at the first key of each commit, ascending. No other key divides them
+/// better.
+fn split_candidates(commits: &[CommitBounds]) -> Vec<SplitCandidate> {
     let mut firsts: Vec<&Bytes> = commits.iter().map(|commit| &commit.first).collect();
     let mut lasts: Vec<&Bytes> = commits.iter().map(|commit| &commit.last).collect();
     firsts.sort_unstable();
     lasts.sort_unstable();
-    let mut cuts: Vec<Cut> = Vec::new();
+    let mut candidates: Vec<SplitCandidate> = Vec::new();
     for (begun, at) in firsts.into_iter().enumerate() {
-        if cuts.last().is_none_or(|cut| cut.at != *at) {
-            let before = lasts.partition_point(|last| *last < at);
-            cuts.push(Cut { at: at.clone(), before, behind: commits.len() - begun, across: begun - before });
+        if candidates.last().is_none_or(|candidate| candidate.at != *at) {
+            let left = lasts.partition_point(|last| *last < at);
+            candidates.push(SplitCandidate {
+                at: at.clone(),
+                left,
+                right: commits.len() - begun,
+                across: begun - left,
+            });
         }
     }
-    cuts
+    candidates
 }
 
-/// Where the load of a range halves, from `lowest` on, if that is a good cut. It is found by the earlier of the `commits` and has to do for
-/// the later ones: load that wanders, as of rising keys, would be on one side again at once.
-pub(super) fn halving(commits: &[Touched], range: &RangeDescriptor, lowest: &Bytes) -> Option<Bytes> {
-    let meets =
-        |commit: &&Touched| commit.last >= range.start && (range.end.is_empty() || commit.first < range.end);
-    let commits: Vec<Touched> = commits.iter().filter(meets).cloned().collect();
+/// Returns a key at or above `lowest` that halves a range's load, if there is a good one.
+///
+/// The key is chosen from the older half of `commits` and verified against the newer half. Load
+/// that moves, as with ascending keys, would immediately be on one side again.
+pub(super) fn find_load_split(
+    commits: &[CommitBounds],
+    range: &RangeDescriptor,
+    lowest: &Bytes,
+) -> Option<Bytes> {
+    let overlaps = |commit: &&CommitBounds| {
+        commit.last >= range.start && (range.end.is_empty() || commit.first < range.end)
+    };
+    let commits: Vec<CommitBounds> = commits.iter().filter(overlaps).cloned().collect();
     let (earlier, later) = commits.split_at(commits.len() / 2);
     let is_within = |at: &Bytes| at >= lowest && *at != range.start && in_span(at, &range.start, &range.end);
-    let good = cuts(earlier).into_iter().filter(|cut| cut.is_good() && is_within(&cut.at));
-    let best = good.max_by_key(|cut| cut.before.min(cut.behind))?;
-    Some(Cut::through(best.at, later)).filter(Cut::is_good).map(|cut| cut.at)
+    let good = split_candidates(earlier)
+        .into_iter()
+        .filter(|candidate| candidate.is_good() && is_within(&candidate.at));
+    let best = good.max_by_key(|candidate| candidate.left.min(candidate.right))?;
+    Some(SplitCandidate::evaluate(best.at, later))
+        .filter(SplitCandidate::is_good)
+        .map(|candidate| candidate.at)
 }
 
-/// Some of a leaseholder's last commits.
+/// A sample of a leaseholder's recent commits.
 #[derive(Default)]
-pub(crate) struct Samples {
+pub(crate) struct CommitSampler {
     commits: AtomicU64,
-    /// With their numbers, the oldest first.
-    kept: Mutex<VecDeque<(u64, Touched)>>,
+    /// The samples with their commit numbers, oldest first.
+    samples: Mutex<VecDeque<(u64, CommitBounds)>>,
 }
 
-impl Samples {
-    /// These are committed together, ascending.
+impl CommitSampler {
+    /// Counts a commit of ascending `writes`, and possibly samples it.
     #[inline]
-    pub(crate) fn note(&self, writes: &[VersionWrite]) {
+    pub(crate) fn record(&self, writes: &[VersionWrite]) {
         if let Some(number) = self.count()
             && let (Some(first), Some(last)) = (writes.first(), writes.last())
         {
-            self.keep(number, &first.key, &last.key);
+            self.add_sample(number, &first.key, &last.key);
         }
     }
 
-    /// Counts a commit; its number, if it is to be kept.
+    /// Counts a commit, and returns its number if it should be sampled.
     #[inline]
     pub(super) fn count(&self) -> Option<u64> {
         let number = self.commits.fetch_add(1, Ordering::Relaxed);
-        // By the golden ratio: what clients do in turn keeps in step with any fixed stride.
-        (number.wrapping_mul(0x9e37_79b9_7f4a_7c15).leading_zeros() >= RARITY).then_some(number)
+        // Hash by the golden ratio. A fixed stride could stay in step with clients that take turns.
+        (number.wrapping_mul(0x9e37_79b9_7f4a_7c15).leading_zeros() >= SAMPLE_SHIFT).then_some(number)
     }
 
-    /// Keeps a commit by its lowest key and its highest one.
+    /// Stores a sample with the commit's lowest and highest key.
     #[cold]
-    pub(super) fn keep(&self, number: u64, first: &[u8], last: &[u8]) {
-        if first.len().max(last.len()) > LONGEST_KEY {
+    pub(super) fn add_sample(&self, number: u64, first: &[u8], last: &[u8]) {
+        if first.len().max(last.len()) > MAX_KEY_LEN {
             return;
         }
-        // Keys share their memory with all that was written with them.
+        // Copy the keys, which share their buffer with the whole commit.
         let (first, last) = (Bytes::copy_from_slice(first), Bytes::copy_from_slice(last));
-        let mut kept = self.kept.lock();
-        if kept.len() == KEPT {
-            kept.pop_front();
+        let mut sampled = self.samples.lock();
+        if sampled.len() == MAX_SAMPLES {
+            sampled.pop_front();
         }
-        kept.push_back((number, Touched { first, last }));
+        sampled.push_back((number, CommitBounds { first, last }));
     }
 
-    /// How many commits there were.
+    /// Returns the number of commits counted.
     pub(super) fn commits(&self) -> u64 {
         self.commits.load(Ordering::Relaxed)
     }
 
-    /// What is kept since there were so many, the oldest first.
-    pub(super) fn since(&self, commits: u64) -> Vec<Touched> {
-        let kept = self.kept.lock();
-        let earlier = kept.iter().rposition(|(number, _)| *number < commits).map_or(0, |last| last + 1);
-        kept.range(earlier..).map(|(_, touched)| touched.clone()).collect()
+    /// Returns the samples taken since the count was `commits`, oldest first.
+    pub(super) fn since(&self, commits: u64) -> Vec<CommitBounds> {
+        let sampled = self.samples.lock();
+        let earlier = sampled.iter().rposition(|(number, _)| *number < commits).map_or(0, |last| last + 1);
+        sampled.range(earlier..).map(|(_, touched)| touched.clone()).collect()
     }
 }
 
@@ -166,40 +183,44 @@ mod tests {
         Bytes::copy_from_slice(&number.to_be_bytes())
     }
 
-    fn touched(a: u64, b: u64) -> Touched {
-        Touched { first: key(a.min(b)), last: key(a.max(b)) }
+    fn touched(a: u64, b: u64) -> CommitBounds {
+        CommitBounds { first: key(a.min(b)), last: key(a.max(b)) }
     }
 
-    fn halves(commits: impl Fn(u64) -> Touched) -> Option<Bytes> {
-        let commits: Vec<Touched> = (0..1_000).map(commits).collect();
-        halving(&commits, &RangeDescriptor::default(), &key(10))
+    fn halves(commits: impl Fn(u64) -> CommitBounds) -> Option<Bytes> {
+        let commits: Vec<CommitBounds> = (0..1_000).map(commits).collect();
+        find_load_split(&commits, &RangeDescriptor::default(), &key(10))
     }
 
     #[test]
-    fn cuts_count_each_commit_once() {
+    fn candidates_count_each_commit_once() {
         for seed in 0..50 {
             let rng = SimRng::stream(seed, "cuts");
-            let commits: Vec<Touched> =
+            let commits: Vec<CommitBounds> =
                 (0..rng.below(40)).map(|_| touched(rng.below(20), rng.below(20))).collect();
-            for cut in cuts(&commits) {
-                assert_eq!(cut, Cut::through(cut.at.clone(), &commits), "seed {seed}");
+            for candidate in split_candidates(&commits) {
+                assert_eq!(
+                    candidate,
+                    SplitCandidate::evaluate(candidate.at.clone(), &commits),
+                    "seed {seed}"
+                );
             }
         }
     }
 
     #[test]
-    fn load_is_halved_only_where_that_lasts_and_few_cross() {
+    fn load_split_requires_stable_load_and_few_crossings() {
         for seed in 0..20 {
             let rng = SimRng::stream(seed, "halving");
             let point = |at: u64| touched(at, at);
-            let at = halves(|_| point(rng.below(1_000))).expect("points are parted anywhere");
+            let at = halves(|_| point(rng.below(1_000))).expect("single-key commits can be split anywhere");
             assert!(key(400) < at && at < key(600), "seed {seed}: {at:?}");
             let tenants = |_| {
                 let tenant = 100 * rng.between(1, 4);
                 touched(tenant + rng.below(10), tenant + 50 + rng.below(50))
             };
             assert!(halves(tenants).is_some(), "seed {seed}");
-            // An account, and a row of the history.
+            // An account and a history row.
             assert_eq!(
                 halves(|number| touched(rng.below(1_000), 5_000 + number)),
                 None,
@@ -217,13 +238,13 @@ mod tests {
     }
 
     #[test]
-    fn samples_are_few_and_of_all_that_comes_in_turn() {
-        let samples = Samples::default();
+    fn sampling_is_sparse_and_unbiased_for_periodic_load() {
+        let samples = CommitSampler::default();
         for number in 0..16_000 {
-            samples.note(&[VersionWrite { key: key(number % 16), ..VersionWrite::default() }]);
+            samples.record(&[VersionWrite { key: key(number % 16), ..VersionWrite::default() }]);
         }
-        let kept = samples.since(8_000);
-        assert!((480..520).contains(&kept.len()), "{}", kept.len());
-        assert_eq!(cuts(&kept).len(), 16);
+        let sampled = samples.since(8_000);
+        assert!((480..520).contains(&sampled.len()), "{}", sampled.len());
+        assert_eq!(split_candidates(&sampled).len(), 16);
     }
 }

@@ -1,694 +1,667 @@
-//! Requests and answers, as protocol buffers.
+//! The protobuf messages of the gateway-leaseholder protocol ([`crate::wire`]).
+//!
+//! Timestamps are raw `u64` values; unless stated otherwise, zero means "none".
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use cairn_kv::effects::Load;
+use cairn_kv::effects::BulkLoad;
 use cairn_kv::mvcc::ProvisionalValue;
 use cairn_raft::command::RangeDescriptor;
 
 use crate::sequence::{SequenceRequests, SequenceResponses};
 
-/// A node's gateway, from its start to its end.
+/// Identifies one incarnation of a node's gateway.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ::prost::Message)]
-pub struct Gateway {
-    /// The node.
+pub struct GatewayId {
     #[prost(uint64, tag = "1")]
     pub node: u64,
-    /// Rises with every start of the node.
+    /// Increases when the node restarts or the gateway is expired.
     #[prost(uint64, tag = "2")]
     pub incarnation: u64,
 }
 
-/// A request to a crew's leaseholder.
+/// A request to a shard's leaseholder. Its header also serves as the gateway's heartbeat.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Request {
     /// [`super::WIRE_VERSION`] of the sender.
     #[prost(uint32, tag = "1")]
     pub version: u32,
-    /// The range whose lease it has.
     #[prost(uint64, tag = "2")]
-    pub range: u64,
-    /// Who asks.
+    pub shard_id: u64,
     #[prost(message, required, tag = "3")]
-    pub gateway: Gateway,
+    pub gateway: GatewayId,
     /// The sender's clock.
     #[prost(fixed64, tag = "4")]
     pub now: u64,
-    /// Rises from request to request of a gateway: of two announcements the later one counts.
+    /// Increases with each request of a gateway. The leaseholder keeps the state from the highest.
     #[prost(uint64, tag = "5")]
-    pub announcement: u64,
-    /// Oldest read timestamp in use at the gateway; zero: none.
+    pub heartbeat_seq: u64,
+    /// The oldest read timestamp in use at the gateway, or zero.
     #[prost(fixed64, tag = "6")]
     pub oldest_read: u64,
-    /// The gateway's transactions with lower numbers have ended.
+    /// All transactions of the gateway with lower numbers have ended.
     #[prost(uint64, tag = "7")]
     pub oldest_txn: u64,
-    /// The transaction, where it has a session.
+    /// Set if the request belongs to a remote transaction.
     #[prost(message, optional, tag = "8")]
     pub txn: Option<TxnRef>,
-    /// Set where a snapshot that is drawn or moved is only of use if the watch is still this.
+    /// The catalog version that the leaseholder must have if the request acquires or moves a
+    /// snapshot.
     #[prost(message, optional, tag = "9")]
-    pub expected: Option<WatchRef>,
-    /// A step: objects that are to be locked before it is taken.
+    pub expected_catalog: Option<WireCatalogVersion>,
+    /// Objects to lock before a sequenced request is executed.
     #[prost(message, optional, tag = "10")]
-    pub objects: Option<Objects>,
-    /// What is asked for.
+    pub objects: Option<ObjectLocks>,
     #[prost(
-        oneof = "Body",
+        oneof = "RequestBody",
         tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 50, 51, 55, 60, 61, 70, 71, 72, 80"
     )]
-    pub body: Option<Body>,
+    pub body: Option<RequestBody>,
 }
 
-/// Objects that a transaction locks.
+/// Object locks that accompany a request.
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Objects {
-    /// The locks.
+pub struct ObjectLocks {
     #[prost(message, repeated, tag = "1")]
     pub locks: Vec<ObjectLock>,
-    /// What is to be done with them was planned under this watch: once they are locked it has to be the present one.
+    /// The catalog version under which the request was planned. It must still be current once the
+    /// locks are granted.
     #[prost(message, optional, tag = "2")]
-    pub expected: Option<WatchRef>,
+    pub expected_catalog: Option<WireCatalogVersion>,
 }
 
-/// An object's lock.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ObjectLock {
-    /// Its key in the lock table.
+    /// The object's key in the lock table.
     #[prost(bytes = "bytes", tag = "1")]
     pub key: Bytes,
-    /// Number of a [`crate::LockStrength`].
+    /// An encoded [`crate::LockStrength`].
     #[prost(uint32, tag = "2")]
     pub strength: u32,
 }
 
-/// A [`crate::Watch`] as it is sent.
+/// The wire form of [`crate::CatalogVersion`].
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]
-pub struct WatchRef {
-    /// Sequence of the lease under which it is counted.
+pub struct WireCatalogVersion {
+    /// The sequence of the lease under which the commits were counted.
     #[prost(uint64, tag = "1")]
     pub lease: u64,
-    /// Commits by other nodes' gateways.
+    /// The number of catalog commits by other nodes' gateways.
     #[prost(uint64, tag = "2")]
     pub count: u64,
 }
 
-/// A transaction with a session at the leaseholder.
+/// Identifies a remote transaction and one of its requests.
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]
 pub struct TxnRef {
-    /// Its number at its gateway.
+    /// The transaction's number at its gateway.
     #[prost(uint64, tag = "1")]
     pub number: u64,
-    /// Which of its steps this is, from one; a look has zero.
+    /// The request's sequence number, starting at 1. Zero for an idempotent request.
     #[prost(uint64, tag = "2")]
-    pub step: u64,
-    /// Its SQL session, for messages.
+    pub request_seq: u64,
+    /// The SQL session, for error messages and deadlock detection.
     #[prost(uint64, tag = "3")]
     pub session: u64,
-    /// Microseconds that the step may wait for a lock; absent: for ever.
+    /// How long the request may wait for a lock, in microseconds. Unlimited if absent.
     #[prost(uint64, optional, tag = "4")]
     pub lock_timeout: Option<u64>,
-    /// The lease under which the last step was taken that was answered; zero: none was.
+    /// The lease under which the last answered request was executed, or zero.
     #[prost(uint64, tag = "5")]
     pub lease: u64,
 }
 
-/// What is asked for.
+/// The operation of a [`Request`].
 #[derive(Clone, PartialEq, ::prost::Oneof)]
-pub enum Body {
-    /// The request only announces, and is told which sessions were taken up.
+pub enum RequestBody {
+    /// Carries only the header. The response lists the resumed transactions.
     #[prost(message, tag = "16")]
-    Announce(Announce),
-    /// Points. A step where it has objects locked: they are read behind that.
+    Heartbeat(HeartbeatRequest),
+    /// Reads keys. Sequenced if it comes with object locks, which are taken first.
     #[prost(message, tag = "17")]
-    Points(Points),
-    /// A chunk of a scan.
+    Get(GetRequest),
+    /// Reads one chunk of a scan.
     #[prost(message, tag = "18")]
-    Chunk(Chunk),
-    /// Whether what was read is unchanged.
+    Scan(ScanRequest),
+    /// Checks that earlier reads are unchanged.
     #[prost(message, tag = "19")]
-    Refresh(Refresh),
-    /// A step: a lock, and perhaps a read under it.
+    Refresh(RefreshRequest),
+    /// Sequenced. Locks a key, and optionally reads it.
     #[prost(message, tag = "20")]
-    Lock(Lock),
-    /// A step: reads that will count for the commit.
+    Lock(LockRequest),
+    /// Sequenced. Sends part of the read set ahead of the commit.
     #[prost(message, tag = "21")]
-    Stage(Stage),
-    /// A step: intents.
+    AddReads(AddReadsRequest),
+    /// Sequenced. Writes intents.
     #[prost(message, tag = "22")]
-    WriteIntents(WriteIntents),
-    /// A step, the last one: a commit by one command.
+    WriteIntents(WriteIntentsRequest),
+    /// Sequenced and final. Commits with a single Raft command.
     #[prost(message, tag = "23")]
-    Commit(Commit),
-    /// A step, the last one: the commit of intents.
+    Commit(CommitRequest),
+    /// Sequenced and final. Commits a transaction whose writes are intents.
     #[prost(message, tag = "24")]
-    CommitIntents(CommitIntents),
-    /// A step, the last one: nothing is committed.
+    CommitIntents(CommitIntentsRequest),
+    /// Sequenced and final. Ends the transaction without committing it here.
     #[prost(message, tag = "25")]
-    End(End),
-    /// The step under way is not wanted any more.
+    End(EndRequest),
+    /// Cancels a sequenced request.
     #[prost(message, tag = "26")]
-    Cancel(Cancel),
-    /// A step of its own: garbage is collected.
+    Cancel(CancelRequest),
+    /// The only request of its own transaction. Collects garbage.
     #[prost(message, tag = "27")]
-    CollectGarbage(CollectGarbage),
-    /// A step of its own: keys are loaded.
+    CollectGarbage(CollectGarbageRequest),
+    /// The only request of its own transaction. Bulk-loads keys.
     #[prost(message, tag = "46")]
-    Load(LoadEntries),
-    /// A span is removed.
+    Load(LoadRequest),
+    /// Removes all data in a span.
     #[prost(message, tag = "28")]
-    Clear(Clear),
-    /// A snapshot is drawn.
+    ClearSpan(ClearSpanRequest),
+    /// Returns a snapshot timestamp.
     #[prost(message, tag = "29")]
-    Draw(Draw),
-    /// What has become of a commit.
+    GetTimestamp(EmptyRequest),
+    /// Returns the outcome of an ambiguous commit.
     #[prost(message, tag = "30")]
-    FindCommit(FindCommit),
-    /// The watch, once nothing that concerns it is under way.
+    QueryCommit(QueryCommitRequest),
+    /// Returns the catalog version once no catalog commit is in flight.
     #[prost(message, tag = "31")]
-    AskWatch(Draw),
-    /// A commit that concerns all crews is prepared. The answer is a timestamp that it must not lie below.
+    GetCatalogVersion(EmptyRequest),
+    /// Reports a prepared commit that affects all shards. Returns a lower bound for its timestamp.
     #[prost(message, tag = "60")]
-    Warn(Warn),
-    /// To a gateway, by who has a new lease: what sessions does it have?
+    NotifyCatalog(NotifyCatalogRequest),
+    /// From a new leaseholder to a gateway. Returns its open transactions.
     #[prost(message, tag = "32")]
-    Tell(Tell),
-    /// A step: some locks go.
+    ListOpenTxns(ListOpenTxnsRequest),
+    /// Sequenced. Releases or downgrades locks.
     #[prost(message, tag = "33")]
-    Release(Release),
-    /// No range is to begin there any more.
+    Release(ReleaseRequest),
+    /// Merges the range that starts at the key into its left neighbor.
     #[prost(message, tag = "44")]
     Merge(SplitAt),
-    /// Nobody wants one to begin there any more: it may be merged.
+    /// Releases a manual split point, so that the range can be merged.
     #[prost(message, tag = "45")]
     DropBoundary(SplitAt),
-    /// What was committed into the followed span, once it is not this any more.
+    /// Waits until the commit count of the subscribed span differs from this one.
     #[prost(message, tag = "34")]
-    Follow(WatchRef),
-    /// A step: locks, without waiting.
+    WaitForSpanCommit(WireCatalogVersion),
+    /// Sequenced. Locks keys without waiting.
     #[prost(message, tag = "35")]
-    LockSome(LockSome),
-    /// All locks that there are.
+    LockSkipLocked(LockSkipLockedRequest),
+    /// Returns the lock table.
     #[prost(message, tag = "36")]
-    AskLocks(Draw),
+    ListLocks(EmptyRequest),
     /// Operations on the counters of sequences.
     #[prost(message, tag = "80")]
     Sequences(SequenceRequests),
-    /// A range is split.
+    /// Splits a range.
     #[prost(message, tag = "37")]
     Split(SplitAt),
-    /// The same, and the right part gets a lease of its own.
+    /// Splits a range, and creates a shard for the right-hand side.
     #[prost(message, tag = "50")]
-    SplitApart(SplitAt),
-    /// The lease is to be this node's.
+    SplitWithNewShard(SplitAt),
+    /// Transfers the lease to the given node.
     #[prost(uint64, tag = "51")]
-    Cede(u64),
-    /// Ranges are to go to another crew.
+    TransferLease(u64),
+    /// Moves ranges to another shard.
     #[prost(message, tag = "55")]
-    Regroup(Regroup),
-    /// A step: a commit over several crews is prepared, and perhaps settled.
+    MoveRanges(MoveRangesRequest),
+    /// Sequenced. Runs the prepare phase of a multi-shard commit, and optionally the validate
+    /// phase.
     #[prost(message, tag = "38")]
-    Prepare(Prepare),
-    /// A step: the same is settled.
+    Prepare(PrepareRequest),
+    /// Sequenced. Runs the validate phase of a multi-shard commit.
     #[prost(message, tag = "39")]
-    Settle(Settle),
-    /// To another node, whatever that has: a question that the layer above understands.
+    Validate(ValidateRequest),
+    /// To any node. An opaque request from the layer above.
     #[prost(bytes = "bytes", tag = "40")]
-    Question(Bytes),
-    /// A step, the last one: the same is decided.
+    Broadcast(Bytes),
+    /// Sequenced and final. Runs the commit phase of a multi-shard commit at the anchor.
     #[prost(message, tag = "41")]
-    Decide(Decide),
-    /// How a transaction has ended whose anchor is here.
+    CommitPrepared(CommitPreparedRequest),
+    /// From a participant. Returns the outcome of a transaction anchored in this shard.
     #[prost(message, tag = "42")]
-    AskOutcome(AskOutcome),
-    /// What transactions that have committed elsewhere have here is to take effect.
+    QueryOutcome(QueryOutcomeRequest),
+    /// From an anchor. Resolves the intents of committed transactions.
     #[prost(message, tag = "43")]
-    Conclude(Conclusions),
-    /// Whether a staging transaction has its intents here; if not, it never will have.
+    Resolve(ResolveRequest),
+    /// Returns whether a staging transaction has its intents in this shard. If not, it never will.
     #[prost(message, tag = "61")]
-    AskIntents(AskIntents),
-    /// To another node, whatever that has: what does it know of ranges, unless that has this digest, and what does it lead?
+    QueryIntents(QueryIntentsRequest),
+    /// To any node. Returns the shards that it leads, and its range cache unless that has the given
+    /// digest.
     #[prost(fixed64, tag = "70")]
-    Survey(u64),
-    /// A snapshot is drawn, by who has all of these keys.
+    Gossip(u64),
+    /// Returns a snapshot timestamp, provided that the shard owns all these spans.
     #[prost(message, tag = "71")]
-    DrawOver(Spans),
-    /// To another node, whatever that leads: which locks are waited for there?
+    GetTimestampForSpans(Spans),
+    /// To any node. Returns the wait queues of all shards that it leads.
     #[prost(message, tag = "72")]
-    AskQueues(Draw),
+    ListWaitQueues(EmptyRequest),
 }
 
-impl Body {
-    /// Whether it is the last step of its session.
-    pub(crate) fn is_last(&self) -> bool {
+impl RequestBody {
+    /// Returns whether this request ends its remote transaction.
+    pub(crate) fn is_final(&self) -> bool {
         matches!(
             self,
-            Body::Commit(_)
-                | Body::CommitIntents(_)
-                | Body::Decide(_)
-                | Body::End(_)
-                | Body::CollectGarbage(_)
-                | Body::Load(_)
+            RequestBody::Commit(_)
+                | RequestBody::CommitIntents(_)
+                | RequestBody::CommitPrepared(_)
+                | RequestBody::End(_)
+                | RequestBody::CollectGarbage(_)
+                | RequestBody::Load(_)
         )
     }
 }
 
-/// See [`Body::DrawOver`].
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Spans {
-    /// The spans.
     #[prost(message, repeated, tag = "1")]
     pub spans: Vec<Span>,
 }
 
-/// What a node knows of the cluster's ranges.
+/// The contents of a node's range cache.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Descriptors {
-    /// Each as it was once.
+    /// Each was current at some time, but may be stale.
     #[prost(message, repeated, tag = "1")]
     pub ranges: Vec<RangeDescriptor>,
 }
 
-/// The answer to [`Body::Survey`].
+/// The response to [`RequestBody::Gossip`].
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Surveyed {
-    /// All that the node knows; none: who asks knows the same.
+pub struct GossipResponse {
+    /// The node's range cache. Empty if the requester's has the same digest.
     #[prost(message, repeated, tag = "1")]
     pub ranges: Vec<RangeDescriptor>,
-    /// The crews that it leads.
     #[prost(message, repeated, tag = "2")]
-    pub led: Vec<Led>,
-    /// It gives away whatever lease it gets.
+    pub led_shards: Vec<LedShard>,
+    /// Whether the node transfers away every lease that it acquires.
     #[prost(bool, tag = "3")]
     pub is_drained: bool,
-    /// Bytes of snapshots that it has sent since it was started.
+    /// Bytes of Raft snapshots that the node has sent since it started.
     #[prost(uint64, tag = "4")]
-    pub shipped_bytes: u64,
+    pub snapshot_bytes_sent: u64,
 }
 
-/// A crew that a node leads.
+/// A shard whose lease a node holds.
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Led {
-    /// Its captain.
+pub struct LedShard {
     #[prost(uint64, tag = "1")]
-    pub captain: u64,
-    /// Sequence of its lease.
+    pub shard_id: u64,
+    /// The sequence of its lease.
     #[prost(uint64, tag = "2")]
     pub lease: u64,
-    /// Bytes of those of its ranges, by their numbers, of which who asks has no replica.
+    /// The sizes in bytes, by range id, of those of its ranges that the requester has no replica
+    /// of.
     #[prost(btree_map = "uint64, uint64", tag = "3")]
     pub sizes: BTreeMap<u64, u64>,
 }
 
-/// See [`Body::Prepare`] and [`crate::leaseholder::prepared`].
+/// See [`RequestBody::Prepare`] and [`crate::leaseholder::two_phase_commit`].
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Prepare {
-    /// What is to be committed here.
+pub struct PrepareRequest {
+    /// This shard's writes and reads.
     #[prost(message, required, tag = "1")]
-    pub commit: Commit,
-    /// It waits for who is in its way: nothing is latched for it elsewhere.
+    pub commit: CommitRequest,
+    /// Whether to wait for conflicting transactions. Allowed only if nothing is latched at other
+    /// shards.
     #[prost(bool, tag = "2")]
     pub waits: bool,
-    /// Its writes here are intents; none are in the message.
+    /// Whether this shard's writes are already intents. The message then has none.
     #[prost(bool, tag = "3")]
-    pub are_laid: bool,
-    /// Rolled-back sequence numbers of these, as pairs first, last.
+    pub has_intents: bool,
+    /// The rolled-back sequence numbers of those intents, as flattened inclusive pairs.
     #[prost(uint32, repeated, tag = "4")]
     pub ignored: Vec<u32>,
-    /// It is prepared at the timestamp of this or not at all, and then settled ([`crate::leaseholder::staging`]).
+    /// If set, prepares at exactly its commit timestamp or not at all, and then validates
+    /// ([`crate::leaseholder::parallel_commit`]).
     #[prost(message, optional, boxed, tag = "5")]
-    pub settle: Option<Box<Settle>>,
+    pub validate: Option<Box<ValidateRequest>>,
 }
 
-/// See [`Body::AskOutcome`].
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct AskOutcome {
-    /// The transaction.
+pub struct QueryOutcomeRequest {
     #[prost(message, required, tag = "1")]
-    pub identity: Identity,
-    /// Who asks does not know at which timestamp it is to commit: it must not be waited for, unless it is being decided.
+    pub identity: WireTxnIdentity,
+    /// Set if the requester does not know the commit timestamp. The anchor must then abort the
+    /// transaction instead of waiting for it, unless its commit phase has begun.
     #[prost(bool, tag = "2")]
     pub is_urgent: bool,
 }
 
-/// See [`Outcome::Ended`].
+/// The final outcome of a transaction.
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Ended {
-    /// When it has committed; zero: it has not, and never will.
+pub struct TxnOutcome {
+    /// The commit timestamp. Zero if it has not committed and never will.
     #[prost(fixed64, tag = "1")]
     pub commit_ts: u64,
-    /// Rolled-back sequence numbers, as pairs first, last.
+    /// Rolled-back sequence numbers, as flattened inclusive pairs.
     #[prost(uint32, repeated, tag = "2")]
     pub ignored: Vec<u32>,
 }
 
-/// See [`Body::Settle`].
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Settle {
-    /// Its isolation level.
-    #[prost(enumeration = "Level", tag = "1")]
+pub struct ValidateRequest {
+    #[prost(enumeration = "WireIsolation", tag = "1")]
     pub level: i32,
-    /// Where it read.
     #[prost(fixed64, tag = "2")]
     pub read_ts: u64,
-    /// Where it commits, if it does.
     #[prost(fixed64, tag = "3")]
     pub commit_ts: u64,
-    /// What it read here, beside what was staged or came before.
+    /// The reads at this shard that were not sent earlier.
     #[prost(message, required, tag = "4")]
     pub reads: Reads,
-    /// What was prepared here is laid as intents.
+    /// Whether to write the prepared values as intents.
     #[prost(bool, tag = "5")]
-    pub lays: bool,
-    /// The anchor is here, and a staging record goes with them.
+    pub writes_intents: bool,
+    /// The staging record to write with them. Set only for the anchor's shard.
     #[prost(message, optional, tag = "6")]
-    pub staging: Option<Staging>,
+    pub staging: Option<StagingInfo>,
 }
 
-/// What a staging record says beside what the anchor's leaseholder knows ([`crate::leaseholder::staging`]).
+/// The parts of a staging record that the anchor's leaseholder does not know by itself
+/// ([`crate::leaseholder::parallel_commit`]).
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Staging {
-    /// All keys that the transaction writes, wherever they are.
+pub struct StagingInfo {
+    /// All keys that the transaction writes, in all shards.
     #[prost(bytes = "bytes", repeated, tag = "1")]
     pub keys: Vec<Bytes>,
-    /// Where other leaseholders have some of them.
+    /// The spans of those keys in other shards.
     #[prost(message, repeated, tag = "2")]
-    pub elsewhere: Vec<Span>,
+    pub remote_spans: Vec<Span>,
 }
 
-/// See [`Body::AskIntents`].
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct AskIntents {
-    /// The transaction.
+pub struct QueryIntentsRequest {
     #[prost(bytes = "bytes", tag = "1")]
     pub txn_id: Bytes,
-    /// All of them are the leaseholder's.
+    /// All must belong to this shard.
     #[prost(bytes = "bytes", repeated, tag = "2")]
     pub keys: Vec<Bytes>,
 }
 
-/// See [`Body::Decide`].
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Decide {
-    /// The transaction.
+pub struct CommitPreparedRequest {
     #[prost(message, required, tag = "1")]
-    pub identity: Identity,
-    /// Where other crews have intents of it.
+    pub identity: WireTxnIdentity,
+    /// The spans of the transaction's intents in other shards.
     #[prost(message, repeated, tag = "2")]
-    pub elsewhere: Vec<Span>,
+    pub remote_spans: Vec<Span>,
 }
 
-/// See [`Body::Conclude`].
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Conclusions {
-    /// One for each transaction.
+pub struct ResolveRequest {
     #[prost(message, repeated, tag = "1")]
-    pub words: Vec<Conclude>,
+    pub txns: Vec<ResolveTxn>,
 }
 
-/// The word that a transaction has committed.
+/// Reports that one transaction has committed.
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Conclude {
-    /// The transaction.
+pub struct ResolveTxn {
     #[prost(bytes = "bytes", tag = "1")]
     pub txn_id: Bytes,
-    /// Its intents are looked for here: all of it is the leaseholder's.
+    /// The span of its intents. The shard must own all of it.
     #[prost(message, required, tag = "2")]
     pub span: Span,
-    /// When it has committed.
     #[prost(fixed64, tag = "3")]
     pub commit_ts: u64,
 }
 
-/// See [`Body::Warn`] and [`crate::gateway::catalog`].
+/// See [`RequestBody::NotifyCatalog`] and [`crate::gateway::catalog`].
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Warn {
-    /// Keys that the leaseholder is taken to have.
+pub struct NotifyCatalogRequest {
+    /// The keys that the shard is assumed to own.
     #[prost(message, required, tag = "1")]
     pub span: Span,
-    /// It is to be counted in the watch.
+    /// Whether to increment the shard's catalog version.
     #[prost(bool, tag = "2")]
-    pub counts: bool,
+    pub increments_version: bool,
 }
 
-/// See [`Body::Clear`].
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Clear {
-    /// What is removed.
+pub struct ClearSpanRequest {
     #[prost(message, required, tag = "1")]
     pub span: Span,
-    /// It was given up at or below this timestamp.
+    /// The span's object was dropped at or below this timestamp.
     #[prost(fixed64, tag = "2")]
-    pub given_up: u64,
+    pub dropped_at: u64,
 }
 
-/// Where a range is to begin.
+/// A range boundary to create or remove.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SplitAt {
-    /// Its first key.
+    /// The first key of the right-hand range.
     #[prost(bytes = "bytes", tag = "1")]
     pub key: Bytes,
 }
 
-/// See [`Body::Regroup`].
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Regroup {
-    /// Those of the crew that is asked which begin here.
+pub struct MoveRangesRequest {
+    /// Moves those ranges of the addressed shard that start within this span.
     #[prost(message, required, tag = "1")]
     pub span: Span,
-    /// Their captain to be.
+    /// The destination shard.
     #[prost(uint64, tag = "2")]
-    pub captain: u64,
+    pub shard_id: u64,
 }
 
-/// See [`Body::Announce`].
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]
-pub struct Announce {}
+pub struct HeartbeatRequest {}
 
-/// See [`Body::Draw`].
+/// A request without arguments.
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]
-pub struct Draw {}
+pub struct EmptyRequest {}
 
-/// Asks a gateway for its sessions.
+/// Asks a gateway for its open transactions.
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Tell {
-    /// Sequence of the new lease. Answers under earlier ones count for nothing at the gateway from now on.
+pub struct ListOpenTxnsRequest {
+    /// The sequence of the new lease. The gateway ignores responses under earlier leases from now
+    /// on.
     #[prost(uint64, tag = "1")]
     pub lease: u64,
-    /// The ranges that it stands for, where there are several crews.
+    /// The shard's ranges, in a multi-shard cluster.
     #[prost(message, repeated, tag = "2")]
     pub ranges: Vec<RangeDescriptor>,
 }
 
-/// A gateway's sessions.
+/// A gateway's open transactions, with its heartbeat fields.
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Told {
-    /// The gateway.
+pub struct OpenTxnsResponse {
     #[prost(message, required, tag = "1")]
-    pub gateway: Gateway,
-    /// As in a [`Request`].
+    pub gateway: GatewayId,
+    /// See [`Request::heartbeat_seq`].
     #[prost(uint64, tag = "2")]
-    pub announcement: u64,
-    /// As in a [`Request`].
+    pub heartbeat_seq: u64,
+    /// See [`Request::oldest_read`].
     #[prost(fixed64, tag = "3")]
     pub oldest_read: u64,
-    /// As in a [`Request`].
+    /// See [`Request::oldest_txn`].
     #[prost(uint64, tag = "4")]
     pub oldest_txn: u64,
-    /// Those that can go on.
+    /// The transactions that can be resumed.
     #[prost(message, repeated, tag = "5")]
-    pub sessions: Vec<OpenSession>,
+    pub txns: Vec<OpenTxn>,
 }
 
-/// The sessions that a leaseholder has gone on with when a gateway told of them, and still has.
+/// The reported transactions that a leaseholder has resumed and still has.
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct TakenUp {
-    /// Each as it was told.
+pub struct HeartbeatResponse {
+    /// Each as it was reported.
     #[prost(message, repeated, tag = "1")]
-    pub txns: Vec<TxnRef>,
+    pub resumed: Vec<TxnRef>,
 }
 
-/// A session between two steps.
+/// The state of a remote transaction between two requests.
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct OpenSession {
-    /// The transaction, with the last step that was answered.
+pub struct OpenTxn {
+    /// Includes the sequence number of the last answered request.
     #[prost(message, required, tag = "1")]
     pub txn: TxnRef,
-    /// In the order in which they were taken; a key may be there several times.
+    /// In order of acquisition. A key may appear several times.
     #[prost(message, repeated, tag = "2")]
     pub locks: Vec<OpenLock>,
-    /// The transaction, where it may have laid intents.
+    /// Set if the transaction may have intents.
     #[prost(message, optional, tag = "3")]
-    pub laid: Option<Identity>,
+    pub intent_identity: Option<WireTxnIdentity>,
 }
 
-/// A lock of an open session.
+/// A lock of an [`OpenTxn`].
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct OpenLock {
-    /// The key.
     #[prost(bytes = "bytes", tag = "1")]
     pub key: Bytes,
-    /// Number of a [`crate::LockStrength`].
+    /// An encoded [`crate::LockStrength`].
     #[prost(uint32, tag = "2")]
     pub strength: u32,
-    /// The timestamp of the version that was seen under it; zero: there was none.
+    /// The timestamp of the version observed under the lock. Zero if the key had no version; absent
+    /// if it was not read.
     #[prost(fixed64, optional, tag = "3")]
-    pub seen: Option<u64>,
+    pub observed_ts: Option<u64>,
 }
 
 /// Asks for the outcome of a commit that was proposed under an earlier lease.
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct FindCommit {
-    /// The transaction.
+pub struct QueryCommitRequest {
     #[prost(message, required, tag = "1")]
-    pub identity: Identity,
-    /// Sequence of that lease.
+    pub identity: WireTxnIdentity,
+    /// The sequence of that lease.
     #[prost(uint64, tag = "2")]
     pub lease: u64,
 }
 
-/// What a transaction's reads see of its intents.
+/// Defines which of its own intents a transaction's read sees.
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct OwnView {
-    /// Writes up to this sequence number.
+pub struct OwnIntentView {
+    /// Writes up to this sequence number are visible.
     #[prost(uint32, tag = "1")]
     pub seq: u32,
-    /// But not these: pairs first, last.
+    /// Rolled-back sequence numbers, as flattened inclusive pairs.
     #[prost(uint32, repeated, tag = "2")]
     pub ignored: Vec<u32>,
 }
 
-/// Reads some keys.
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Points {
-    /// The keys.
+pub struct GetRequest {
     #[prost(bytes = "bytes", repeated, tag = "1")]
     pub keys: Vec<Bytes>,
-    /// The snapshot; zero: it is drawn.
+    /// The snapshot. If zero, the leaseholder acquires one.
     #[prost(fixed64, tag = "2")]
     pub read_ts: u64,
-    /// Set where the transaction has intents.
+    /// Set if the transaction has intents.
     #[prost(message, optional, tag = "3")]
-    pub own: Option<OwnView>,
-    /// They are searched for rows to lock: those that are just being changed may be missing.
+    pub own: Option<OwnIntentView>,
+    /// Whether keys that are being committed may be reported as absent.
     #[prost(bool, tag = "4")]
-    pub searches: bool,
+    pub is_skip_locked_scan: bool,
 }
 
-/// Reads from one end of a span.
+/// Reads one chunk from either end of a span.
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Chunk {
-    /// The span that is left.
+pub struct ScanRequest {
+    /// The remainder of the scan.
     #[prost(message, required, tag = "1")]
     pub span: Span,
-    /// From its end.
     #[prost(bool, tag = "2")]
     pub reverse: bool,
-    /// The snapshot; zero: it is drawn.
+    /// The snapshot. If zero, the leaseholder acquires one.
     #[prost(fixed64, tag = "3")]
     pub read_ts: u64,
-    /// Set where the transaction has intents.
+    /// Set if the transaction has intents.
     #[prost(message, optional, tag = "4")]
-    pub own: Option<OwnView>,
-    /// Rows that are wanted.
+    pub own: Option<OwnIntentView>,
     #[prost(uint32, tag = "5")]
     pub max_rows: u32,
-    /// The rest may be read from the asking node's own replicas.
+    /// Whether the gateway can read the remainder from its own replicas.
     #[prost(bool, tag = "6")]
-    pub goes_on_alone: bool,
-    /// It is searched for rows to lock.
+    pub may_scan_locally: bool,
+    /// Whether rows that are being committed may be omitted.
     #[prost(bool, tag = "7")]
-    pub searches: bool,
+    pub is_skip_locked_scan: bool,
 }
 
 /// A span of keys.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Span {
-    /// First key.
+    /// Inclusive.
     #[prost(bytes = "bytes", tag = "1")]
     pub start: Bytes,
-    /// First key behind; empty: no bound.
+    /// Exclusive; empty means no upper bound.
     #[prost(bytes = "bytes", tag = "2")]
     pub end: Bytes,
 }
 
 /// A key that was read.
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct PointRead {
-    /// The key.
+pub struct WirePointRead {
     #[prost(bytes = "bytes", tag = "1")]
     pub key: Bytes,
-    /// Its slot's stamp then.
+    /// The slot version at the time of the read.
     #[prost(fixed32, tag = "2")]
-    pub stamp: u32,
+    pub slot_version: u32,
 }
 
-/// What was read.
+/// A read set, or a piece of one.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Reads {
-    /// Sequence of the lease under which the stamps were taken; zero: of several.
+    /// The sequence of the lease that issued the slot versions, or zero if there were several.
     #[prost(uint64, tag = "1")]
     pub lease: u64,
-    /// Keys.
     #[prost(message, repeated, tag = "2")]
-    pub points: Vec<PointRead>,
-    /// Spans.
+    pub points: Vec<WirePointRead>,
     #[prost(message, repeated, tag = "3")]
     pub spans: Vec<Span>,
-    /// Keys that must go on to exist, whatever their values.
+    /// Keys that must still exist at commit, with any value.
     #[prost(message, repeated, tag = "4")]
-    pub present: Vec<PointRead>,
-    /// Spans that were looked at by themselves.
+    pub referenced: Vec<WirePointRead>,
+    /// Spans scanned by foreign key checks.
     #[prost(message, repeated, tag = "5")]
-    pub looks: Vec<SpanLook>,
+    pub checked_spans: Vec<WireCheckedSpan>,
 }
 
-/// A span that must be as it was found.
+/// A span that must be unchanged at commit.
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct SpanLook {
-    /// The span.
+pub struct WireCheckedSpan {
     #[prost(message, required, tag = "1")]
     pub span: Span,
-    /// When it was found so.
+    /// The timestamp of the scan.
     #[prost(fixed64, tag = "2")]
     pub at: u64,
 }
 
 impl Reads {
-    /// Whether there is nothing.
     pub fn is_empty(&self) -> bool {
-        self.points.is_empty() && self.spans.is_empty() && self.present.is_empty() && self.looks.is_empty()
+        self.points.is_empty()
+            && self.spans.is_empty()
+            && self.referenced.is_empty()
+            && self.checked_spans.is_empty()
     }
 }
 
-/// Asks whether what was read at one timestamp is still true at a later one.
+/// Checks that reads made at one timestamp are unchanged at a later one.
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Refresh {
-    /// What was read, or a piece of it.
+pub struct RefreshRequest {
     #[prost(message, required, tag = "1")]
     pub reads: Reads,
-    /// When.
+    /// The timestamp of the reads.
     #[prost(fixed64, tag = "2")]
     pub after: u64,
-    /// Until when it must be true.
+    /// The timestamp up to which they must be unchanged.
     #[prost(fixed64, tag = "3")]
     pub upto: u64,
-    /// The transaction has intents, which do not count.
+    /// Whether the transaction has intents of its own, which are ignored.
     #[prost(bool, tag = "4")]
     pub has_intents: bool,
 }
 
-/// Locks a key.
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Lock {
-    /// The key.
+pub struct LockRequest {
     #[prost(bytes = "bytes", tag = "1")]
     pub key: Bytes,
-    /// Number of a [`crate::LockStrength`].
+    /// An encoded [`crate::LockStrength`].
     #[prost(uint32, tag = "2")]
     pub strength: u32,
-    /// Then reads it.
+    /// If set, reads the key after locking it.
     #[prost(message, optional, tag = "3")]
     pub read: Option<ReadLocked>,
 }
@@ -696,156 +669,143 @@ pub struct Lock {
 /// Reads a locked key's newest version.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReadLocked {
-    /// The snapshot; zero: it is drawn once the key is locked.
+    /// The snapshot. If zero, the leaseholder acquires one after granting the lock.
     #[prost(fixed64, tag = "1")]
     pub read_ts: u64,
-    /// Set where the transaction has intents.
+    /// Set if the transaction has intents.
     #[prost(message, optional, tag = "2")]
-    pub own: Option<OwnView>,
-    /// Nothing rests on the snapshot: where the version is newer, another one is drawn.
+    pub own: Option<OwnIntentView>,
+    /// Whether to acquire a new snapshot if the version is newer. Set if no read depends on the old
+    /// one.
     #[prost(bool, tag = "3")]
     pub may_move: bool,
 }
 
-/// Locks those of some keys that nobody else has ([`crate::leaseholder::lock`]).
+/// Locks those of the keys that no other transaction holds ([`crate::leaseholder::lock`]).
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct LockSome {
-    /// The keys.
+pub struct LockSkipLockedRequest {
     #[prost(bytes = "bytes", repeated, tag = "1")]
     pub keys: Vec<Bytes>,
-    /// Number of a [`crate::LockStrength`].
+    /// An encoded [`crate::LockStrength`].
     #[prost(uint32, tag = "2")]
     pub strength: u32,
-    /// When they were read.
+    /// The snapshot at which the keys were read.
     #[prost(fixed64, tag = "3")]
     pub read_ts: u64,
-    /// How many are wanted.
+    /// Maximum number of keys to lock.
     #[prost(uint32, tag = "4")]
-    pub most: u32,
-    /// Set where the transaction has intents.
+    pub limit: u32,
+    /// Set if the transaction has intents.
     #[prost(message, optional, tag = "5")]
-    pub own: Option<OwnView>,
+    pub own: Option<OwnIntentView>,
 }
 
-/// Lets go of locks ([`crate::leaseholder::release`]).
+/// Releases or downgrades locks ([`crate::leaseholder::release`]).
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Release {
-    /// The locks.
+pub struct ReleaseRequest {
     #[prost(message, repeated, tag = "1")]
     pub locks: Vec<ReleasedLock>,
-    /// The transaction's snapshot: what was seen under them becomes reads there; zero: it need not.
+    /// The snapshot at which the observed versions become reads. Zero skips this.
     #[prost(fixed64, tag = "2")]
     pub read_ts: u64,
 }
 
-/// A lock that goes.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReleasedLock {
-    /// The key.
     #[prost(bytes = "bytes", tag = "1")]
     pub key: Bytes,
-    /// Something was seen under it.
+    /// Whether a version was observed under the lock.
     #[prost(bool, tag = "2")]
-    pub was_seen: bool,
-    /// How it is held from then on: bits of [`crate::strength::Strengths`].
+    pub was_observed: bool,
+    /// The strengths that remain held, as bits of [`crate::strength::StrengthSet`].
     #[prost(uint32, tag = "3")]
-    pub kept: u32,
+    pub retained: u32,
 }
 
-/// See [`Body::Stage`].
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Stage {
-    /// A piece of what was read.
+pub struct AddReadsRequest {
     #[prost(message, required, tag = "1")]
     pub reads: Reads,
 }
 
-/// What identifies a transaction in what it writes.
+/// The wire form of [`crate::leaseholder::commit::TxnIdentity`].
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Identity {
+pub struct WireTxnIdentity {
     /// Random, 16 bytes.
     #[prost(bytes = "bytes", tag = "1")]
     pub txn_id: Bytes,
-    /// Its first written key.
+    /// The transaction's first written key.
     #[prost(bytes = "bytes", tag = "2")]
     pub anchor: Bytes,
-    /// When it counts as begun, for its marker.
+    /// The start time that determines how long its commit marker is kept.
     #[prost(fixed64, tag = "3")]
     pub start_ts: u64,
 }
 
-/// Isolation levels.
+/// The wire form of [`crate::Isolation`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
-pub enum Level {
-    /// A snapshot per statement.
+pub enum WireIsolation {
     ReadCommitted = 0,
-    /// One snapshot.
     RepeatableRead = 1,
-    /// As if one after the other.
     Serializable = 2,
 }
 
-/// A key's values.
+/// The values written to one key.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Write {
-    /// The key.
     #[prost(bytes = "bytes", tag = "1")]
     pub key: Bytes,
-    /// Values by sequence number; none: an intent that only locks.
+    /// By sequence number. Empty for a lock-only intent.
     #[prost(message, repeated, tag = "2")]
     pub values: Vec<ProvisionalValue>,
 }
 
-/// Lays intents.
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct WriteIntents {
-    /// The transaction.
+pub struct WriteIntentsRequest {
     #[prost(message, required, tag = "1")]
-    pub identity: Identity,
-    /// Its isolation level.
-    #[prost(enumeration = "Level", tag = "2")]
+    pub identity: WireTxnIdentity,
+    #[prost(enumeration = "WireIsolation", tag = "2")]
     pub level: i32,
-    /// Where it read.
     #[prost(fixed64, tag = "3")]
     pub read_ts: u64,
     /// Ascending by key; never empty.
     #[prost(message, repeated, tag = "4")]
     pub writes: Vec<Write>,
-    /// How the transaction sees its own intents.
+    /// Which of its earlier intents the transaction sees.
     #[prost(message, optional, tag = "5")]
-    pub own: Option<OwnView>,
-    /// None of the keys may exist.
+    pub own: Option<OwnIntentView>,
+    /// Whether the keys must not exist.
     #[prost(bool, tag = "6")]
     pub absent: bool,
-    /// Sequence numbers at which its values are still looked at: see [`crate::gateway::buffer::Points`].
+    /// The sequence numbers at which older values are still visible; see
+    /// [`crate::gateway::buffer::ReadPoints`].
     #[prost(uint32, repeated, tag = "7")]
     pub points: Vec<u32>,
-    /// They are to go in blocks, or not at all ([`Outcome::KeyByKey`]): each has one value, all of the same number.
+    /// Whether to write blocks, or else nothing ([`ResponseBody::BlocksRejected`]). Each key then
+    /// has one value, all with the same sequence number.
     #[prost(bool, tag = "8")]
     pub in_blocks: bool,
 }
 
-/// Commits by one command.
+/// Commits with a single Raft command.
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Commit {
-    /// The transaction.
+pub struct CommitRequest {
     #[prost(message, required, tag = "1")]
-    pub identity: Identity,
-    /// Its isolation level.
-    #[prost(enumeration = "Level", tag = "2")]
+    pub identity: WireTxnIdentity,
+    #[prost(enumeration = "WireIsolation", tag = "2")]
     pub level: i32,
-    /// Where it read.
     #[prost(fixed64, tag = "3")]
     pub read_ts: u64,
     /// Ascending by key; never empty.
     #[prost(message, repeated, tag = "4")]
     pub writes: Vec<Write>,
-    /// What it read beside what was staged.
+    /// The reads that were not sent ahead.
     #[prost(message, required, tag = "6")]
     pub reads: Reads,
-    /// The newest lease that its gateway knew of when it was sent first: under an earlier one it certainly did not take
-    /// effect, nor under a later one for as long as that has not seen it.
+    /// The newest lease that the gateway knew when it first sent this commit. The commit certainly
+    /// did not take effect under an earlier lease, nor under a later one that has not received it
+    /// yet.
     #[prost(uint64, tag = "7")]
     pub lease: u64,
     /// The commit timestamp must exceed this; zero if there is no such bound.
@@ -853,55 +813,49 @@ pub struct Commit {
     pub floor: u64,
 }
 
-/// Commits what was written as intents.
+/// Commits a transaction whose writes are intents.
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct CommitIntents {
-    /// The transaction.
+pub struct CommitIntentsRequest {
     #[prost(message, required, tag = "1")]
-    pub identity: Identity,
-    /// Its isolation level.
-    #[prost(enumeration = "Level", tag = "2")]
+    pub identity: WireTxnIdentity,
+    #[prost(enumeration = "WireIsolation", tag = "2")]
     pub level: i32,
-    /// Where it read.
     #[prost(fixed64, tag = "3")]
     pub read_ts: u64,
-    /// Sequence numbers that were rolled back: pairs first, last.
+    /// Rolled-back sequence numbers, as flattened inclusive pairs.
     #[prost(uint32, repeated, tag = "4")]
     pub ignored: Vec<u32>,
-    /// What it read beside what was staged.
+    /// The reads that were not sent ahead.
     #[prost(message, required, tag = "5")]
     pub reads: Reads,
 }
 
-/// Ends a transaction that writes nothing: locks go, intents are aborted.
+/// Ends a transaction without committing it here. Releases its locks and aborts undecided intents.
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]
-pub struct End {
-    /// What was seen under locks is confirmed to be true here, before they go; zero: not wanted.
+pub struct EndRequest {
+    /// The timestamp at which to validate the versions observed under locks before releasing them.
+    /// Zero skips this.
     #[prost(fixed64, tag = "1")]
     pub confirm_at: u64,
-    /// The transaction has committed elsewhere then; zero: that is not known.
+    /// The commit timestamp if the anchor has committed the transaction; zero if unknown.
     #[prost(fixed64, tag = "2")]
     pub committed: u64,
-    /// Nobody waits for the answer, which only says that this need not be sent again.
+    /// Whether no task waits for the response, which only stops the retries.
     #[prost(bool, tag = "3")]
     pub is_unawaited: bool,
 }
 
-/// See [`Body::Cancel`].
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]
-pub struct Cancel {
+pub struct CancelRequest {
     /// The transaction's number.
     #[prost(uint64, tag = "1")]
     pub number: u64,
-    /// The step.
     #[prost(uint64, tag = "2")]
-    pub step: u64,
+    pub request_seq: u64,
 }
 
-/// Collects the garbage of some spans.
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct CollectGarbage {
-    /// The spans.
+pub struct CollectGarbageRequest {
     #[prost(message, repeated, tag = "1")]
     pub spans: Vec<Span>,
     /// History younger than this stays readable, in microseconds.
@@ -911,358 +865,328 @@ pub struct CollectGarbage {
 
 /// See [`crate::Db::load`].
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct LoadEntries {
-    /// Keys and values; where their timestamp is zero, the leaseholder says as of when.
+pub struct LoadRequest {
+    /// The keys and values. If their timestamp is zero, the leaseholder chooses one.
     #[prost(message, required, tag = "1")]
-    pub load: Load,
-    /// None of the keys may have been loaded up to here; zero: that need not be looked at.
+    pub load: BulkLoad,
+    /// A key that has a version at or below this timestamp is a duplicate. Zero skips the check.
     #[prost(fixed64, tag = "2")]
     pub others_upto: u64,
-    /// The only lease under which it is taken. Under a later one nobody would know a late copy, and its keys may be in use by then.
+    /// The only lease under which it may be executed. A later leaseholder could not recognize a
+    /// late duplicate, and the keys may be in use by then.
     #[prost(uint64, tag = "3")]
     pub lease: u64,
 }
 
-/// The answer to a request.
+/// The response to a [`Request`].
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Answer {
+pub struct Response {
     /// [`super::WIRE_VERSION`] of the sender.
     #[prost(uint32, tag = "1")]
     pub version: u32,
     /// The sender's clock.
     #[prost(fixed64, tag = "2")]
     pub now: u64,
-    /// Sequence of the lease under which it was given.
+    /// The sequence of the lease under which the request was served.
     #[prost(uint64, tag = "3")]
     pub lease: u64,
-    /// Reads below it fail.
+    /// Reads below this timestamp fail.
     #[prost(fixed64, tag = "4")]
     pub gc_threshold: u64,
-    /// The count of the gateway's [`WatchRef`] under that lease.
+    /// The count of the gateway's catalog version under that lease.
     #[prost(uint64, tag = "5")]
-    pub watch_count: u64,
-    /// There are other crews: a snapshot that was drawn here may lie below what they have acknowledged.
+    pub catalog_commit_count: u64,
+    /// Whether other shards exist. A snapshot from this one may then be below commits that they
+    /// have acknowledged.
     #[prost(bool, tag = "6")]
-    pub lacks_keys: bool,
-    /// Other crews have served nothing above it of the keys that are here now; zero: nothing at all.
+    pub is_multi_shard: bool,
+    /// Other shards have served this shard's keys only at or below this timestamp. Zero if they
+    /// never have.
     #[prost(fixed64, tag = "7")]
-    pub since: u64,
-    /// How it went.
+    pub keys_gained_at: u64,
     #[prost(
-        oneof = "Outcome",
+        oneof = "ResponseBody",
         tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 40, 60, 61, 70, 72, 77, 80"
     )]
-    pub outcome: Option<Outcome>,
+    pub body: Option<ResponseBody>,
 }
 
-/// How a request went.
+/// The result of a request.
 #[derive(Clone, PartialEq, ::prost::Oneof)]
-pub enum Outcome {
-    /// Done; there is nothing to tell.
+pub enum ResponseBody {
+    /// Success without a result.
     #[prost(message, tag = "16")]
     Done(Done),
-    /// Failed.
     #[prost(message, tag = "17")]
     Failed(Failure),
-    /// Not executed: the leaseholder is elsewhere.
+    /// Not executed: this node is not the leaseholder.
     #[prost(message, tag = "18")]
     NotLeaseholder(NotLeaseholder),
-    /// Not executed: the transaction has no session (any more), or a later step.
+    /// Not executed: the transaction is unknown, or has received a later request.
     #[prost(message, tag = "19")]
-    NoSession(Done),
-    /// Some of the points, from the first one on.
+    UnknownTxn(Done),
+    /// The results for a prefix of the requested keys.
     #[prost(message, tag = "20")]
-    Points(FoundPoints),
-    /// Rows of a scan.
+    Get(GetResponse),
     #[prost(message, tag = "21")]
-    Rows(Rows),
-    /// Refreshed, or let go: the points' stamps now.
+    Scan(ScanResponse),
+    /// The current slot versions of the keys that were refreshed or released.
     #[prost(message, tag = "22")]
-    Stamps(Stamps),
-    /// Locked and read.
+    SlotVersions(SlotVersions),
+    /// The key was locked and read.
     #[prost(message, tag = "23")]
-    Locked(Locked),
-    /// Committed at a timestamp.
+    Locked(LockResponse),
+    /// The commit timestamp.
     #[prost(fixed64, tag = "24")]
     Committed(u64),
-    /// Not executed: the gateway's node has been declared dead; it goes on as another incarnation.
+    /// Not executed: the gateway has been expired, and must continue as a new incarnation.
     #[prost(message, tag = "25")]
-    GatewayGone(Done),
-    /// A snapshot that was drawn.
+    GatewayExpired(Done),
     #[prost(fixed64, tag = "26")]
-    Drawn(u64),
-    /// A gateway's sessions.
+    Timestamp(u64),
     #[prost(message, tag = "27")]
-    Told(Told),
-    /// Commits into the followed span under the answer's lease.
+    OpenTxns(OpenTxnsResponse),
+    /// The commit count of the subscribed span under the response's lease.
     #[prost(uint64, tag = "28")]
-    Followed(u64),
-    /// Which keys were locked.
+    SpanCommitCount(u64),
     #[prost(message, tag = "29")]
-    LockedSome(LockedSome),
-    /// The locks that there are.
+    LockedKeys(LockSkipLockedResponse),
     #[prost(message, tag = "30")]
-    Locks(Locks),
-    /// Prepared at a timestamp; zero: not, as others are in its way.
+    Locks(LockList),
+    /// The lowest possible commit timestamp, or zero if the writes could not be prepared.
     #[prost(fixed64, tag = "31")]
     Prepared(u64),
-    /// A transaction has ended.
     #[prost(message, tag = "32")]
-    Ended(Ended),
-    /// Keys that were asked for are another crew's by now. A commit may have taken effect before.
+    TxnOutcome(TxnOutcome),
+    /// The requested keys have moved to another shard. A commit may have taken effect before the
+    /// move.
     #[prost(message, tag = "33")]
-    Elsewhere(Descriptors),
-    /// What the layer above says to a question.
+    WrongShard(Descriptors),
+    /// The opaque response of the layer above.
     #[prost(bytes = "bytes", tag = "40")]
-    Answered(Bytes),
-    /// Whether all intents are there that were asked for.
+    Broadcast(Bytes),
+    /// Whether all queried intents exist.
     #[prost(bool, tag = "60")]
-    AreThere(bool),
-    /// Nothing was laid, as it cannot go in blocks.
+    IntentsPresent(bool),
+    /// Nothing was written, because the rows need individual intents.
     #[prost(message, tag = "61")]
-    KeyByKey(Done),
-    /// What a node knows of ranges, and what it leads.
+    BlocksRejected(Done),
     #[prost(message, tag = "70")]
-    Surveyed(Surveyed),
-    /// The locks that are waited for at a node.
+    Gossip(GossipResponse),
     #[prost(message, tag = "72")]
-    Queues(Queues),
-    /// The answer to an announcement.
+    WaitQueues(WaitQueues),
     #[prost(message, tag = "77")]
-    TakenUp(TakenUp),
+    Heartbeat(HeartbeatResponse),
     /// The results of operations on sequences.
     #[prost(message, tag = "80")]
     Sequences(SequenceResponses),
 }
 
-/// Nothing to tell.
+/// An empty response.
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]
 pub struct Done {}
 
-/// See [`Outcome::NotLeaseholder`].
+/// A redirect.
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]
 pub struct NotLeaseholder {
-    /// The node that has the lease, as far as the sender knows.
+    /// The node that holds the lease, as far as the sender knows.
     #[prost(uint64, optional, tag = "1")]
     pub leaseholder: Option<u64>,
-    /// It was begun here under a lease that is over since: what was proposed of it may take effect all the same.
+    /// Whether execution began under a lease that has since ended. Commands that it proposed may
+    /// still take effect.
     #[prost(bool, tag = "2")]
-    pub was_begun: bool,
+    pub was_started: bool,
 }
 
-/// Points that were found.
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct FoundPoints {
-    /// In the order of the request.
+pub struct GetResponse {
+    /// In request order.
     #[prost(message, repeated, tag = "1")]
-    pub points: Vec<FoundPoint>,
-    /// The snapshot.
+    pub points: Vec<GetResult>,
+    /// The snapshot used.
     #[prost(fixed64, tag = "2")]
     pub read_ts: u64,
 }
 
-/// A point that was found, or found absent.
+/// The result for one key.
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct FoundPoint {
-    /// Its value.
+pub struct GetResult {
+    /// `None` if the key does not exist.
     #[prost(bytes = "bytes", optional, tag = "1")]
     pub value: Option<Bytes>,
-    /// Its slot's stamp.
     #[prost(fixed32, tag = "2")]
-    pub stamp: u32,
-    /// It is the transaction's own write: nothing else was read.
+    pub slot_version: u32,
+    /// Whether the result is the transaction's own intent, in which case no version was read.
     #[prost(bool, tag = "3")]
     pub is_own: bool,
 }
 
-/// Rows of a scan.
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Rows {
-    /// In the scan's order.
+pub struct ScanResponse {
+    /// In scan order.
     #[prost(message, repeated, tag = "1")]
-    pub rows: Vec<Row>,
-    /// Where to go on; absent: at the end.
+    pub rows: Vec<KeyValue>,
+    /// The key at which to continue. Absent at the end of the span.
     #[prost(bytes = "bytes", optional, tag = "2")]
     pub resume: Option<Bytes>,
-    /// The snapshot.
+    /// The snapshot used.
     #[prost(fixed64, tag = "3")]
     pub read_ts: u64,
-    /// With these entries replicas have all that the scan sees of the rest; none: that is not said.
+    /// The log indexes that replicas must have applied to serve the remainder of the scan. Empty if
+    /// they may not.
     #[prost(message, repeated, tag = "4")]
     pub applied: Vec<AppliedEntry>,
 }
 
-/// How far a range's log is applied.
+/// A position in a range's Raft log.
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]
 pub struct AppliedEntry {
-    /// The range.
     #[prost(uint64, tag = "1")]
     pub range: u64,
-    /// Index of the last entry.
+    /// The index of the last applied entry.
     #[prost(uint64, tag = "2")]
     pub index: u64,
 }
 
-/// A row.
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Row {
-    /// Its key.
+pub struct KeyValue {
     #[prost(bytes = "bytes", tag = "1")]
     pub key: Bytes,
-    /// Its value.
     #[prost(bytes = "bytes", tag = "2")]
     pub value: Bytes,
 }
 
-/// Stamps of points.
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Stamps {
-    /// In the order of the request.
+pub struct SlotVersions {
+    /// In request order.
     #[prost(fixed32, repeated, tag = "1")]
-    pub stamps: Vec<u32>,
+    pub versions: Vec<u32>,
 }
 
-/// What was found under a lock.
+/// The result of a locking read.
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Locked {
-    /// The value.
+pub struct LockResponse {
+    /// `None` if the key does not exist.
     #[prost(bytes = "bytes", optional, tag = "1")]
     pub value: Option<Bytes>,
-    /// Timestamp of the newest version; zero: none.
+    /// The newest version's timestamp, or zero if there is none.
     #[prost(fixed64, tag = "2")]
     pub ts: u64,
-    /// It was written after the snapshot: ask again with one that has moved.
+    /// Whether the version is newer than the snapshot. The gateway must then advance its snapshot
+    /// and ask again.
     #[prost(bool, tag = "3")]
     pub newer: bool,
-    /// It is the transaction's own write: nothing else was read.
+    /// Whether the result is the transaction's own intent, in which case no version was read.
     #[prost(bool, tag = "4")]
     pub is_own: bool,
-    /// The snapshot.
+    /// The snapshot used.
     #[prost(fixed64, tag = "5")]
     pub read_ts: u64,
-    /// The SQL session that has written it, where it is newer and that is known.
+    /// The SQL session that wrote the newer version, if known.
     #[prost(uint64, optional, tag = "6")]
     pub writer: Option<u64>,
 }
 
-/// Keys that were locked.
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct LockedSome {
-    /// In the order of the request.
+pub struct LockSkipLockedResponse {
+    /// In request order.
     #[prost(message, repeated, tag = "1")]
-    pub locked: Vec<LockedOne>,
+    pub locked: Vec<LockedKey>,
 }
 
-/// A key that was locked.
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]
-pub struct LockedOne {
-    /// Its place in the request.
+pub struct LockedKey {
+    /// The key's index in the request.
     #[prost(uint32, tag = "1")]
     pub position: u32,
-    /// The timestamp of the version that was seen under the lock.
+    /// The timestamp of the version observed under the lock.
     #[prost(fixed64, optional, tag = "2")]
-    pub seen: Option<u64>,
+    pub observed_ts: Option<u64>,
 }
 
-/// A lock table: see [`crate::leaseholder::lock_table::LockTable::list`].
+/// The entries of a lock table; see [`crate::leaseholder::lock_table::LockTable::list`].
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Locks {
-    /// Its entries.
+pub struct LockList {
     #[prost(message, repeated, tag = "1")]
     pub locks: Vec<ListedLock>,
 }
 
-/// Of several lock tables: see [`crate::leaseholder::lock_table::LockTable::queues`].
+/// The wait queues of a node's shards; see
+/// [`crate::leaseholder::lock_table::LockTable::wait_queues`].
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Queues {
-    /// By the captains of the crews that the node leads, as many as fit.
+pub struct WaitQueues {
+    /// By shard id, for as many shards as fit in the message.
     #[prost(btree_map = "uint64, message", tag = "1")]
-    pub tables: BTreeMap<u64, Locks>,
+    pub tables: BTreeMap<u64, LockList>,
 }
 
-/// A [`crate::LockEntry`] as it is sent.
+/// The wire form of [`crate::LockEntry`].
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListedLock {
-    /// What is locked.
     #[prost(bytes = "bytes", tag = "1")]
     pub key: Bytes,
-    /// The transaction's number in the lock table.
+    /// The transaction's identity in the lock table.
     #[prost(uint64, tag = "2")]
     pub owner: u64,
-    /// Its SQL session.
+    /// The SQL session.
     #[prost(uint64, tag = "3")]
     pub session: u64,
-    /// The node that has the session.
+    /// The session's node.
     #[prost(uint64, tag = "4")]
     pub node: u64,
-    /// Number of a [`crate::LockStrength`].
+    /// An encoded [`crate::LockStrength`].
     #[prost(uint32, tag = "5")]
     pub strength: u32,
-    /// Held, rather than waited for.
+    /// False while the request is waiting.
     #[prost(bool, tag = "6")]
     pub granted: bool,
 }
 
-/// What kind of failure it is: [`crate::TxnError`]'s variants.
+/// The variant of [`crate::TxnError`], or of the storage error within it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum FailureKind {
-    /// Not a kind.
+    /// Invalid.
     Unspecified = 0,
-    /// A conflict.
     Retry = 1,
-    /// A key exists.
     Exists = 2,
-    /// A deadlock.
     Deadlock = 3,
-    /// `lock_timeout`.
     LockTimeout = 4,
-    /// Canceled.
     Canceled = 5,
-    /// The outcome is unknown.
     Ambiguous = 6,
-    /// A snapshot below what is kept.
     SnapshotTooOld = 7,
-    /// Above a limit.
     TooLarge = 8,
-    /// A write where none is allowed.
     ReadOnly = 9,
-    /// Not now.
     Unavailable = 10,
-    /// Storage is corrupt.
     Corruption = 11,
-    /// Storage failed.
     Io = 12,
-    /// Storage of a newer binary.
+    /// The data was written by a newer binary.
     NewerFormat = 13,
-    /// The watch is another.
-    Stale = 14,
-    /// Not supported.
+    StaleCatalog = 14,
     Unsupported = 15,
 }
 
-/// A failure.
+/// The wire form of [`crate::TxnError`].
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Failure {
-    /// What kind.
     #[prost(enumeration = "FailureKind", tag = "1")]
     pub kind: i32,
-    /// The reason, in words.
+    /// The error message.
     #[prost(string, tag = "2")]
     pub text: String,
-    /// The key in conflict.
+    /// The conflicting key.
     #[prost(bytes = "bytes", optional, tag = "3")]
     pub key: Option<Bytes>,
-    /// The other SQL session.
+    /// The conflicting SQL session.
     #[prost(uint64, optional, tag = "4")]
     pub other_session: Option<u64>,
-    /// What was too low or too new, and what is known: timestamps or versions.
+    /// The read timestamp that was too old, or the format that was too new.
     #[prost(fixed64, tag = "5")]
     pub found: u64,
-    /// See there.
+    /// The corresponding GC threshold, or the newest supported format.
     #[prost(fixed64, tag = "6")]
-    pub known: u64,
-    /// The requests of a deadlock.
+    pub limit: u64,
+    /// The lock requests of a deadlock.
     #[prost(message, repeated, tag = "7")]
     pub cycle: Vec<ListedLock>,
 }

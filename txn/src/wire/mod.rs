@@ -1,130 +1,151 @@
-//! The boundary between gateway and leaseholder: what a request is when they are on different nodes.
+//! The RPC protocol between a gateway and a leaseholder.
 //!
-//! # Who calls whom
+//! # Roles
 //!
-//! A [`crate::Txn`] belongs to a node's gateway; what it asks for is done by the range's leaseholder.
-//! Where both are one node, the gateway calls [`crate::leaseholder::Leaseholder`] as functions on plain
-//! arguments: nothing is encoded, boxed or copied. Where they are not, each such function has a message
-//! here; the gateway ([`crate::gateway::remote`]) encodes it and hands it to a [`Remote`] (between nodes:
-//! [`calls`]), and the other side ([`crate::leaseholder::serve`]) decodes it, calls the same functions and answers.
+//! A [`crate::Txn`] belongs to a node's gateway, and the shard's leaseholder executes its requests.
+//! If both are on one node, the gateway calls [`crate::leaseholder::Leaseholder`] directly, without
+//! encoding or copying. Otherwise each such function has a message. The gateway
+//! ([`crate::gateway::client`]) encodes it and passes it to an [`RpcClient`] (between nodes,
+//! [`rpc`]). The other side ([`crate::leaseholder::serve`]) decodes it, calls the same function and
+//! responds.
 //!
-//! A leaseholder lives as long as its store has the lease ([`crate::leaseholder::tenure`]). A transaction belongs to
-//! where the lease was when it began to do something: at a leaseholder that was local it fails once that tenure is
-//! over; through messages it follows the lease, even back to its own node.
-//! Where the lease is a gateway learns from its own store's replica, from who has taken it ([`Tell`]) or from whoever it asks in vain, or it asks all
-//! contacts in turn. A call is given up when the peer is silent, or when the replica hears that somebody else leads.
+//! A leaseholder exists while its store holds the lease ([`crate::leaseholder::lifecycle`]). A
+//! transaction that began at a local leaseholder fails when that lease ends. One that uses RPCs
+//! follows the lease, even back to its own node.
 //!
-//! # What may be lost, doubled or late
+//! A gateway locates the leaseholder through its own replica, the new leaseholder's
+//! [`ListOpenTxnsRequest`], or a redirect; failing that, it tries all peers in turn. It abandons a
+//! call if the peer is unresponsive or its replica learns of another leader.
 //!
-//! Anything: a [`Remote`] says of a call either that it was certainly not executed, or that it is unknown.
-//! Requests fall into two kinds.
+//! # Lost, duplicated and late messages
 //!
-//! - **Looks** (points, chunks of scans, refreshes, drawing a snapshot, what became of a commit) only read, or may be
-//!   done twice. They are sent again until they are answered, and hold no state at the leaseholder.
-//! - **Steps** of a transaction (locks, locking reads, intents, commit, end) change what the leaseholder
-//!   knows of it: its *session*. A session is named by the gateway and a number that the gateway drew; its
-//!   steps are numbered from one. The leaseholder takes them in order, answers a step that it has taken
-//!   from memory, and refuses an older one. A newer step means that nobody waits for the one under way
-//!   (the client is gone): it is canceled first. [`Cancel`] cancels a step that is waited for.
+//! Any message may be lost, duplicated or delayed. A failed call is reported either as certainly
+//! not executed or as unknown. There are two kinds of request:
 //!
-//! A session begins with step one and ends with its commit or [`End`]. Ended numbers are remembered as
-//! intervals, so a copy of a request that arrives late begins nothing. Every request says below which
-//! number all transactions of its gateway have ended, which ends sessions whose [`End`] was lost and lets
-//! the intervals go. When a gateway is gone (it has said nothing for two seconds, though while it has something here
-//! it announces that twice a second; or a later incarnation of it calls), all of its sessions are ended: locks
-//! released, intents aborted. If it comes back all the same it goes on as another incarnation.
+//! - **Idempotent requests** (point reads, scan chunks, refreshes, timestamps, commit status
+//!   queries) only read, or may be executed twice. They are resent until answered, and keep no
+//!   state at the leaseholder.
+//! - **Sequenced requests** (locks, locking reads, intents, commit, end) change the leaseholder's
+//!   state for the transaction, its *remote transaction*. That is identified by the gateway and a
+//!   number that the gateway assigns. Its requests are numbered from 1. The leaseholder executes
+//!   them in order, answers a duplicate from its cache, and rejects an older one. A newer request
+//!   means that the client no longer waits for the executing one, which is canceled first.
+//!   [`CancelRequest`] cancels a request that is still awaited.
 //!
-//! Only who has the lease says that something did not happen: a refusal, or that a session is unknown, is answered
-//! after the lease was confirmed. Otherwise the request is answered as one that was not for this node and was perhaps
-//! begun; it goes to the next leaseholder, and the gateway counts the attempt as one whose effect is unknown.
+//! A remote transaction begins with request 1 and ends with its commit or an [`EndRequest`]. Ended
+//! numbers are remembered as intervals, so a late duplicate begins nothing. Every request states
+//! the number below which all transactions of its gateway have ended. That cleans up after a lost
+//! end request, and lets the intervals be discarded.
 //!
-//! The session keeps what its locks were taken for: what was seen under them, and what was staged. So a commit carries writes and reads, and
-//! what does not fit into one message (of reads) is staged before in pieces.
+//! A gateway with state at the leaseholder sends a heartbeat every 500 ms. It is expired after 2 s
+//! without contact, or when a later incarnation calls. All its transactions are then ended: locks
+//! are released and intents aborted. If it returns, it continues as a new incarnation.
 //!
-//! # A commit happens once
+//! Only a valid leaseholder may state that something did not happen. A rejection, including
+//! "unknown transaction", is sent only after the lease has been confirmed. Otherwise the response
+//! is "not leaseholder, possibly started"; the gateway sends the request to the next leaseholder
+//! and counts the attempt as having an unknown effect.
 //!
-//! A commit whose answer is lost is a step as any other while its session is remembered. Where it is not,
-//! because the leaseholder is another one or restarted, the commit marker (R7) tells: the request names the
-//! transaction by anchor, start timestamp and id, and the newest lease that the gateway knew of when it first sent it. Whoever
-//! has another lease executes nothing unless it knows the session: a marker means that it is committed; none means that
-//! it never will be, as commands of earlier leases do not apply any more, and that it may be sent again as one for
-//! this lease; and where markers of that time are gone the outcome stays unknown (40003). In the same way a commit
-//! at a local leaseholder is found out about ([`FindCommit`]) whose store cannot say whether it took effect, and one of a
-//! gateway that was taken for dead after it had sent it.
+//! The remote transaction keeps the versions observed under its locks, so a commit carries only
+//! writes and reads. A read set that does not fit in one message is sent ahead in pieces.
 //!
-//! Whoever is canceled waits for a moment longer, as the outcome is mostly known by then; after that a commit's is unknown.
+//! # Exactly-once commit
 //!
-//! Sessions outlive the lease as far as their gateway can tell the next leaseholder of them, which asks for them
-//! ([`Tell`], [`crate::leaseholder::resume`]). Any other step without its session fails as a conflict (40001): locks in memory were lost. Stamps
-//! ([`crate::leaseholder::slot::Stamp`]) are worth something only to the lease they were taken under, which
-//! goes with them; others are not believed, and the engine is asked.
+//! While the leaseholder remembers the transaction, a resent commit is deduplicated like any
+//! sequenced request. After a lease change or restart, the commit marker decides (invariant
+//! `apply-at-most-once`). The request identifies the transaction by anchor, start timestamp and id,
+//! and names the newest lease that the gateway knew when it first sent it. A leaseholder with
+//! another lease executes nothing unless it knows the transaction. It checks the marker instead:
+//!
+//! - If the marker exists, the transaction has committed.
+//! - If not, that attempt never will, because commands of earlier leases no longer apply. The
+//!   gateway may send it again for the current lease.
+//! - If markers of that age have been collected, the outcome stays unknown (40003).
+//!
+//! The same check ([`QueryCommitRequest`]) resolves a local commit whose store cannot tell whether
+//! it took effect, and a commit whose gateway was expired after sending it.
+//!
+//! A canceled request waits a little longer for its response, because the outcome is usually known
+//! by then. After that, a commit's outcome is unknown.
+//!
+//! Remote transactions survive a lease change if their gateway can report them to the next
+//! leaseholder ([`crate::leaseholder::resume`]). Any other sequenced request for an unknown
+//! transaction fails with 40001, because its in-memory locks were lost. Slot versions
+//! ([`crate::leaseholder::slot::SlotVersion`]) are valid only under the lease that issued them,
+//! which is sent along. Under another lease they are ignored and the engine is checked.
 //!
 //! # Time
 //!
-//! Each request and each answer shows the sender's clock, and the receiver's passes it before it goes on, unless no
-//! clock within its limits can show that.
+//! Every request and response carries the sender's clock. The receiver advances its own clock past
+//! it before continuing, unless it exceeds the maximum offset.
 //!
-//! **Snapshots are drawn at the leaseholder**, by the first request that reads at them (its `read_ts` is zero), or by
-//! a [`Draw`] where the timestamp is needed before. Whatever was acknowledged before the request was made was applied
-//! at a leaseholder whose clock had passed it: this one, or one of an earlier lease, above all of whose commits this lease
-//! begins. That this one still is the leaseholder is confirmed after the draw. So a snapshot lies above
-//! everything that was acknowledged before it was asked for, however the clocks of the two nodes differ: with one range
-//! there is no uncertainty. Where a snapshot moves (a refresh), the gateway's own clock will do, which has passed what
-//! made it move. One at which nothing was read is moved by the leaseholder, with the lock for which it has to ([`ReadLocked`]).
+//! **The leaseholder chooses snapshots**, with the first read that uses them (its `read_ts` is
+//! zero), or with [`RequestBody::GetTimestamp`] if the timestamp is needed earlier. Any commit
+//! acknowledged before the request was applied at a leaseholder whose clock had passed it: this
+//! one, or an earlier one, above all of whose commits this lease starts. The lease is confirmed
+//! after the timestamp is taken. A snapshot is therefore above everything acknowledged before it
+//! was requested, however the two clocks differ, and there is no uncertainty interval.
 //!
-//! A gateway registers its read timestamps itself ([`crate::leaseholder::live`]), and each request announces
-//! the oldest, which is pinned at the leaseholder until a later announcement. Before it asks for a snapshot it pins a
-//! timestamp below. A new leaseholder collects nothing for a few seconds, in which all gateways announce.
+//! To advance a snapshot, the gateway's own clock is sufficient, because it has passed whatever
+//! caused the move. A snapshot at which nothing was read is advanced by the leaseholder, as part of
+//! the lock request that requires it ([`ReadLocked`]).
 //!
-//! # What others have changed
+//! A gateway pins its read timestamps itself ([`crate::leaseholder::snapshot_registry`]). Every
+//! request reports the oldest, which the leaseholder pins until a later heartbeat. Before
+//! requesting a snapshot, the gateway pins an earlier timestamp. A new leaseholder collects no
+//! garbage for a few seconds, during which all gateways report.
 //!
-//! A gateway that keeps something of a watched span in memory (SQL's catalog) is told with each answer how much others
-//! have committed there, and may ask for a snapshot on the condition that this is still what it knows
-//! ([`crate::leaseholder::watched`], [`crate::Txn::expect`]). Of another span a gateway may ask to be told when there is more: that
-//! question waits for its answer, half a minute at most, which a new leaseholder gives at once ([`crate::leaseholder::followed`], [`crate::Db::follow`]).
+//! # Catalog versions and subscriptions
+//!
+//! Every response carries the catalog version. A gateway can request a snapshot on the condition
+//! that it is unchanged ([`crate::leaseholder::catalog_version`],
+//! [`crate::Txn::expect_catalog_version`]). A gateway can also long-poll for commits to the
+//! subscribed span. That request waits for at most 30 s, and a new leaseholder answers it
+//! immediately ([`crate::leaseholder::subscription`], [`crate::Db::wait_for_span_commit`]).
 //!
 //! # Limits
 //!
-//! A message is at most [`MAX_MESSAGE_BYTES`]: a command's worth of writes and some reads; or one value and
-//! a chunk of rows. Versions: a request of a newer version is refused; a replicated cluster version will
-//! say which one may be sent (DESIGN §4).
+//! A message has at most [`MAX_MESSAGE_BYTES`]: one command's writes and some reads, or one value
+//! and a chunk of rows. A request with a different protocol version is rejected; there is no
+//! version negotiation yet.
 //!
-//! # Several leaseholders
+//! # Several shards
 //!
-//! Where ranges are led apart ([`crate::crews`]) each request names the range whose lease is meant. All of this is there once for each then: a transaction
-//! has a session at each leaseholder, and a gateway an incarnation. Each has a watch, too ([`crate::gateway::catalog`]).
+//! Each request names its shard ([`crate::shards`]), and all of the above applies per shard. A
+//! transaction has a remote transaction at each leaseholder, a gateway has an incarnation for each,
+//! and each has its own catalog version ([`crate::gateway::catalog`]).
 
-pub mod calls;
 pub(crate) mod convert;
 mod error;
 mod message;
+pub mod rpc;
 
 use bytes::Bytes;
-use cairn_kv::seam::BoxFuture;
+use cairn_kv::env::BoxFuture;
 
-pub use cairn_kv::seam::NodeId;
+pub use cairn_kv::env::NodeId;
 pub use message::*;
 
-/// Newest version of requests and answers that this binary understands; the one it sends.
+/// The protocol version that this binary sends and accepts.
 pub const WIRE_VERSION: u32 = 15;
 
-/// No encoded request or answer is longer.
+/// Maximum size of an encoded request or response.
 pub const MAX_MESSAGE_BYTES: usize = (4 << 20) + (1 << 20);
 
-/// The way to the leaseholder on another node.
-pub trait Remote: Send + Sync {
-    /// Has `request` executed by [`crate::Db::serve`] of `node`, and returns its answer. Dropping the future
-    /// does not take the request back.
+/// Sends requests to other nodes.
+pub trait RpcClient: Send + Sync {
+    /// Has [`crate::Db::serve`] on `node` execute `request`, and returns its response. Dropping the
+    /// future does not withdraw the request.
     fn call(&self, node: NodeId, request: Bytes) -> BoxFuture<'_, Result<Bytes, CallError>>;
 }
 
-/// Why a call has no answer.
+/// Why a call got no response.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum CallError {
     /// Certainly not executed: the node could not be reached.
     #[error("not sent: {0}")]
     NotSent(String),
-    /// It may have been executed, or may be yet.
-    #[error("no answer: {0}")]
+    /// It may have been executed, or may still be.
+    #[error("no response: {0}")]
     Unknown(String),
 }

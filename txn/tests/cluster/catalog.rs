@@ -1,4 +1,5 @@
-//! Locks on objects of a catalog, and the watch, where its tables are led by other nodes than itself.
+//! Tests of table locks and catalog version checks when a table's rows are in other shards than the
+//! catalog, with leaseholders on other nodes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,43 +7,45 @@ use std::time::Duration;
 use cairn_kv::sim::Link;
 use cairn_txn::LockStrength::{AccessShare, RowExclusive, SchemaChange, Share, ShareUpdateExclusive};
 use cairn_txn::{
-    CancelToken, Db, DbConfig, Faults, Isolation, LockStrength, Progress, Txn, TxnError, TxnOptions, Watch,
+    CancelToken, CatalogVersion, CommitPhase, Db, DbConfig, Isolation, LockStrength, TestingKnobs, Txn,
+    TxnError, TxnOptions,
 };
 
 use super::bytes;
-use super::cluster::{Cluster, MOST_OFF_MICROS, NODES, id};
+use super::cluster::{Cluster, MAX_CLOCK_SKEW_MICROS, NODES, id};
 
-/// Stand for two tables. The catalog is `a`; rows are `m` and `t`.
+/// The lock keys of two tables. The catalog is at key `a`, and rows are at `m` and `t`.
 const TABLE: &str = "x1";
 const OTHER: &str = "x2";
 
-fn config(faults: Faults) -> DbConfig {
-    let (catalog_locks, watched) = (Some((bytes("x"), bytes("y"))), Some((bytes("a"), bytes("b"))));
-    DbConfig { objects: bytes("x"), catalog_locks, watched, faults, ..DbConfig::default() }
+fn config(faults: TestingKnobs) -> DbConfig {
+    let (catalog_locks, catalog_span) = (Some((bytes("x"), bytes("y"))), Some((bytes("a"), bytes("b"))));
+    DbConfig { object_keys_start: bytes("x"), catalog_locks, catalog_span, faults, ..DbConfig::default() }
 }
 
-/// The nodes that lead `a`, `m` and `t`, and their databases.
-async fn lead_apart(cluster: &Cluster) -> ([usize; 3], [Arc<Db>; 3]) {
-    let first = cluster.up().await;
+/// Puts `a`, `m` and `t` in three shards on three nodes. Returns the leaseholders and their
+/// databases in that order.
+async fn setup_shards(cluster: &Cluster) -> ([usize; 3], [Arc<Db>; 3]) {
+    let first = cluster.start_all().await;
     let nodes = [0, 1, 2].map(|number| (first + number) % NODES);
-    cluster.split_apart(&bytes("m"), nodes[1]).await;
-    cluster.split_apart(&bytes("t"), nodes[2]).await;
+    cluster.split_new_shard(&bytes("m"), nodes[1]).await;
+    cluster.split_new_shard(&bytes("t"), nodes[2]).await;
     cluster.sleep_ms(100).await;
-    (nodes, nodes.map(|node| cluster.db(node).expect("it runs")))
+    (nodes, nodes.map(|node| cluster.db(node).expect("node is running")))
 }
 
 fn begin(db: &Arc<Db>, session: u64) -> Txn {
     db.begin(TxnOptions { session, ..TxnOptions::default() })
 }
 
-/// Locks a table where a row is.
+/// Locks `table` at the shard that contains `row`.
 async fn lock_at(txn: &mut Txn, row: &str, table: &str, strength: LockStrength) -> Result<(), TxnError> {
-    txn.approach(|| Some(bytes(row)))?;
+    txn.prefer_shard_of(|| Some(bytes(row)))?;
     txn.lock(table.as_bytes(), strength).await
 }
 
-/// A schema change that is all but committed.
-async fn change(db: &Arc<Db>, strength: Option<LockStrength>) -> Result<Txn, TxnError> {
+/// Prepares a schema change and returns its transaction, ready to commit.
+async fn begin_schema_change(db: &Arc<Db>, strength: Option<LockStrength>) -> Result<Txn, TxnError> {
     let mut txn = begin(db, 9);
     if let Some(strength) = strength {
         txn.lock(TABLE.as_bytes(), strength).await?;
@@ -52,143 +55,167 @@ async fn change(db: &Arc<Db>, strength: Option<LockStrength>) -> Result<Txn, Txn
     Ok(txn)
 }
 
-/// As SQL reads a row by a plan from under a watch.
-async fn select(db: &Arc<Db>, isolation: Isolation, planned: Watch) -> Result<(), TxnError> {
+/// Reads a row as SQL does, with a plan built at catalog version `plan_version`.
+async fn select(db: &Arc<Db>, isolation: Isolation, plan_version: CatalogVersion) -> Result<(), TxnError> {
     let mut txn = db.begin(TxnOptions { isolation, ..TxnOptions::default() });
-    txn.expect(planned);
+    txn.expect_catalog_version(plan_version);
     txn.begin_statement().await?;
-    txn.works_on_one_row();
+    txn.mark_single_row();
     txn.get(b"m").await?;
     txn.commit().await.map(|_| ())
 }
 
-/// And as it changes one.
-async fn update(db: &Arc<Db>, isolation: Isolation, planned: Watch) -> Result<(), TxnError> {
+/// Updates a row as SQL does, with a plan built at catalog version `plan_version`.
+async fn update(db: &Arc<Db>, isolation: Isolation, plan_version: CatalogVersion) -> Result<(), TxnError> {
     let mut txn = db.begin(TxnOptions { isolation, ..TxnOptions::default() });
-    txn.lock_later([(bytes(TABLE), RowExclusive)], planned);
+    txn.defer_locks([(bytes(TABLE), RowExclusive)], plan_version);
     txn.begin_statement().await?;
-    txn.works_on_one_row();
+    txn.mark_single_row();
     txn.get_for_update(b"m").await?;
     txn.put(bytes("m"), bytes("1")).await?;
-    txn.lock_now(true).await?;
+    txn.take_deferred_locks(true).await?;
     txn.commit().await.map(|_| ())
 }
 
-/// The watch, when the gateway has met the leaseholder of the row.
-async fn current(db: &Arc<Db>) -> Watch {
+/// Returns the catalog version, after making sure that the gateway has contacted the row's
+/// leaseholder.
+async fn current_version(db: &Arc<Db>) -> CatalogVersion {
     begin(db, 0).get(b"m").await.expect("readable");
-    db.ask_watch().await.expect("watch")
+    db.fetch_catalog_version().await.expect("catalog version")
 }
 
 #[test]
-fn a_row_is_read_and_changed_by_requests_to_its_leaseholder_alone() {
-    let cluster = Cluster::new(1, config(Faults::default()));
+fn single_row_statements_contact_only_the_rows_leaseholder() {
+    let cluster = Cluster::new(1, config(TestingKnobs::default()));
     cluster.run(async {
-        let (nodes, dbs) = lead_apart(&cluster).await;
+        let (nodes, dbs) = setup_shards(&cluster).await;
         for isolation in [Isolation::Serializable, Isolation::ReadCommitted] {
-            for (gateway, far) in [(0, 1), (1, 0), (2, 1)] {
+            for (gateway, remote_requests) in [(0, 1), (1, 0), (2, 1)] {
                 let (db, mut expected) = (&dbs[gateway], [0; NODES]);
-                let planned = current(db).await;
-                let reads = async || select(db, isolation, planned).await.expect("current");
-                expected[nodes[1]] = far;
-                assert_eq!(cluster.requests(nodes[gateway], reads).await, expected, "{isolation:?}");
-                let writes = async || update(db, isolation, planned).await.expect("current");
-                expected[nodes[1]] = 2 * far;
-                assert_eq!(cluster.requests(nodes[gateway], writes).await, expected, "{isolation:?}");
+                let plan_version = current_version(db).await;
+                let reads = async || select(db, isolation, plan_version).await.expect("current");
+                expected[nodes[1]] = remote_requests;
+                assert_eq!(cluster.count_requests(nodes[gateway], reads).await, expected, "{isolation:?}");
+                let writes = async || update(db, isolation, plan_version).await.expect("current");
+                expected[nodes[1]] = 2 * remote_requests;
+                assert_eq!(cluster.count_requests(nodes[gateway], writes).await, expected, "{isolation:?}");
             }
         }
     });
 }
 
-/// Whether each way to use a plan finds out of each change by another node, with and without locks, small and large.
-fn are_changes_told(faults: Faults, max_buffer_bytes: usize) -> bool {
+/// Returns true if every way of using a plan detects every schema change made on another node, with
+/// or without a table lock.
+fn are_changes_detected(faults: TestingKnobs, max_buffer_bytes: usize) -> bool {
     let cluster = Cluster::new(2, DbConfig { max_buffer_bytes, ..config(faults) });
     cluster.run(async {
-        let (_, dbs) = lead_apart(&cluster).await;
-        let mut are_told = true;
+        let (_, dbs) = setup_shards(&cluster).await;
+        let mut all_detected = true;
         for (changer, user) in [(0, 1), (0, 2), (1, 0), (1, 2), (2, 1)] {
             for strength in [None, Some(SchemaChange)] {
                 let db = &dbs[user];
-                let planned = current(db).await;
-                change(&dbs[changer], strength).await.expect("free").commit().await.expect("commit");
+                let plan_version = current_version(db).await;
+                begin_schema_change(&dbs[changer], strength)
+                    .await
+                    .expect("free")
+                    .commit()
+                    .await
+                    .expect("commit");
                 for isolation in [Isolation::Serializable, Isolation::ReadCommitted] {
-                    are_told &= matches!(select(db, isolation, planned).await, Err(TxnError::Stale));
-                    are_told &= matches!(update(db, isolation, planned).await, Err(TxnError::Stale));
+                    all_detected &=
+                        matches!(select(db, isolation, plan_version).await, Err(TxnError::StaleCatalog));
+                    all_detected &=
+                        matches!(update(db, isolation, plan_version).await, Err(TxnError::StaleCatalog));
                 }
                 let mut txn = begin(db, 1);
                 lock_at(&mut txn, "m", TABLE, AccessShare).await.expect("free");
-                are_told &= txn.watch() != planned;
-                let now = db.ask_watch().await.expect("watch");
-                assert!(now > planned && txn.watch() == now);
+                all_detected &= txn.catalog_version() != plan_version;
+                let now = db.fetch_catalog_version().await.expect("catalog version");
+                assert!(now > plan_version && txn.catalog_version() == now);
                 txn.rollback().await;
                 update(db, Isolation::Serializable, now).await.expect("current");
             }
         }
-        are_told
+        all_detected
     })
 }
 
 #[test]
-fn every_leaseholder_tells_of_a_schema_change() {
-    let usual = DbConfig::default().max_buffer_bytes;
-    assert!(are_changes_told(Faults::default(), usual) && are_changes_told(Faults::default(), 1));
-    assert!(!are_changes_told(Faults { unwarned_crews: true, ..Faults::default() }, usual));
+fn every_leaseholder_reports_a_schema_change() {
+    let default_buffer = DbConfig::default().max_buffer_bytes;
+    assert!(
+        are_changes_detected(TestingKnobs::default(), default_buffer)
+            && are_changes_detected(TestingKnobs::default(), 1)
+    );
+    assert!(!are_changes_detected(
+        TestingKnobs { unwarned_shards: true, ..TestingKnobs::default() },
+        default_buffer
+    ));
 }
 
 #[test]
-fn a_schema_change_lies_above_what_was_read_by_older_plans() {
+fn schema_change_commits_above_reads_with_older_plans() {
     for seed in 0..5 {
-        let cluster = Cluster::new(seed, config(Faults::default()));
+        let cluster = Cluster::new(seed, config(TestingKnobs::default()));
         cluster.run(async {
-            let (nodes, dbs) = lead_apart(&cluster).await;
-            let planned = current(&dbs[1]).await;
-            cluster.set_ahead(nodes[1], MOST_OFF_MICROS);
+            let (nodes, dbs) = setup_shards(&cluster).await;
+            let plan_version = current_version(&dbs[1]).await;
+            cluster.set_clock_offset(nodes[1], MAX_CLOCK_SKEW_MICROS);
             let mut reader = begin(&dbs[1], 1);
-            reader.expect(planned);
+            reader.expect_catalog_version(plan_version);
             reader.get(b"m").await.expect("current");
-            let changed = change(&dbs[0], None).await.expect("free").commit().await.expect("commit");
-            assert!(reader.drawn().is_some_and(|read| read < changed), "seed {seed}");
+            let changed =
+                begin_schema_change(&dbs[0], None).await.expect("free").commit().await.expect("commit");
+            assert!(reader.current_snapshot().is_some_and(|read| read < changed), "seed {seed}");
         });
     }
 }
 
 #[test]
-fn a_lease_that_moves_costs_a_question_and_fails_no_read_under_way() {
-    let cluster = Cluster::new(3, config(Faults::default()));
+fn lease_transfer_costs_a_version_check_but_fails_no_running_read() {
+    let cluster = Cluster::new(3, config(TestingKnobs::default()));
     cluster.run(async {
-        let (nodes, dbs) = lead_apart(&cluster).await;
-        let planned = current(&dbs[0]).await;
-        assert!(cluster.cede_key(b"m", nodes[2]).await);
+        let (nodes, dbs) = setup_shards(&cluster).await;
+        let plan_version = current_version(&dbs[0]).await;
+        assert!(cluster.transfer_lease_of(b"m", nodes[2]).await);
         cluster.sleep_ms(100).await;
-        assert!(matches!(select(&dbs[0], Isolation::Serializable, planned).await, Err(TxnError::Stale)));
-        assert_eq!(dbs[0].ask_watch().await.expect("watch"), planned);
+        assert!(matches!(
+            select(&dbs[0], Isolation::Serializable, plan_version).await,
+            Err(TxnError::StaleCatalog)
+        ));
+        assert_eq!(dbs[0].fetch_catalog_version().await.expect("catalog version"), plan_version);
         let mut txn = begin(&dbs[0], 1);
-        txn.expect(planned);
+        txn.expect_catalog_version(plan_version);
         txn.get(b"m").await.expect("covered");
-        txn.get(b"t").await.expect("not met before, and nothing has changed");
+        txn.get(b"t").await.expect("first contact with this shard, and the catalog is unchanged");
     });
 }
 
 #[test]
-fn locks_exclude_one_another_wherever_they_are_asked_for() {
-    let cluster = Cluster::new(4, config(Faults::default()));
+fn table_locks_conflict_across_shards() {
+    let cluster = Cluster::new(4, config(TestingKnobs::default()));
     cluster.run(async {
-        let (_, dbs) = lead_apart(&cluster).await;
-        let all = (0..).map_while(LockStrength::from_number);
-        for (held, wanted) in all.clone().flat_map(|held| all.clone().map(move |wanted| (held, wanted))) {
+        let (_, dbs) = setup_shards(&cluster).await;
+        let all = (0..).map_while(LockStrength::from_wire);
+        for (held, requested) in
+            all.clone().flat_map(|held| all.clone().map(move |requested| (held, requested)))
+        {
             let (mut holder, mut other) = (begin(&dbs[0], 1), begin(&dbs[1], 2));
             lock_at(&mut holder, "t", TABLE, held).await.expect("free");
-            other.approach(|| Some(bytes("m"))).expect("known");
-            let is_granted = other.try_lock(TABLE.as_bytes(), wanted).await.expect("an answer");
-            assert_eq!(is_granted, !held.excluded().contain(wanted), "{held:?} {wanted:?}");
-            // Who was refused has nothing, and who has it everywhere is shown once.
-            let shown = dbs[2].all_locks(&Default::default()).await.expect("locks");
-            let kept: usize =
-                dbs.iter().map(|db| db.locks().iter().filter(|l| l.who.session == 2).count()).sum();
+            other.prefer_shard_of(|| Some(bytes("m"))).expect("known");
+            let is_granted = other.try_lock(TABLE.as_bytes(), requested).await.expect("request succeeds");
+            assert_eq!(is_granted, !held.conflicts().contains(requested), "{held:?} {requested:?}");
+            // A denied request holds no lock on any shard. A lock held on all shards is listed
+            // once.
+            let reported = dbs[2].all_locks(&Default::default()).await.expect("locks");
+            let held_count: usize = dbs
+                .iter()
+                .map(|db| db.local_locks().iter().filter(|l| l.requester.session == 2).count())
+                .sum();
             assert_eq!(
-                (shown.len(), kept > 0),
+                (reported.len(), held_count > 0),
                 (1 + usize::from(is_granted), is_granted),
-                "{held:?} {wanted:?}"
+                "{held:?} {requested:?}"
             );
             holder.rollback().await;
             other.rollback().await;
@@ -197,17 +224,18 @@ fn locks_exclude_one_another_wherever_they_are_asked_for() {
 }
 
 #[test]
-fn nobody_counts_on_a_lock_whose_release_was_not_answered() {
-    let cluster = Cluster::new(10, config(Faults::default()));
+fn lock_is_not_assumed_held_after_an_unacknowledged_release() {
+    let cluster = Cluster::new(10, config(TestingKnobs::default()));
     cluster.run(async {
-        let (nodes, dbs) = lead_apart(&cluster).await;
+        let (nodes, dbs) = setup_shards(&cluster).await;
         let mut reader = begin(&dbs[1], 1);
         lock_at(&mut reader, "m", TABLE, AccessShare).await.expect("free");
         let cancel = CancelToken::default();
         let mut changer =
             dbs[1].begin(TxnOptions { session: 2, cancel: cancel.clone(), ..TxnOptions::default() });
         let cancels = async {
-            // It has the lock at the first crew, which hears that it lets go, and is not heard.
+            // The changer holds the lock at the first shard. That shard receives the release, but
+            // its response is lost.
             cluster.sleep_ms(20).await;
             cluster.network.set_link(id(nodes[0]), id(nodes[1]), Link { cut: true, ..Link::default() });
             cancel.cancel();
@@ -220,106 +248,110 @@ fn nobody_counts_on_a_lock_whose_release_was_not_answered() {
         cluster.sleep_ms(100).await;
         let mut writer = begin(&dbs[0], 3);
         lock_at(&mut writer, "b", TABLE, RowExclusive).await.expect("free");
-        // As from a savepoint.
+        // Try again, as after a rollback to a savepoint.
         let again = changer.try_lock(TABLE.as_bytes(), SchemaChange).await;
-        assert!(!matches!(again, Ok(true)), "both have the table");
+        assert!(!matches!(again, Ok(true)), "conflicting locks were both granted");
     });
 }
 
 #[test]
-fn who_has_read_a_table_writes_to_it_ahead_of_a_schema_change_that_waits() {
-    let cluster = Cluster::new(5, config(Faults::default()));
+fn reader_upgrades_its_lock_ahead_of_a_waiting_schema_change() {
+    let cluster = Cluster::new(5, config(TestingKnobs::default()));
     cluster.run(async {
-        let (_, dbs) = lead_apart(&cluster).await;
-        let planned = current(&dbs[0]).await;
+        let (_, dbs) = setup_shards(&cluster).await;
+        let plan_version = current_version(&dbs[0]).await;
         let mut txn = begin(&dbs[0], 1);
         lock_at(&mut txn, "t", TABLE, AccessShare).await.expect("free");
         txn.get(b"t").await.expect("readable");
-        assert_eq!(dbs[0].ask_watch().await.expect("watch"), planned);
+        assert_eq!(dbs[0].fetch_catalog_version().await.expect("catalog version"), plan_version);
         let writes = async {
             cluster.sleep_ms(20).await;
-            txn.lock_later([(bytes(TABLE), RowExclusive)], planned);
+            txn.defer_locks([(bytes(TABLE), RowExclusive)], plan_version);
             txn.get_for_update(b"m").await?;
             txn.put(bytes("m"), bytes("1")).await?;
-            txn.lock_now(true).await?;
+            txn.take_deferred_locks(true).await?;
             txn.commit().await
         };
-        let changes = async { change(&dbs[1], Some(SchemaChange)).await?.commit().await };
+        let changes = async { begin_schema_change(&dbs[1], Some(SchemaChange)).await?.commit().await };
         let (written, changed) = futures_util::join!(writes, changes);
         assert!(written.expect("it goes first") < changed.expect("it has waited"));
     });
 }
 
 #[test]
-fn a_circle_over_tables_at_two_leaseholders_is_broken() {
+fn table_lock_deadlock_across_leaseholders_is_broken() {
     for seed in 0..NODES {
-        let cluster = Cluster::new(seed as u64, config(Faults::default()));
+        let cluster = Cluster::new(seed as u64, config(TestingKnobs::default()));
         cluster.run(async {
-            let (_, dbs) = lead_apart(&cluster).await;
+            let (_, dbs) = setup_shards(&cluster).await;
             let locks = async |session: usize, row: &str, own: &str, other: &str| {
                 let mut txn = begin(&dbs[(seed + session) % NODES], session as u64);
                 lock_at(&mut txn, row, own, RowExclusive).await.expect("free");
                 cluster.sleep_ms(10).await;
-                let begun = cluster.now_ms();
+                let start_ms = cluster.now_ms();
                 let outcome = txn.lock(other.as_bytes(), Share).await;
                 txn.rollback().await;
-                (outcome, cluster.now_ms() - begun)
+                (outcome, cluster.now_ms() - start_ms)
             };
-            let ((older, _), (younger, took)) =
+            let ((older, _), (younger, elapsed)) =
                 futures_util::join!(locks(1, "m", TABLE, OTHER), locks(2, "t", OTHER, TABLE));
-            older.expect("it waits for the other one");
+            older.expect("the surviving transaction gets the lock");
             assert!(matches!(younger, Err(TxnError::Deadlock { .. })), "seed {seed}: {younger:?}");
-            assert!(took <= 200, "seed {seed}: after {took} ms");
+            assert!(elapsed <= 200, "seed {seed}: after {elapsed} ms");
         });
     }
 }
 
 #[test]
-fn a_schema_change_that_is_given_up_while_another_crew_decides_is_told_to_who_gets_its_locks() {
-    let cluster = Cluster::new(7, DbConfig { max_buffer_bytes: 1, ..config(Faults::default()) });
+fn abandoned_multi_shard_schema_change_is_seen_by_the_next_lock_holder() {
+    let cluster = Cluster::new(7, DbConfig { max_buffer_bytes: 1, ..config(TestingKnobs::default()) });
     cluster.run(async {
-        let (_, dbs) = lead_apart(&cluster).await;
-        let planned = current(&dbs[2]).await;
+        let (_, dbs) = setup_shards(&cluster).await;
+        let plan_version = current_version(&dbs[2]).await;
         let mut txn = begin(&dbs[0], 9);
         txn.lock(TABLE.as_bytes(), SchemaChange).await.expect("free");
-        // What it writes out first is its anchor.
+        // The first key flushed becomes the anchor.
         for key in ["m", "a"] {
             txn.put(bytes(key), bytes("changed")).await.expect("put");
         }
-        dbs[0].on_progress(Box::new(|step, _| {
+        dbs[0].set_commit_hook(Box::new(|step, _| {
             Box::pin(async move {
-                if step == Progress::Decided {
+                if step == CommitPhase::Committed {
                     std::future::pending::<()>().await;
                 }
             })
         }));
-        let gives_up = async {
+        let abandon_commit = async {
             tokio::select! {
                 biased;
-                outcome = txn.commit() => panic!("it is never told: {outcome:?}"),
+                outcome = txn.commit() => panic!("the commit must not return: {outcome:?}"),
                 () = cluster.sleep_ms(200) => {}
             }
             drop(txn);
         };
         let mut writer = begin(&dbs[2], 1);
-        let ((), locked) = futures_util::join!(gives_up, lock_at(&mut writer, "b", TABLE, RowExclusive));
+        let ((), locked) =
+            futures_util::join!(abandon_commit, lock_at(&mut writer, "b", TABLE, RowExclusive));
         locked.expect("it has waited");
-        assert_ne!(writer.watch(), planned);
+        assert_ne!(writer.catalog_version(), plan_version);
         assert_eq!(writer.get(b"a").await.expect("readable"), Some(bytes("changed")));
     });
 }
 
 #[test]
-fn a_circle_over_tables_that_are_locked_with_rows_held_before_is_broken() {
-    let cluster = Cluster::new(8, config(Faults::default()));
+fn deadlock_on_deferred_table_locks_is_broken() {
+    let cluster = Cluster::new(8, config(TestingKnobs::default()));
     cluster.run(async {
-        let (_, dbs) = lead_apart(&cluster).await;
+        let (_, dbs) = setup_shards(&cluster).await;
         let locks = async |session: u64, row: &str, own: &str, other: &str| {
             let mut txn = begin(&dbs[0], session);
             txn.lock(own.as_bytes(), Share).await.expect("free");
             txn.get_for_update(row.as_bytes()).await.expect("free");
             cluster.sleep_ms(50).await;
-            txn.lock_later([(bytes(other), RowExclusive)], dbs[0].ask_watch().await.expect("watch"));
+            txn.defer_locks(
+                [(bytes(other), RowExclusive)],
+                dbs[0].fetch_catalog_version().await.expect("catalog version"),
+            );
             let outcome = tokio::select! {
                 biased;
                 outcome = txn.get_for_update(row.as_bytes()) => outcome,
@@ -329,34 +361,35 @@ fn a_circle_over_tables_that_are_locked_with_rows_held_before_is_broken() {
             outcome
         };
         let (older, younger) = futures_util::join!(locks(1, "m", TABLE, OTHER), locks(2, "t", OTHER, TABLE));
-        older.expect("it waits for the other one");
+        older.expect("the surviving transaction gets the lock");
         assert!(matches!(younger, Err(TxnError::Deadlock { .. })), "{younger:?}");
     });
 }
 
 #[test]
-fn a_schema_change_fails_where_a_crew_is_born_under_its_lock() {
-    // The third node has no replicas: it hears of crews from others, unless it is cut off.
+fn schema_change_fails_if_a_shard_is_created_under_its_lock() {
+    // The third node has no replicas. It learns of shards from the other nodes, unless it is
+    // isolated.
     for (gateway, strength) in [(1, Some(SchemaChange)), (2, Some(SchemaChange)), (2, None)] {
         for max_buffer_bytes in [DbConfig::default().max_buffer_bytes, 1] {
-            let config = DbConfig { max_buffer_bytes, ..config(Faults::default()) };
-            let cluster = Cluster::founded(6, config, vec![vec![1, 2], vec![1, 2], vec![]]);
+            let config = DbConfig { max_buffer_bytes, ..config(TestingKnobs::default()) };
+            let cluster = Cluster::with_initial_voters(6, config, vec![vec![1, 2], vec![1, 2], vec![]]);
             cluster.run(async {
-                let first = cluster.up().await;
-                let db = cluster.db(if gateway == 1 { 1 - first } else { gateway }).expect("it runs");
+                let first = cluster.start_all().await;
+                let db = cluster.db(if gateway == 1 { 1 - first } else { gateway }).expect("node is running");
                 let mut txn = begin(&db, 1);
                 match strength {
                     Some(strength) => txn.lock(TABLE.as_bytes(), strength).await.expect("free"),
                     None => cluster.isolate(gateway),
                 }
-                cluster.split_apart(&bytes("m"), first).await;
+                cluster.split_new_shard(&bytes("m"), first).await;
                 cluster.sleep_ms(100).await;
                 cluster.network.heal();
                 if strength.is_none() {
                     txn.lock(TABLE.as_bytes(), ShareUpdateExclusive).await.expect("free");
                 }
                 for key in ["a", "a2"] {
-                    txn.put(bytes(key), bytes("changed")).await.expect("its session goes on");
+                    txn.put(bytes(key), bytes("changed")).await.expect("the transaction is still open");
                 }
                 let outcome = txn.commit().await;
                 assert!(
@@ -371,121 +404,148 @@ fn a_schema_change_fails_where_a_crew_is_born_under_its_lock() {
 #[test]
 fn a_schema_change_waits_for_a_dead_leaseholder_less_than_a_second() {
     for seed in 0..6 {
-        let cluster = Cluster::new(seed, config(Faults::default()));
+        let cluster = Cluster::new(seed, config(TestingKnobs::default()));
         cluster.run(async {
-            let (nodes, dbs) = lead_apart(&cluster).await;
-            let planned = current(&dbs[1]).await;
+            let (nodes, dbs) = setup_shards(&cluster).await;
+            let plan_version = current_version(&dbs[1]).await;
             let mut writer = begin(&dbs[1], 1);
             lock_at(&mut writer, "m", TABLE, RowExclusive).await.expect("free");
             writer.put(bytes("t"), bytes("by the old plan")).await.expect("put");
-            // It goes on, with a lock that is worth nothing.
+            // The isolated node keeps running, but its lock is no longer valid.
             cluster.isolate(nodes[1]);
-            let begun = cluster.now_ms();
-            change(&dbs[0], Some(SchemaChange)).await.expect("free").commit().await.expect("commit");
-            let took = cluster.now_ms() - begun;
-            assert!(took < 1_000, "seed {seed}: after {took} ms");
+            let start_ms = cluster.now_ms();
+            begin_schema_change(&dbs[0], Some(SchemaChange))
+                .await
+                .expect("free")
+                .commit()
+                .await
+                .expect("commit");
+            let elapsed = cluster.now_ms() - start_ms;
+            assert!(elapsed < 1_000, "seed {seed}: after {elapsed} ms");
             cluster.network.heal();
             assert!(matches!(writer.commit().await, Err(TxnError::Retry { .. })), "seed {seed}");
             cluster.sleep_ms(500).await;
-            assert!(matches!(select(&dbs[1], Isolation::Serializable, planned).await, Err(TxnError::Stale)));
+            assert!(matches!(
+                select(&dbs[1], Isolation::Serializable, plan_version).await,
+                Err(TxnError::StaleCatalog)
+            ));
         });
     }
 }
 
-/// For how long a table is waited for that a node `has` locked when it is cut off, or goes deaf; if it `is_queued` it has only asked.
-fn wait_for_silent(is_deaf: bool, (has, is_queued): (LockStrength, bool), wanted: LockStrength) -> u64 {
-    let cluster = Cluster::new(3, config(Faults::default()));
+/// Returns how long a request for `requested` waits after the node that holds `held` on the table
+/// becomes unresponsive.
+///
+/// With `drops_incoming_only` only the node's incoming messages are dropped. With `is_queued` its
+/// request is still waiting in the queue.
+fn wait_behind_unresponsive(
+    drops_incoming_only: bool,
+    (held, is_queued): (LockStrength, bool),
+    requested: LockStrength,
+) -> u64 {
+    let cluster = Cluster::new(3, config(TestingKnobs::default()));
     cluster.run(async {
-        let leader = cluster.up().await;
-        let silent = (leader + 1) % NODES;
-        let (db, remote) = (cluster.db(leader).expect("it runs"), cluster.db(silent).expect("it runs"));
+        let leader = cluster.start_all().await;
+        let unresponsive = (leader + 1) % NODES;
+        let (db, remote) = (
+            cluster.db(leader).expect("node is running"),
+            cluster.db(unresponsive).expect("node is running"),
+        );
         let (mut before, mut txn) = (begin(&db, 1), begin(&remote, 2));
         if is_queued {
-            before.lock(TABLE.as_bytes(), wanted).await.expect("free");
+            before.lock(TABLE.as_bytes(), requested).await.expect("free");
         }
         let waits = async {
             cluster.sleep_ms(300).await;
-            if is_deaf {
+            if drops_incoming_only {
                 for from in [leader, (leader + 2) % NODES] {
-                    cluster.network.set_link(id(from), id(silent), Link { cut: true, ..Link::default() });
+                    cluster.network.set_link(
+                        id(from),
+                        id(unresponsive),
+                        Link { cut: true, ..Link::default() },
+                    );
                 }
             } else {
-                cluster.isolate(silent);
+                cluster.isolate(unresponsive);
             }
-            let (begun, lock_timeout) = (cluster.now_ms(), Some(Duration::from_secs(5)));
+            let (start_ms, lock_timeout) = (cluster.now_ms(), Some(Duration::from_secs(5)));
             let mut other = db.begin(TxnOptions { session: 3, lock_timeout, ..TxnOptions::default() });
-            other.lock(TABLE.as_bytes(), wanted).await.expect("granted");
+            other.lock(TABLE.as_bytes(), requested).await.expect("granted");
             other.rollback().await;
             cluster.network.heal();
-            cluster.now_ms() - begun
+            cluster.now_ms() - start_ms
         };
-        let (locked, waited) = futures_util::join!(txn.lock(TABLE.as_bytes(), has), waits);
+        let (locked, waited) = futures_util::join!(txn.lock(TABLE.as_bytes(), held), waits);
         assert_eq!(locked.is_err(), is_queued, "{locked:?}");
-        let goes_on = async {
+        let continue_txn = async {
             locked?;
             txn.put(bytes("m"), bytes("1")).await?;
             txn.commit().await
         };
-        let outcome = goes_on.await;
-        assert!(matches!(outcome, Err(TxnError::Retry { .. })), "others have had the table: {outcome:?}");
+        let outcome = continue_txn.await;
+        assert!(matches!(outcome, Err(TxnError::Retry { .. })), "the table lock was lost: {outcome:?}");
         waited
     })
 }
 
 #[test]
-fn a_silent_node_keeps_no_table_from_others() {
-    for is_deaf in [false, true] {
-        for (has, is_queued, wanted) in [
+fn unresponsive_node_does_not_block_table_locks() {
+    for drops_incoming_only in [false, true] {
+        for (held, is_queued, requested) in [
             (RowExclusive, false, SchemaChange),
             (SchemaChange, false, RowExclusive),
             (SchemaChange, true, RowExclusive),
         ] {
-            let waited = wait_for_silent(is_deaf, (has, is_queued), wanted);
-            assert!((300..800).contains(&waited), "{is_deaf} {has:?} {is_queued}: {waited} ms");
+            let waited = wait_behind_unresponsive(drops_incoming_only, (held, is_queued), requested);
+            assert!((300..800).contains(&waited), "{drops_incoming_only} {held:?} {is_queued}: {waited} ms");
         }
     }
 }
 
-/// What is done under an advisory lock may lie outside the database, where no commit finds out that it was lost.
+/// An advisory lock may protect work outside the database, where no commit would detect the loss of
+/// the lock.
 #[test]
-fn a_silent_node_keeps_other_objects_until_it_is_taken_for_dead() {
-    let cluster = Cluster::new(3, config(Faults::default()));
+fn unresponsive_node_keeps_advisory_locks_until_declared_dead() {
+    let cluster = Cluster::new(3, config(TestingKnobs::default()));
     cluster.run(async {
-        let leader = cluster.up().await;
-        let silent = (leader + 1) % NODES;
-        let (db, remote) = (cluster.db(leader).expect("it runs"), cluster.db(silent).expect("it runs"));
+        let leader = cluster.start_all().await;
+        let unresponsive = (leader + 1) % NODES;
+        let (db, remote) = (
+            cluster.db(leader).expect("node is running"),
+            cluster.db(unresponsive).expect("node is running"),
+        );
         let (mut holder, mut other) = (begin(&remote, 1), begin(&db, 2));
         holder.lock(b"y", LockStrength::Exclusive).await.expect("free");
-        cluster.isolate(silent);
-        let begun = cluster.now_ms();
+        cluster.isolate(unresponsive);
+        let start_ms = cluster.now_ms();
         other.lock(b"y", LockStrength::Exclusive).await.expect("granted");
-        let waited = cluster.now_ms() - begun;
+        let waited = cluster.now_ms() - start_ms;
         assert!(waited > 1_800, "{waited} ms");
     });
 }
 
 #[test]
-fn who_has_only_read_does_not_commit_without_the_lock_on_his_table() {
-    for is_apart in [false, true] {
-        let cluster = Cluster::new(9, config(Faults::default()));
+fn read_only_transaction_fails_after_losing_its_table_lock() {
+    for multi_shard in [false, true] {
+        let cluster = Cluster::new(9, config(TestingKnobs::default()));
         cluster.run(async {
-            let first = cluster.up().await;
+            let first = cluster.start_all().await;
             let (next, gateway) = ((first + 1) % NODES, (first + 2) % NODES);
-            if is_apart {
-                cluster.split_apart(&bytes("m"), first).await;
+            if multi_shard {
+                cluster.split_new_shard(&bytes("m"), first).await;
             }
             cluster.sleep_ms(100).await;
-            let mut reader = begin(&cluster.db(gateway).expect("it runs"), 1);
+            let mut reader = begin(&cluster.db(gateway).expect("node is running"), 1);
             lock_at(&mut reader, "m", TABLE, AccessShare).await.expect("free");
-            // The next leaseholder does not hear of its lock.
+            // Keep the next leaseholder from learning of the reader's lock.
             cluster.isolate(gateway);
-            while cluster.server_of(b"m", 3_000).await != next {
-                cluster.cede_key(b"m", next).await;
+            while cluster.wait_for_leaseholder(b"m", 3_000).await != next {
+                cluster.transfer_lease_of(b"m", next).await;
                 cluster.sleep_ms(5).await;
             }
             cluster.sleep_ms(100).await;
-            let db = cluster.db(next).expect("it runs");
-            let mut changes = change(&db, Some(SchemaChange)).await.expect("free");
+            let db = cluster.db(next).expect("node is running");
+            let mut changes = begin_schema_change(&db, Some(SchemaChange)).await.expect("free");
             changes.put(bytes("m"), bytes("for the new plan")).await.expect("put");
             changes.commit().await.expect("commit");
             cluster.network.heal();
@@ -494,30 +554,32 @@ fn who_has_only_read_does_not_commit_without_the_lock_on_his_table() {
                 Ok(_) => reader.commit().await,
                 Err(error) => Err(error),
             };
-            assert!(matches!(outcome, Err(TxnError::Retry { .. })), "{is_apart}: {outcome:?}");
+            assert!(matches!(outcome, Err(TxnError::Retry { .. })), "{multi_shard}: {outcome:?}");
         });
     }
 }
 
-/// As `SELECT f()` has none at READ COMMITTED: only the statements of its function have snapshots.
+/// At READ COMMITTED, `SELECT f()` has no snapshot of its own. Only the statements inside the
+/// function have one.
 #[test]
-fn a_lock_on_a_table_is_confirmed_where_only_an_inner_statement_has_read() {
+fn table_lock_is_validated_if_only_a_nested_statement_has_read() {
     let catalog_locks = Some((bytes("x"), bytes("y")));
-    let cluster = Cluster::new(1, DbConfig { objects: bytes("x"), catalog_locks, ..DbConfig::default() });
+    let cluster =
+        Cluster::new(1, DbConfig { object_keys_start: bytes("x"), catalog_locks, ..DbConfig::default() });
     cluster.run(async {
-        let first = cluster.up().await;
-        cluster.split_apart(&bytes("m"), (first + 1) % NODES).await;
-        let db = cluster.db(first).expect("it runs");
+        let first = cluster.start_all().await;
+        cluster.split_new_shard(&bytes("m"), (first + 1) % NODES).await;
+        let db = cluster.db(first).expect("node is running");
         let mut txn = db.begin(TxnOptions { isolation: Isolation::ReadCommitted, ..TxnOptions::default() });
         txn.begin_statement().await.expect("begins");
-        let around = txn.enter_statement(false);
+        let outer = txn.enter_statement(false);
         txn.lock(TABLE.as_bytes(), AccessShare).await.expect("free");
         txn.begin_statement().await.expect("begins");
-        assert!(cluster.cede_key(b"a", (first + 2) % NODES).await);
+        assert!(cluster.transfer_lease_of(b"a", (first + 2) % NODES).await);
         cluster.sleep_ms(200).await;
-        txn.works_on_one_row();
+        txn.mark_single_row();
         assert_eq!(txn.get(b"m").await.expect("get"), None);
-        txn.leave_statement(around);
+        txn.leave_statement(outer);
         let committed = txn.commit().await;
         assert!(matches!(committed, Err(TxnError::Retry { .. })), "{committed:?}");
     });

@@ -1,10 +1,11 @@
-//! What a transaction of TPC-B costs at a gateway that has none of its rows: requests, and entries of the logs.
+//! Cost regression tests: the requests, log entries and tasks that a TPC-B transaction needs on a
+//! gateway that holds none of its rows, and the cost of lock waits.
 
 use std::sync::Arc;
 
 use cairn_kv::engine::{Cf, Engine, WriteBatch};
 use cairn_txn::LockStrength::{Exclusive, RowExclusive};
-use cairn_txn::wire::{Body, Draw, MAX_MESSAGE_BYTES, Request};
+use cairn_txn::wire::{EmptyRequest, MAX_MESSAGE_BYTES, Request, RequestBody};
 use cairn_txn::{CancelToken, Db, DbConfig, Isolation, Txn, TxnOptions};
 use futures_util::future::join_all;
 use prost::Message;
@@ -15,7 +16,8 @@ use super::cluster::{Cluster, NODES};
 
 const LEVELS: [Isolation; 2] = [Isolation::Serializable, Isolation::ReadCommitted];
 
-/// The nodes that lead branches, tellers and history; the accounts; and nothing.
+/// The node roles: the leaseholder of branches, tellers and history; the leaseholder of accounts;
+/// and a gateway without leases.
 struct Nodes {
     first: usize,
     accounts: usize,
@@ -24,125 +26,132 @@ struct Nodes {
 
 fn cluster() -> Cluster {
     let catalog_locks = Some((bytes("x"), bytes("y")));
-    Cluster::new(1, DbConfig { objects: bytes("x"), catalog_locks, ..DbConfig::default() })
+    Cluster::new(1, DbConfig { object_keys_start: bytes("x"), catalog_locks, ..DbConfig::default() })
 }
 
-async fn lay_out(cluster: &Cluster, is_apart: bool) -> (Nodes, Arc<Db>) {
-    let first = cluster.up().await;
+async fn setup_shards(cluster: &Cluster, multi_shard: bool) -> (Nodes, Arc<Db>) {
+    let first = cluster.start_all().await;
     let nodes = Nodes { first, accounts: (first + 1) % NODES, gateway: (first + 2) % NODES };
-    if is_apart {
-        cluster.split_apart(&bytes("m"), nodes.accounts).await;
+    if multi_shard {
+        cluster.split_new_shard(&bytes("m"), nodes.accounts).await;
     }
     cluster.sleep_ms(100).await;
-    let db = cluster.db(nodes.gateway).expect("it runs");
-    // The gateway meets the leaseholders.
+    let db = cluster.db(nodes.gateway).expect("node is running");
+    // Let the gateway contact both leaseholders first.
     for key in [b"b", b"m"] {
         db.begin(TxnOptions::default()).get(key).await.expect("readable");
     }
-    db.ask_watch().await.expect("watch");
+    db.fetch_catalog_version().await.expect("catalog version");
     (nodes, db)
 }
 
-/// As SQL changes a row of a table that is not locked yet.
+/// Updates a row as SQL does when the table is not locked yet.
 async fn update(db: &Db, txn: &mut Txn, table: &str, row: usize) {
     let key = bytes(&format!("{table}{row}"));
-    txn.lock_later([(bytes(&format!("x{table}")), RowExclusive)], db.watch());
-    txn.begin_statement().await.expect("it runs");
-    txn.works_on_one_row();
+    txn.defer_locks([(bytes(&format!("x{table}")), RowExclusive)], db.catalog_version());
+    txn.begin_statement().await.expect("begin");
+    txn.mark_single_row();
     txn.get_for_update(&key).await.expect("free");
     txn.put(key, bytes("1")).await.expect("put");
-    txn.lock_now(true).await.expect("current");
+    txn.take_deferred_locks(true).await.expect("current");
 }
 
-/// The statements of TPC-B, on rows of one number; `meanwhile` comes behind the first.
+/// Runs the TPC-B statements on row number `row` of each table. Runs `meanwhile` after the first
+/// statement.
 async fn transfer(db: &Arc<Db>, isolation: Isolation, row: usize, meanwhile: impl Future<Output = ()>) {
     let mut txn = db.begin(TxnOptions { isolation, ..TxnOptions::default() });
     update(db, &mut txn, "m", row).await;
     meanwhile.await;
-    txn.begin_statement().await.expect("it runs");
-    txn.works_on_one_row();
-    txn.get(format!("m{row}").as_bytes()).await.expect("its own");
+    txn.begin_statement().await.expect("begin");
+    txn.mark_single_row();
+    txn.get(format!("m{row}").as_bytes()).await.expect("held by this transaction");
     update(db, &mut txn, "c", row).await;
     update(db, &mut txn, "b", row).await;
     txn.lock(b"xh", RowExclusive).await.expect("free");
-    txn.begin_statement().await.expect("it runs");
-    txn.works_on_one_row();
+    txn.begin_statement().await.expect("begin");
+    txn.mark_single_row();
     txn.put(bytes(&format!("h{row}")), bytes("1")).await.expect("put");
-    txn.commit().await.expect("nobody is in its way");
+    txn.commit().await.expect("no conflict");
 }
 
-/// Entries of all logs so far.
+/// Returns the total number of log entries that `node` has applied, over all ranges.
 fn entries(cluster: &Cluster, node: usize) -> u64 {
-    let db = cluster.db(node).expect("it runs");
+    let db = cluster.db(node).expect("node is running");
     let applied = |range| db.store().applied(range).expect("readable").expect("it has a replica");
     db.store().ranges().iter().map(|range| applied(range.range)).sum()
 }
 
 #[test]
-fn a_gateway_asks_once_for_each_row_and_once_for_the_commit() {
-    // Three rows, the lock of the history, and the commit; over crews both sessions are ended behind the answer.
-    for (is_apart, at_first, at_accounts) in [(false, 5, 0), (true, 5, 3)] {
+fn gateway_sends_one_request_per_row_and_one_to_commit() {
+    // Three rows, the lock on the history table, and the commit. With two shards, each participant
+    // also gets an end request after the commit is acknowledged.
+    for (multi_shard, at_first, at_accounts) in [(false, 5, 0), (true, 5, 3)] {
         let cluster = cluster();
         cluster.run(async {
-            let (nodes, db) = lay_out(&cluster, is_apart).await;
+            let (nodes, db) = setup_shards(&cluster, multi_shard).await;
             let mut expected = [0; NODES];
             (expected[nodes.first], expected[nodes.accounts]) = (at_first, at_accounts);
             for isolation in LEVELS {
-                // The branch is newer than the snapshot.
+                // Make the branch row newer than the snapshot.
                 let overtake = async || {
-                    super::put(&cluster.db(nodes.first).expect("it runs"), "b0", "2").await.expect("free");
+                    super::put(&cluster.db(nodes.first).expect("node is running"), "b0", "2")
+                        .await
+                        .expect("free");
                 };
                 let transfers = async || transfer(&db, isolation, 0, overtake()).await;
-                let requests = cluster.requests(nodes.gateway, transfers).await;
-                assert_eq!(requests, expected, "{isolation:?}, apart: {is_apart}");
+                let requests = cluster.count_requests(nodes.gateway, transfers).await;
+                assert_eq!(requests, expected, "{isolation:?}, multi-shard: {multi_shard}");
             }
         });
     }
 }
 
 #[test]
-fn what_follows_the_answer_to_commits_over_crews_is_shared() {
+fn cleanup_of_multi_shard_commits_is_batched() {
     const CLIENTS: usize = 4;
-    const EACH: usize = 25;
+    const TXNS_PER_CLIENT: usize = 25;
     let cluster = cluster();
     cluster.run(async {
-        let (nodes, db) = lay_out(&cluster, true).await;
-        let between = || cluster.frames(nodes.first, nodes.accounts);
-        let answered = || cluster.frames(nodes.accounts, nodes.gateway);
-        let before = (entries(&cluster, nodes.first), between(), answered());
+        let (nodes, db) = setup_shards(&cluster, true).await;
+        let peer_frames = || cluster.frames(nodes.first, nodes.accounts);
+        let response_frames = || cluster.frames(nodes.accounts, nodes.gateway);
+        let before = (entries(&cluster, nodes.first), peer_frames(), response_frames());
         cluster.spawned.lock().clear();
         let client = async |client: usize| {
-            for turn in 0..EACH {
-                transfer(&db, Isolation::Serializable, client * EACH + turn, async {}).await;
+            for round in 0..TXNS_PER_CLIENT {
+                transfer(&db, Isolation::Serializable, client * TXNS_PER_CLIENT + round, async {}).await;
             }
         };
         join_all((0..CLIENTS).map(client)).await;
         cluster.sleep_ms(200).await;
-        let (entries, between) = (entries(&cluster, nodes.first) - before.0, between() - before.1);
-        println!("{entries} entries, {between} requests between leaseholders");
-        // Intents at both crews, and little else.
-        let commits = (CLIENTS * EACH) as u64;
+        let (entries, peer_frames) = (entries(&cluster, nodes.first) - before.0, peer_frames() - before.1);
+        println!("{entries} entries, {peer_frames} requests between leaseholders");
+        // Each commit needs one entry with intents per shard, and little else.
+        let commits = (CLIENTS * TXNS_PER_CLIENT) as u64;
         assert!((2 * commits..2 * commits + commits / 3).contains(&entries), "{entries} entries");
-        assert!(between <= commits / 10, "{between} requests between leaseholders");
+        assert!(peer_frames <= commits / 10, "{peer_frames} requests between leaseholders");
         let mut spawned = cluster.spawned.lock().clone();
         spawned.retain(|name| *name != "log spare");
         assert!(spawned.len() as u64 <= commits / 10, "workers are woken for {spawned:?}");
-        // The lock and the commit are answered at once, the end of the session with one of the next.
-        let answers = answered() - before.2;
-        assert!(answers <= 2 * commits + commits / 10, "{answers} frames with answers");
+        // The lock and the commit get immediate responses. The response to the end request shares a
+        // frame with a later one.
+        let responses = response_frames() - before.2;
+        assert!(responses <= 2 * commits + commits / 10, "{responses} frames with responses");
         for node in 0..NODES {
-            let db = cluster.db(node).expect("it runs");
+            let db = cluster.db(node).expect("node is running");
             assert_nothing_is_left(&**db.store().engine(), &db);
         }
     });
 }
 
-/// So many wait for one row: many do where the cluster has too much to do already.
-const WAITING: u64 = 20;
+/// The number of transactions that wait for one row. Long queues occur when the cluster is already
+/// overloaded.
+const WAITERS: u64 = 20;
 
-/// The frames that their gateway sends to a node in 160 ms of that. Only those with a `session` look for circles, twice each.
-async fn frames_of_waiting(cluster: &Cluster, nodes: &Nodes, to: usize, session: fn(u64) -> u64) -> u64 {
-    let db = cluster.db(nodes.gateway).expect("it runs");
+/// Returns the number of frames that the waiters' gateway sends to node `to` during 160 ms of
+/// waiting. Only waiters with a nonzero `session` check for deadlocks, twice each.
+async fn frames_while_waiting(cluster: &Cluster, nodes: &Nodes, to: usize, session: fn(u64) -> u64) -> u64 {
+    let db = cluster.db(nodes.gateway).expect("node is running");
     let locks = async |number: u64, for_ms: u64| {
         let mut txn = db.begin(TxnOptions { session: session(number), ..TxnOptions::default() });
         txn.get_for_update(b"b").await.expect("it is free in the end");
@@ -151,7 +160,7 @@ async fn frames_of_waiting(cluster: &Cluster, nodes: &Nodes, to: usize, session:
     };
     let others = async {
         cluster.sleep_ms(10).await;
-        join_all((0..WAITING).map(|number| locks(number + 2, 0))).await;
+        join_all((0..WAITERS).map(|number| locks(number + 2, 0))).await;
     };
     let counts = async {
         cluster.sleep_ms(30).await;
@@ -164,43 +173,43 @@ async fn frames_of_waiting(cluster: &Cluster, nodes: &Nodes, to: usize, session:
 }
 
 #[test]
-fn those_who_wait_ask_after_their_calls_together() {
+fn probes_of_waiting_requests_are_batched() {
     let cluster = cluster();
     cluster.run(async {
-        let (nodes, _) = lay_out(&cluster, true).await;
+        let (nodes, _) = setup_shards(&cluster, true).await;
         cluster.sleep_ms(1_000).await;
-        let frames = frames_of_waiting(&cluster, &nodes, nodes.first, |_| 0).await;
-        assert!((1..WAITING).contains(&frames), "{frames} frames");
+        let frames = frames_while_waiting(&cluster, &nodes, nodes.first, |_| 0).await;
+        assert!((1..WAITERS).contains(&frames), "{frames} frames");
     });
 }
 
 #[test]
-fn a_look_for_circles_asks_a_node_once_for_all_of_its_crews() {
+fn deadlock_check_sends_one_request_per_node() {
     let cluster = cluster();
     cluster.run(async {
-        let (nodes, db) = lay_out(&cluster, true).await;
-        for crew in 1..6 {
-            cluster.split_apart(&bytes(&format!("m{crew}")), nodes.accounts).await;
+        let (nodes, db) = setup_shards(&cluster, true).await;
+        for shard in 1..6 {
+            cluster.split_new_shard(&bytes(&format!("m{shard}")), nodes.accounts).await;
         }
-        // The gateway meets the leaseholders.
+        // Let the gateway contact all leaseholders first.
         db.all_locks(&CancelToken::default()).await.expect("all are there");
         cluster.sleep_ms(1_000).await;
-        let frames = frames_of_waiting(&cluster, &nodes, nodes.accounts, |number| number).await;
-        assert!(frames < 3 * WAITING, "{frames} frames");
+        let frames = frames_while_waiting(&cluster, &nodes, nodes.accounts, |number| number).await;
+        assert!(frames < 3 * WAITERS, "{frames} frames");
     });
 }
 
-/// A transport stops its node for a frame that is much longer.
+/// The transport stops the node if a frame is far above the size limit.
 #[test]
-fn what_a_node_tells_of_its_queues_fits_a_message() {
+fn wait_queue_report_fits_in_one_message() {
     const KEY_BYTES: usize = 60 << 10;
     let cluster = cluster();
     cluster.run(async {
-        let first = cluster.up().await;
-        // The queues of each crew would fit.
-        cluster.split_apart(&bytes("Z"), first).await;
+        let first = cluster.start_all().await;
+        // The queues of each shard alone would fit.
+        cluster.split_new_shard(&bytes("Z"), first).await;
         cluster.sleep_ms(100).await;
-        let db = cluster.db(first).expect("it runs");
+        let db = cluster.db(first).expect("node is running");
         let locks = async |number: u8| {
             let key = vec![b'A' + number / 2; KEY_BYTES];
             let mut txn = db.begin(TxnOptions::default());
@@ -208,63 +217,67 @@ fn what_a_node_tells_of_its_queues_fits_a_message() {
             cluster.sleep_ms(100).await;
             txn.rollback().await;
         };
-        let asks = async {
+        let query_queues = async {
             cluster.sleep_ms(50).await;
-            let request = Request { body: Some(Body::AskQueues(Draw {})), ..Request::default() };
+            let request =
+                Request { body: Some(RequestBody::ListWaitQueues(EmptyRequest {})), ..Request::default() };
             db.serve(request.encode_to_vec().into()).await.len()
         };
-        let (_, told) = futures_util::join!(join_all((0..100).map(locks)), asks);
-        assert!((KEY_BYTES..=MAX_MESSAGE_BYTES).contains(&told), "{told} bytes");
+        let (_, response) = futures_util::join!(join_all((0..100).map(locks)), query_queues);
+        assert!((KEY_BYTES..=MAX_MESSAGE_BYTES).contains(&response), "{response} bytes");
     });
 }
 
 #[test]
-fn who_wants_a_key_does_not_wait_for_others_to_share_its_end() {
+fn reader_does_not_wait_for_the_intent_resolution_batch() {
     let cluster = cluster();
     cluster.run(async {
-        let (_, db) = lay_out(&cluster, true).await;
+        let (_, db) = setup_shards(&cluster, true).await;
         for (row, table) in ["b", "m"].into_iter().enumerate() {
             cluster.sleep_ms(300).await;
             transfer(&db, Isolation::Serializable, row, async {}).await;
-            let begun = cluster.now_ms();
+            let start_ms = cluster.now_ms();
             let found = super::get(&db, &format!("{table}{row}")).await.expect("readable");
             assert_eq!(found, Some(bytes("1")));
-            assert!(cluster.now_ms() - begun < 15, "{table}: after {} ms", cluster.now_ms() - begun);
+            assert!(cluster.now_ms() - start_ms < 15, "{table}: after {} ms", cluster.now_ms() - start_ms);
         }
     });
 }
 
-/// As a node that restarts leaves one, and one that hears no answers two each second.
+/// A restarting node abandons one such request, and a node that receives no responses abandons two
+/// per second.
 #[test]
-fn a_question_for_followed_commits_is_not_kept_for_ever() {
+fn span_subscription_request_expires() {
     let cluster = cluster();
     cluster.run(async {
-        let (_, db) = lay_out(&cluster, false).await;
-        let known = db.follow(Default::default()).await.expect("a lease is news");
+        let (_, db) = setup_shards(&cluster, false).await;
+        let version =
+            db.wait_for_span_commit(Default::default()).await.expect("the first call returns at once");
         tokio::select! {
             biased;
-            told = db.follow(known) => panic!("nothing was committed: {told:?}"),
-            () = cluster.sleep_ms(1_000) => assert_eq!(cluster.running("request"), 1),
+            response = db.wait_for_span_commit(version) => panic!("nothing was committed: {response:?}"),
+            () = cluster.sleep_ms(1_000) => assert_eq!(cluster.running_tasks("request"), 1),
         }
         cluster.sleep_ms(30_000).await;
-        assert_eq!(cluster.running("request"), 0);
+        assert_eq!(cluster.running_tasks("request"), 0);
     });
 }
 
-/// The engine keeps the intents of past commits for a while, and to pass them adds to an outage.
+/// The engine keeps the deleted intents of past commits for a while, and scanning over them would
+/// lengthen the outage.
 #[test]
-fn a_new_leaseholder_does_not_go_through_the_locks_of_other_crews() {
+fn new_leaseholder_does_not_scan_locks_of_other_shards() {
     let cluster = cluster();
     cluster.run(async {
-        let (nodes, _) = lay_out(&cluster, true).await;
-        // Whoever comes across it fails.
+        let (nodes, _) = setup_shards(&cluster, true).await;
+        // Any scan that reaches this malformed entry fails.
         let mut unreadable = WriteBatch::default();
         unreadable.put(Cf::Lock, bytes("n"), bytes(""));
         cluster.machines[nodes.gateway].engine.write(&unreadable).expect("written");
-        while !cluster.cede(nodes.first, nodes.gateway).await {
+        while !cluster.transfer_lease(nodes.first, nodes.gateway).await {
             cluster.sleep_ms(5).await;
         }
         cluster.sleep_ms(200).await;
-        assert_eq!(cluster.leader(1_000).await, nodes.gateway);
+        assert_eq!(cluster.wait_for_leader(1_000).await, nodes.gateway);
     });
 }

@@ -1,8 +1,8 @@
-//! What commits over several ranges cost, and what they leave behind.
+//! Tests of the cost of multi-range commits, and of the cleanup after them.
 
 use std::sync::Arc;
 
-use cairn_kv::effects::Load;
+use cairn_kv::effects::BulkLoad;
 use cairn_txn::{Db, DbConfig, TxnError, TxnOptions};
 use futures_util::FutureExt;
 
@@ -10,47 +10,48 @@ use super::client::assert_nothing_is_left;
 use super::cluster::{Cluster, NODES, id};
 use super::{bytes, get};
 
-/// Starts the nodes, with a range that begins at `m`; returns the one with the lease.
-async fn up(cluster: &Cluster) -> (usize, Arc<Db>) {
-    let node = cluster.up().await;
-    let db = cluster.db(node).expect("it runs");
+/// Starts the nodes and splits at `m`. Returns the leaseholder and its database.
+async fn start_and_split(cluster: &Cluster) -> (usize, Arc<Db>) {
+    let node = cluster.start_all().await;
+    let db = cluster.db(node).expect("node is running");
     let splits = Arc::clone(&db);
-    cluster.on(node, async move { splits.split(&bytes("m")).await.expect("it leads") }).await;
+    cluster.run_on(node, async move { splits.split(&bytes("m")).await.expect("node is the leader") }).await;
     cluster.sleep_ms(100).await;
     (node, db)
 }
 
-/// Changes the key `a`, and another one.
+/// Commits a transaction that writes the keys `a` and `other`.
 async fn commit(db: &Arc<Db>, other: &str) {
     let mut txn = db.begin(TxnOptions::default());
     for key in ["a", other] {
         txn.get_for_update(key.as_bytes()).await.expect("locked");
         txn.put(bytes(key), bytes(other)).await.expect("buffered");
     }
-    txn.commit().await.expect("nobody else writes");
+    txn.commit().await.expect("no conflict");
 }
 
 #[test]
-fn a_commit_over_ranges_costs_little_more_than_one_in_a_range() {
+fn multi_range_commit_costs_little_more_than_a_single_range_one() {
     let cluster = Cluster::new(1, DbConfig::default());
     cluster.run(async {
-        let (node, db) = up(&cluster).await;
-        // Entries, syncs of all nodes, and milliseconds.
-        let so_far = || {
-            let syncs = (0..NODES).map(|node| cluster.db(node).expect("it runs").store().stats().syncs);
+        let (node, db) = start_and_split(&cluster).await;
+        // Log entries, syncs on all nodes, and elapsed milliseconds.
+        let counters = || {
+            let syncs =
+                (0..NODES).map(|node| cluster.db(node).expect("node is running").store().stats().syncs);
             [db.store().stats().commits, syncs.sum(), cluster.now_ms()]
         };
         let mut costs = Vec::new();
         for range in ['b', 'n'] {
-            let (before, db) = (so_far(), Arc::clone(&db));
+            let (before, db) = (counters(), Arc::clone(&db));
             let commits = async move {
                 for number in 0..200 {
                     commit(&db, &format!("{range}{number}")).await;
                 }
             };
-            cluster.on(node, commits).await.expect("it runs");
+            cluster.run_on(node, commits).await.expect("node is running");
             cluster.sleep_ms(50).await;
-            let after = so_far();
+            let after = counters();
             costs.push([0, 1, 2].map(|at| after[at] - before[at]));
         }
         println!("entries, syncs, ms, in one range and over two: {costs:?}");
@@ -60,55 +61,59 @@ fn a_commit_over_ranges_costs_little_more_than_one_in_a_range() {
 }
 
 #[test]
-fn who_wants_a_key_that_is_owed_has_it_paid_at_once() {
+fn read_of_a_pending_secondary_write_rolls_it_forward_at_once() {
     let cluster = Cluster::new(2, DbConfig::default());
     cluster.run(async {
-        let (node, db) = up(&cluster).await;
+        let (node, db) = start_and_split(&cluster).await;
         let writes = Arc::clone(&db);
-        cluster.on(node, async move { commit(&writes, "n").await }).await.expect("it runs");
-        let begun = cluster.now_ms();
-        let found = cluster.on(node, async move { get(&db, "n").await.expect("readable") }).await;
+        cluster.run_on(node, async move { commit(&writes, "n").await }).await.expect("node is running");
+        let start_ms = cluster.now_ms();
+        let found = cluster.run_on(node, async move { get(&db, "n").await.expect("readable") }).await;
         assert_eq!(found, Some(Some(bytes("n"))));
-        let took = cluster.now_ms() - begun;
-        assert!(took < 10, "{took} ms");
+        let elapsed = cluster.now_ms() - start_ms;
+        assert!(elapsed < 10, "{elapsed} ms");
     });
 }
 
 #[test]
-fn a_commit_over_two_crews_takes_a_third_entry_where_the_next_one_wants_its_key() {
+fn two_shard_commit_needs_a_third_entry_if_the_next_commit_needs_its_key() {
     let cluster = Cluster::new(3, DbConfig::default());
     cluster.run(async {
-        let node = cluster.up().await;
-        cluster.split_apart(&bytes("m"), (node + 1) % NODES).await;
+        let node = cluster.start_all().await;
+        cluster.split_new_shard(&bytes("m"), (node + 1) % NODES).await;
         cluster.sleep_ms(100).await;
-        let db = cluster.db(node).expect("it runs");
+        let db = cluster.db(node).expect("node is running");
         let (before, writes) = (db.store().stats().commits, Arc::clone(&db));
         let commits = async move {
             for number in 0..100 {
                 commit(&writes, &format!("n{number}")).await;
             }
         };
-        cluster.on(node, commits).await.expect("it runs");
+        cluster.run_on(node, commits).await.expect("node is running");
         cluster.sleep_ms(100).await;
-        // All else goes together.
+        // All other cleanup is batched.
         let entries = db.store().stats().commits - before;
         println!("{entries} entries");
         assert!(entries <= 325, "{entries}");
     });
 }
 
-/// The intents and what removes them both wait for the range, and the log has them in the order in which they wake up.
+/// The intents and their removal both wait for the range's leadership, and enter the log in the
+/// order in which they wake up.
 #[test]
-fn intents_that_nobody_waits_for_are_laid_before_their_transaction_is_ended() {
+fn abandoned_intent_write_is_ordered_before_its_cleanup() {
     for seed in 0..8 {
         let cluster = Cluster::new(seed, DbConfig::default());
         cluster.run(async {
-            let (node, db) = up(&cluster).await;
-            let range = db.store().ranges().find(b"m").expect("it has all keys").range;
+            let (node, db) = start_and_split(&cluster).await;
+            let range = db.store().ranges().find(b"m").expect("range exists").range;
             let mut txn = db.begin(TxnOptions::default());
-            txn.read_ts().await.expect("drawn");
-            db.store().cede(range, id((node + 1) % NODES)).await.expect("nobody is behind");
-            // In blocks, or key by key.
+            txn.read_ts().await.expect("snapshot acquired");
+            db.store()
+                .transfer_leadership(range, id((node + 1) % NODES))
+                .await
+                .expect("the target has caught up");
+            // Long keys are written as blocks, short ones as individual intents.
             let prefix = if seed % 2 == 0 { "m/rows/of/one/table/" } else { "m" };
             let rows = (0..4).map(|number| (bytes(&format!("{prefix}{number}")), bytes("1")));
             assert!(txn.insert_new(rows.collect()).now_or_never().is_none(), "seed {seed}");
@@ -119,29 +124,30 @@ fn intents_that_nobody_waits_for_are_laid_before_their_transaction_is_ended() {
     }
 }
 
-/// Loads entries; `others` may be there.
-async fn load(db: &Arc<Db>, keys: &[&str], others: bool) -> Result<(), TxnError> {
+/// Bulk-loads `keys`. `may_exist` says whether the span may already contain entries.
+async fn load(db: &Arc<Db>, keys: &[&str], may_exist: bool) -> Result<(), TxnError> {
     let mut entries = Vec::new();
-    keys.iter().for_each(|key| Load::pack(&mut entries, key.as_bytes(), b"1"));
-    db.load(entries.into(), others, None).await
+    keys.iter().for_each(|key| BulkLoad::pack(&mut entries, key.as_bytes(), b"1"));
+    db.load(entries.into(), may_exist, None).await
 }
 
-/// Entries of two crews go as a transaction, which is answered while they are intents.
+/// Entries that span two shards are loaded by a transaction, which is acknowledged while they are
+/// still intents.
 #[test]
-fn a_load_finds_a_key_taken_that_was_just_loaded_over_crews() {
+fn load_detects_a_duplicate_of_a_recent_multi_shard_load() {
     for again in ["a", "n"] {
         let cluster = Cluster::new(4, DbConfig::default());
         cluster.run(async {
-            let first = cluster.up().await;
-            cluster.split_apart(&bytes("m"), (first + 1) % NODES).await;
+            let first = cluster.start_all().await;
+            cluster.split_new_shard(&bytes("m"), (first + 1) % NODES).await;
             cluster.sleep_ms(100).await;
-            let node = cluster.server_of(again.as_bytes(), 3_000).await;
-            let db = cluster.db(node).expect("it runs");
+            let node = cluster.wait_for_leaseholder(again.as_bytes(), 3_000).await;
+            let db = cluster.db(node).expect("node is running");
             let loads = async move {
-                load(&db, &["a", "n"], false).await.expect("nothing is there");
+                load(&db, &["a", "n"], false).await.expect("no duplicate keys");
                 load(&db, &[again], true).await
             };
-            let outcome = cluster.on(node, loads).await.expect("it runs");
+            let outcome = cluster.run_on(node, loads).await.expect("node is running");
             assert!(matches!(outcome, Err(TxnError::Exists { .. })), "{again}: {outcome:?}");
         });
     }

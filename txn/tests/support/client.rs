@@ -1,4 +1,5 @@
-//! Random transactions, what they write down of themselves, and what storage must say of them.
+//! A client that runs random transactions and records their history, and the checks of that history
+//! against the storage engine.
 
 #![allow(dead_code, reason = "each test crate uses a part")]
 
@@ -13,69 +14,70 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::engine::{Cf, Engine};
-use cairn_kv::seam::Runtime;
+use cairn_kv::env::Runtime;
 use cairn_kv::{Timestamp, local_keys, mvcc};
 use cairn_txn::{CancelToken, Db, DbConfig, LockStrength, Savepoint, Scan, Txn, TxnError, TxnOptions};
 
-use super::history::{self, Committed, Contents, Event, Predicate, Row, Version, Violation};
-use super::support::Seeded;
+use super::history::{self, CommittedTxn, Contents, Event, Predicate, Row, Version, Violation};
+use super::support::SeededRng;
 
-/// Rows that transactions fight over.
+/// The number of rows that transactions contend for.
 pub const ROWS: Row = 7;
 
-/// Rows from here on belong to one transaction each.
-const PRIVATE: Row = 1000;
+/// Rows from this one on are private to one transaction each.
+const FIRST_PRIVATE_ROW: Row = 1000;
 
-/// Transactions of a client.
-const TRANSACTIONS: u64 = 7;
+const TXNS_PER_CLIENT: u64 = 7;
 
-/// What varies from seed to seed beside the transactions themselves.
-pub struct Weather {
+/// Workload parameters that vary from seed to seed.
+pub struct WorkloadConfig {
     pub max_buffer_bytes: usize,
     pub max_locks: usize,
-    pub is_canceled: bool,
-    pub is_cut: bool,
-    pub collects: bool,
-    /// Of a hundred messages between nodes so many are lost, late or doubled.
-    pub bad_messages: u64,
-    /// Clients wait at times, for at most so long.
-    pub thinks_micros: u64,
+    pub cancels_txns: bool,
+    pub abandons_txns: bool,
+    pub runs_gc: bool,
+    /// Percentage of messages between nodes that are lost, delayed or duplicated.
+    pub rpc_fault_percent: u64,
+    /// Upper bound on the occasional pauses of a client.
+    pub max_think_micros: u64,
 }
 
-impl Weather {
-    pub fn of(rng: &Seeded) -> Weather {
+impl WorkloadConfig {
+    pub fn random(rng: &SeededRng) -> WorkloadConfig {
         let max_buffer_bytes = [1, 100, DbConfig::default().max_buffer_bytes][rng.below(3) as usize];
-        Weather {
+        WorkloadConfig {
             max_buffer_bytes,
             max_locks: if max_buffer_bytes == 100 { 2 } else { DbConfig::default().max_locks },
-            is_canceled: rng.below(3) == 0,
-            is_cut: rng.below(3) == 0,
-            collects: rng.below(4) == 0,
-            bad_messages: [0, 5, 30][rng.below(3) as usize],
-            thinks_micros: 0,
+            cancels_txns: rng.below(3) == 0,
+            abandons_txns: rng.below(3) == 0,
+            runs_gc: rng.below(4) == 0,
+            rpc_fault_percent: [0, 5, 30][rng.below(3) as usize],
+            max_think_micros: 0,
         }
     }
 }
 
-/// What all clients write down.
+/// The history recorded by all clients.
 #[derive(Default)]
-pub struct Log {
+pub struct HistoryLog {
     ticks: AtomicU64,
     versions: AtomicU64,
     transactions: AtomicU64,
-    committed: Mutex<Vec<Committed>>,
-    /// Their commits have begun: by the private row that tells whether they took effect.
-    undecided: Mutex<BTreeMap<Row, Committed>>,
-    /// Rows are led apart: then real time counts between those that share a row or a gateway.
-    is_apart: bool,
-    /// The gateways of transactions, by name.
+    committed: Mutex<Vec<CommittedTxn>>,
+    /// Transactions whose commit has started but has no known outcome. Keyed by the private row
+    /// whose presence shows whether the commit took effect.
+    undecided: Mutex<BTreeMap<Row, CommittedTxn>>,
+    /// Whether the rows span several shards. If so, real-time order is checked only between
+    /// transactions that share a row or a gateway.
+    is_multi_shard: bool,
+    /// The gateway of each transaction, by transaction name.
     gateways: Mutex<BTreeMap<String, u64>>,
 }
 
-impl Log {
-    /// Of rows that are led apart.
-    pub fn apart() -> Log {
-        Log { is_apart: true, ..Log::default() }
+impl HistoryLog {
+    /// Creates a log for rows that span several shards.
+    pub fn multi_shard() -> HistoryLog {
+        HistoryLog { is_multi_shard: true, ..HistoryLog::default() }
     }
 
     fn tick(&self) -> u64 {
@@ -102,7 +104,7 @@ enum Operation {
 }
 
 impl Operation {
-    fn draw(rng: &Seeded, reads_only: bool) -> Operation {
+    fn random(rng: &SeededRng, reads_only: bool) -> Operation {
         let row = rng.below(u64::from(ROWS)) as Row;
         let other = rng.below(u64::from(ROWS) + 1) as Row;
         match rng.below(if reads_only { 4 } else { 16 }) {
@@ -131,47 +133,47 @@ impl Operation {
     }
 }
 
-/// As long as what the keys of a table have in common (`leaseholder/last_write.rs`).
+/// As long as the prefix that the keys of a table share (see `leaseholder/last_write.rs`).
 const TABLE: &str = "rows/";
 
 pub fn key(row: Row) -> Bytes {
     Bytes::from(format!("{TABLE}{row:04}"))
 }
 
-fn version(value: &[u8]) -> Version {
+fn parse_version(value: &[u8]) -> Version {
     std::str::from_utf8(value).expect("text").trim_start_matches('v').parse().expect("a version")
 }
 
 #[derive(Clone)]
 pub struct Client {
     pub db: Arc<Db>,
-    pub rng: Arc<Seeded>,
+    pub rng: Arc<SeededRng>,
     pub runtime: Arc<dyn Runtime>,
-    pub log: Arc<Log>,
-    pub weather: Arc<Weather>,
-    /// Nodes die and the lease moves.
-    pub endures: bool,
+    pub log: Arc<HistoryLog>,
+    pub workload: Arc<WorkloadConfig>,
+    /// Whether nodes crash and leases move, so that the client must tolerate the resulting errors.
+    pub tolerates_failures: bool,
 }
 
-/// A transaction under way.
-struct Running {
+/// An open transaction and the events recorded for it so far.
+struct RunningTxn {
     txn: Txn,
     events: Vec<Event>,
     savepoints: Vec<Savepoint>,
 }
 
-impl Running {
-    fn found(&mut self, row: Row, value: Option<&[u8]>) {
-        let found = value.map(version);
+impl RunningTxn {
+    fn record_read(&mut self, row: Row, value: Option<&[u8]>) {
+        let found = value.map(parse_version);
         self.events.push(Event::Read { row, predicate: Predicate::Exists, found });
     }
 }
 
 impl Client {
-    /// Lets others run.
+    /// Lets other tasks run.
     async fn pause(&self) {
-        if self.weather.thinks_micros > 0 && self.rng.below(3) == 0 {
-            let pause = Duration::from_micros(self.rng.below(self.weather.thinks_micros));
+        if self.workload.max_think_micros > 0 && self.rng.below(3) == 0 {
+            let pause = Duration::from_micros(self.rng.below(self.workload.max_think_micros));
             self.runtime.sleep(pause).await;
         }
         for _ in 0..self.rng.below(4) {
@@ -180,18 +182,18 @@ impl Client {
     }
 
     pub async fn run(self) {
-        for _ in 0..TRANSACTIONS {
-            self.one().await;
+        for _ in 0..TXNS_PER_CLIENT {
+            self.run_one().await;
         }
     }
 
-    /// A transaction, or a look at the past.
-    pub async fn one(&self) {
+    /// Runs one transaction, with retries, or one historical read.
+    pub async fn run_one(&self) {
         match self.rng.below(8) {
-            0 => self.look_back().await,
+            0 => self.historical_read().await,
             _ => {
                 for _ in 0..4 {
-                    if self.attempt_somehow().await {
+                    if self.attempt_with_interruptions().await {
                         break;
                     }
                 }
@@ -199,11 +201,11 @@ impl Client {
         }
     }
 
-    /// A transaction, perhaps canceled, perhaps abandoned at some await. True unless it is worth
-    /// another try.
-    async fn attempt_somehow(&self) -> bool {
+    /// Runs a transaction that may be canceled, or abandoned at a random await point. Returns false
+    /// if it should be retried.
+    async fn attempt_with_interruptions(&self) -> bool {
         let cancel = CancelToken::default();
-        if self.weather.is_canceled && self.rng.below(4) == 0 {
+        if self.workload.cancels_txns && self.rng.below(4) == 0 {
             let (cancel, client, polls) = (cancel.clone(), self.clone(), self.rng.below(60));
             let task = async move {
                 for _ in 0..polls {
@@ -213,9 +215,13 @@ impl Client {
             };
             self.runtime.spawn("cancel", Box::pin(task));
         }
-        let is_cut = self.weather.is_cut && self.rng.below(4) == 0;
-        let attempt = Box::pin(self.clone().attempt(cancel, is_cut || self.endures));
-        if is_cut { Cut(attempt, self.rng.below(60)).await.unwrap_or(true) } else { attempt.await }
+        let is_abandoned = self.workload.abandons_txns && self.rng.below(4) == 0;
+        let attempt = Box::pin(self.clone().attempt(cancel, is_abandoned || self.tolerates_failures));
+        if is_abandoned {
+            AbandonAfter(attempt, self.rng.below(60)).await.unwrap_or(true)
+        } else {
+            attempt.await
+        }
     }
 
     async fn attempt(self, cancel: CancelToken, has_private_row: bool) -> bool {
@@ -223,14 +229,15 @@ impl Client {
         let reads_only = self.rng.below(6) == 0;
         let options = TxnOptions {
             read_only: reads_only,
-            session: number + u64::from(self.log.is_apart),
+            session: number + u64::from(self.log.is_multi_shard),
             cancel,
             lock_timeout: (self.rng.below(3) == 0).then_some(Duration::from_micros(200)),
             ..TxnOptions::default()
         };
         let began = self.log.tick();
         self.log.gateways.lock().unwrap().insert(format!("T{number}"), self.db.node());
-        let mut running = Running { txn: self.db.begin(options), events: Vec::new(), savepoints: Vec::new() };
+        let mut running =
+            RunningTxn { txn: self.db.begin(options), events: Vec::new(), savepoints: Vec::new() };
         if let Err(error) = self.statements(&mut running, reads_only).await {
             self.pause().await;
             running.txn.rollback().await;
@@ -240,7 +247,7 @@ impl Client {
             running.txn.rollback().await;
             return true;
         }
-        let private = PRIVATE + number as Row;
+        let private = FIRST_PRIVATE_ROW + number as Row;
         if has_private_row && !reads_only {
             let contents = self.new_contents();
             let value = Bytes::from(format!("v{}", contents.version));
@@ -250,7 +257,7 @@ impl Client {
             }
             running.events.push(Event::Write { row: private, contents: Some(contents) });
         }
-        let mut committed = Committed {
+        let mut committed = CommittedTxn {
             name: format!("T{number}"),
             began,
             ended: None,
@@ -261,7 +268,7 @@ impl Client {
             self.log.undecided.lock().unwrap().insert(private, committed.clone());
         }
         let result = running.txn.commit().await;
-        if self.endures && matches!(result, Err(TxnError::Ambiguous(_))) {
+        if self.tolerates_failures && matches!(result, Err(TxnError::Ambiguous(_))) {
             return true;
         }
         self.log.undecided.lock().unwrap().remove(&private);
@@ -278,12 +285,12 @@ impl Client {
             }
             Err(TxnError::Retry { .. } | TxnError::Deadlock { .. }) => false,
             Err(TxnError::LockTimeout | TxnError::Canceled) => true,
-            Err(TxnError::Unavailable(_)) if self.endures => true,
+            Err(TxnError::Unavailable(_)) if self.tolerates_failures => true,
             Err(other) => panic!("a commit failed with {other}"),
         }
     }
 
-    async fn statements(&self, running: &mut Running, reads_only: bool) -> Result<(), TxnError> {
+    async fn statements(&self, running: &mut RunningTxn, reads_only: bool) -> Result<(), TxnError> {
         for _ in 0..1 + self.rng.below(4) {
             self.pause().await;
             if !reads_only && self.rng.below(5) == 0 {
@@ -296,14 +303,14 @@ impl Client {
             if result.is_err() {
                 running.events.truncate(mark);
             }
-            let go_back = match &result {
+            let should_roll_back = match &result {
                 Ok(()) => self.rng.below(6) == 0,
-                // As a client that goes on behind its savepoint.
+                // Act like a client that rolls back to its savepoint and continues.
                 Err(TxnError::Retry { .. } | TxnError::Deadlock { .. } | TxnError::LockTimeout) => true,
                 Err(TxnError::Exists { .. }) => true,
                 Err(_) => false,
             };
-            match running.savepoints.last().copied().filter(|_| go_back) {
+            match running.savepoints.last().copied().filter(|_| should_roll_back) {
                 Some(savepoint) => {
                     running.savepoints.pop();
                     running.txn.rollback_to(savepoint).await?;
@@ -311,17 +318,17 @@ impl Client {
                 }
                 None => result?,
             }
-            if self.endures && self.rng.below(4) == 0 {
-                running.txn.make_lasting().await;
+            if self.tolerates_failures && self.rng.below(4) == 0 {
+                running.txn.make_resumable().await;
                 self.pause().await;
             }
         }
         Ok(())
     }
 
-    async fn statement(&self, running: &mut Running, reads_only: bool) -> Result<(), TxnError> {
+    async fn statement(&self, running: &mut RunningTxn, reads_only: bool) -> Result<(), TxnError> {
         let operations: Vec<Operation> =
-            (0..1 + self.rng.below(2)).map(|_| Operation::draw(&self.rng, reads_only)).collect();
+            (0..1 + self.rng.below(2)).map(|_| Operation::random(&self.rng, reads_only)).collect();
         running.txn.begin_statement().await?;
         let mark = running.events.len();
         let mut restarts = 0;
@@ -345,11 +352,11 @@ impl Client {
         }
     }
 
-    async fn operate(&self, running: &mut Running, operation: Operation) -> Result<(), TxnError> {
+    async fn operate(&self, running: &mut RunningTxn, operation: Operation) -> Result<(), TxnError> {
         match operation {
             Operation::Get(row) => {
                 let value = running.txn.get(&key(row)).await?;
-                running.found(row, value.as_deref());
+                running.record_read(row, value.as_deref());
             }
             Operation::GetMany(one, other) => {
                 let rows = [one, other];
@@ -360,14 +367,14 @@ impl Client {
                 };
                 running.txn.get_many(&rows.map(key), &mut found).await?;
                 for (row, value) in rows.into_iter().zip(values) {
-                    running.found(row, value.as_deref());
+                    running.record_read(row, value.as_deref());
                 }
             }
             Operation::GetShared(row) => {
                 running.txn.lock_row(&key(row), LockStrength::Share).await?;
                 self.pause().await;
                 let value = running.txn.get(&key(row)).await?;
-                running.found(row, value.as_deref());
+                running.record_read(row, value.as_deref());
             }
             Operation::GetForUpdate(row) => {
                 self.get_for_update(running, row).await?;
@@ -379,7 +386,7 @@ impl Client {
             Operation::DeleteBlind(row) => self.write(running, row, false).await?,
             Operation::ReadThenPut(row) => {
                 let value = running.txn.get(&key(row)).await?;
-                running.found(row, value.as_deref());
+                running.record_read(row, value.as_deref());
                 self.pause().await;
                 self.write(running, row, true).await?;
             }
@@ -406,37 +413,37 @@ impl Client {
         Ok(())
     }
 
-    /// Inserts in bulk, if none of the rows is there: that is a read of each.
-    async fn insert_new(&self, running: &mut Running, rows: &[Row]) -> Result<(), TxnError> {
+    /// Inserts rows in bulk if none of them exists. That counts as a read of each row.
+    async fn insert_new(&self, running: &mut RunningTxn, rows: &[Row]) -> Result<(), TxnError> {
         let rows: BTreeMap<Row, Contents> = rows.iter().map(|row| (*row, self.new_contents())).collect();
         let entries = rows.iter().map(|(row, new)| (key(*row), Bytes::from(format!("v{}", new.version))));
         running.txn.insert_new(entries.collect()).await?;
         for (row, contents) in rows {
-            running.found(row, None);
+            running.record_read(row, None);
             running.events.push(Event::Write { row, contents: Some(contents) });
         }
-        running.txn.step();
+        running.txn.advance_command();
         Ok(())
     }
 
-    /// Reads some rows, and changes those that are there in bulk.
+    /// Scans a range of rows and updates or deletes the existing ones in bulk.
     async fn change_seen(
         &self,
-        running: &mut Running,
+        running: &mut RunningTxn,
         rows: Range<Row>,
         deletes: bool,
     ) -> Result<(), TxnError> {
         let mut scan = Scan { start: key(rows.start), end: key(rows.end), reverse: false };
         let mut found = BTreeMap::new();
-        let mut take = |key: &[u8], value: &[u8]| {
+        let mut collect_row = |key: &[u8], value: &[u8]| {
             let row = std::str::from_utf8(&key[TABLE.len()..]).expect("text").parse().expect("a row");
-            found.insert(row, version(value));
+            found.insert(row, parse_version(value));
             true
         };
         if !rows.is_empty() {
-            while let Some(rest) = running.txn.scan(&scan, &mut take).await? {
-                assert!(self.log.is_apart, "few rows are one chunk");
-                scan.start = rest;
+            while let Some(resume_key) = running.txn.scan(&scan, &mut collect_row).await? {
+                assert!(self.log.is_multi_shard, "within one shard, these few rows fit in one chunk");
+                scan.start = resume_key;
             }
         }
         for row in rows {
@@ -448,17 +455,17 @@ impl Client {
             found.keys().map(|row| (*row, (!deletes).then(|| self.new_contents()))).collect();
         let value = |new: &Contents| Bytes::from(format!("v{}", new.version));
         let entries = changed.iter().map(|(row, new)| (key(*row), new.as_ref().map(value)));
-        running.txn.change_seen(entries.collect()).await?;
+        running.txn.update_unchanged(entries.collect()).await?;
         for (row, contents) in changed {
             running.events.push(Event::Write { row, contents });
         }
-        running.txn.step();
+        running.txn.advance_command();
         Ok(())
     }
 
-    async fn get_for_update(&self, running: &mut Running, row: Row) -> Result<bool, TxnError> {
+    async fn get_for_update(&self, running: &mut RunningTxn, row: Row) -> Result<bool, TxnError> {
         let value = running.txn.get_for_update(&key(row)).await?;
-        running.found(row, value.as_deref());
+        running.record_read(row, value.as_deref());
         self.pause().await;
         Ok(value.is_some())
     }
@@ -467,7 +474,7 @@ impl Client {
         Contents { version: 1 + self.log.versions.fetch_add(1, Ordering::SeqCst), attribute: 0 }
     }
 
-    async fn write(&self, running: &mut Running, row: Row, exists: bool) -> Result<(), TxnError> {
+    async fn write(&self, running: &mut RunningTxn, row: Row, exists: bool) -> Result<(), TxnError> {
         let contents = exists.then(|| self.new_contents());
         match contents {
             Some(contents) => {
@@ -476,15 +483,15 @@ impl Client {
             None => running.txn.delete(key(row)).await?,
         }
         running.events.push(Event::Write { row, contents });
-        // What the statement reads further sees it.
-        running.txn.step();
+        // Make the write visible to the rest of the statement.
+        running.txn.advance_command();
         Ok(())
     }
 
-    /// A scan of at most `limit` rows, in chunks.
+    /// Scans at most `limit` rows, `chunk` rows at a time.
     async fn scan(
         &self,
-        running: &mut Running,
+        running: &mut RunningTxn,
         rows: Range<Row>,
         reverse: bool,
         limit: usize,
@@ -496,7 +503,7 @@ impl Client {
             let mut taken = 0;
             let mut row = |key: &[u8], value: &[u8]| {
                 let text = std::str::from_utf8(&key[TABLE.len()..]).expect("text");
-                found.push((text.parse().expect("a row"), version(value)));
+                found.push((text.parse().expect("a row"), parse_version(value)));
                 taken += 1;
                 taken < chunk && found.len() < limit
             };
@@ -508,7 +515,7 @@ impl Client {
             }
             self.pause().await;
         }
-        // A scan that stopped at its limit says nothing of what lies behind.
+        // A scan that stopped at its limit has not read the rows beyond the last one returned.
         let covered = match found.last() {
             Some((last, _)) if found.len() >= limit && reverse => *last..rows.end,
             Some((last, _)) if found.len() >= limit => rows.start..last + 1,
@@ -525,26 +532,27 @@ impl Client {
         Ok(())
     }
 
-    /// Reads everything as it was some time ago.
-    async fn look_back(&self) {
+    /// Reads all contended rows as of a recent timestamp.
+    async fn historical_read(&self) {
         let now = match self.db.now().await {
-            Err(_) if self.endures => return,
+            Err(_) if self.tolerates_failures => return,
             now => now.expect("a timestamp"),
         };
         let as_of = now.sub_micros(self.rng.below(400));
         let options = TxnOptions { as_of: Some(as_of), ..TxnOptions::default() };
-        let mut running = Running { txn: self.db.begin(options), events: Vec::new(), savepoints: Vec::new() };
+        let mut running =
+            RunningTxn { txn: self.db.begin(options), events: Vec::new(), savepoints: Vec::new() };
         match self.scan(&mut running, 0..ROWS, self.rng.below(2) == 0, 100, 2).await {
             Ok(()) => {}
-            Err(TxnError::SnapshotTooOld { .. }) if self.weather.collects => return,
-            Err(TxnError::Retry { .. } | TxnError::Unavailable(_)) if self.endures => return,
-            Err(other) => panic!("a read in the past failed with {other}"),
+            Err(TxnError::SnapshotTooOld { .. }) if self.workload.runs_gc => return,
+            Err(TxnError::Retry { .. } | TxnError::Unavailable(_)) if self.tolerates_failures => return,
+            Err(other) => panic!("a historical read failed with {other}"),
         }
         let commit_ts = running.txn.commit().await.expect("nothing was written");
         assert_eq!(commit_ts, as_of);
-        // It stands outside real time.
-        self.log.committed.lock().unwrap().push(Committed {
-            name: "look back".into(),
+        // A historical read is exempt from real-time ordering.
+        self.log.committed.lock().unwrap().push(CommittedTxn {
+            name: "historical read".into(),
             began: 0,
             ended: None,
             commit_ts: as_of.0,
@@ -553,10 +561,11 @@ impl Client {
     }
 }
 
-/// A future that is dropped after so many polls: `None` if it was not done by then.
-struct Cut(Pin<Box<dyn Future<Output = bool> + Send>>, u64);
+/// Abandons a future after the given number of polls. Yields `None` if it has not completed by
+/// then.
+struct AbandonAfter(Pin<Box<dyn Future<Output = bool> + Send>>, u64);
 
-impl Future for Cut {
+impl Future for AbandonAfter {
     type Output = Option<bool>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<bool>> {
@@ -568,14 +577,14 @@ impl Future for Cut {
     }
 }
 
-/// Every version of a row that storage still knows, newest first; none: a deletion.
-pub fn stored(engine: &dyn Engine, row: Row) -> Vec<(Timestamp, Option<Version>)> {
+/// Returns all stored versions of a row, newest first. `None` is a deletion.
+pub fn stored_versions(engine: &dyn Engine, row: Row) -> Vec<(Timestamp, Option<Version>)> {
     let (mut versions, mut value) = (Vec::new(), Vec::new());
     let mut at = Timestamp::MAX;
     loop {
         match mvcc::get(engine, &key(row), at, &mut value) {
             Ok(found) if !found.ts.is_zero() => {
-                versions.push((found.ts, found.exists.then(|| version(&value))));
+                versions.push((found.ts, found.exists.then(|| parse_version(&value))));
                 at = Timestamp(found.ts.0 - 1);
             }
             Ok(_) | Err(cairn_kv::Error::BelowGcThreshold { .. }) => return versions,
@@ -584,10 +593,10 @@ pub fn stored(engine: &dyn Engine, row: Row) -> Vec<(Timestamp, Option<Version>)
     }
 }
 
-/// Nothing of a transaction is left behind when all have ended.
+/// Asserts that no locks, intents or transaction records remain.
 pub fn assert_nothing_is_left(engine: &dyn Engine, db: &Db) {
     assert_eq!(db.describe_locks(), "", "locks are left on node {}", db.node());
-    let prefix = local_keys::txn_records();
+    let prefix = local_keys::txn_record_prefix();
     let end = cairn_kv::encoding::prefix_end(&prefix);
     for (cf, start, end, what) in
         [(Cf::Lock, &b""[..], &b""[..], "intents"), (Cf::Local, &prefix[..], &end[..], "records")]
@@ -598,27 +607,29 @@ pub fn assert_nothing_is_left(engine: &dyn Engine, db: &Db) {
     }
 }
 
-/// Checks what was written down, and that storage says the same; returns how many transactions committed.
-pub fn judge(log: &Log, engine: &dyn Engine, collects: bool) -> Result<usize, Violation> {
+/// Checks the recorded history, and that storage agrees with it. Returns the number of committed
+/// transactions.
+pub fn check_history(log: &HistoryLog, engine: &dyn Engine, collects: bool) -> Result<usize, Violation> {
     let mut committed = std::mem::take(&mut *log.committed.lock().unwrap());
     for (row, mut undecided) in std::mem::take(&mut *log.undecided.lock().unwrap()) {
-        if let Some((ts, _)) = stored(engine, row).first() {
+        if let Some((ts, _)) = stored_versions(engine, row).first() {
             undecided.commit_ts = ts.0;
             committed.push(undecided);
         }
     }
     let gateways = log.gateways.lock().unwrap();
-    let know = |one: &Committed, other: &Committed| {
+    let is_ordered = |one: &CommittedTxn, other: &CommittedTxn| {
         let is_one_gateway = gateways.get(&one.name) == gateways.get(&other.name);
-        !log.is_apart || is_one_gateway || history::share_row(one, other)
+        !log.is_multi_shard || is_one_gateway || history::share_row(one, other)
     };
-    history::check_where(&BTreeMap::new(), &committed, know)?;
-    agree_with_storage(engine, &committed, collects)?;
+    history::check_where(&BTreeMap::new(), &committed, is_ordered)?;
+    check_storage(engine, &committed, collects)?;
     Ok(committed.len())
 }
 
-/// What storage holds was committed, at the timestamp that was told; nothing committed is missing.
-fn agree_with_storage(engine: &dyn Engine, committed: &[Committed], collects: bool) -> Result<(), Violation> {
+/// Checks that every stored version was committed at the reported timestamp, and that no committed
+/// version is missing. With `collects`, only the newest version of each row must remain.
+fn check_storage(engine: &dyn Engine, committed: &[CommittedTxn], collects: bool) -> Result<(), Violation> {
     let mut expected: BTreeMap<Row, BTreeMap<u64, Option<Version>>> = BTreeMap::new();
     for one in committed {
         for (row, contents) in history::final_writes(one) {
@@ -630,18 +641,18 @@ fn agree_with_storage(engine: &dyn Engine, committed: &[Committed], collects: bo
     for row in rows {
         let none = BTreeMap::new();
         let expected = expected.get(&row).unwrap_or(&none);
-        let stored = stored(engine, row);
+        let stored = stored_versions(engine, row);
         for (ts, version) in &stored {
             if expected.get(&ts.0) != Some(version) {
                 return Err(Violation::Read(format!("storage has {version:?} at {ts} in row {row}")));
             }
         }
-        let kept: BTreeSet<u64> = stored.iter().map(|(ts, _)| ts.0).collect();
+        let stored_timestamps: BTreeSet<u64> = stored.iter().map(|(ts, _)| ts.0).collect();
         let newest = expected.keys().next_back();
         for (ts, version) in expected {
             let must_be_there = if collects { Some(ts) == newest } else { true };
-            // Deletions need not be remembered.
-            if must_be_there && version.is_some() && !kept.contains(ts) {
+            // Tombstones may be missing.
+            if must_be_there && version.is_some() && !stored_timestamps.contains(ts) {
                 return Err(Violation::Read(format!("storage lacks {version:?} at {ts} in row {row}")));
             }
         }
@@ -649,8 +660,8 @@ fn agree_with_storage(engine: &dyn Engine, committed: &[Committed], collects: bo
     Ok(())
 }
 
-pub fn seeds(suite: u64) -> Range<u64> {
+pub fn seeds(default_count: u64) -> Range<u64> {
     let number = |name: &str| std::env::var(name).ok().map(|text| text.parse().expect("a number"));
     let first = number("CAIRN_FIRST_SEED").unwrap_or(0);
-    first..first + number("CAIRN_SEEDS").unwrap_or(suite)
+    first..first + number("CAIRN_SEEDS").unwrap_or(default_count)
 }

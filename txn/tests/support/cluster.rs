@@ -1,19 +1,20 @@
-//! Simulated machines, three as a rule, with a store and a database each.
+//! A simulated cluster, usually of three machines, each with a store and a database. Nodes are
+//! addressed by index.
 
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_kv::seam::{BoxFuture, Channel, Clock, NodeId, Runtime, Transport};
+use cairn_kv::env::{BoxFuture, Channel, Clock, NodeId, Runtime, Transport};
 use cairn_kv::sim::{Env, Link, Machine, SimNetwork};
 use cairn_raft::store::FIRST_RANGE;
-use cairn_raft::{Founding, Store, StoreConfig};
+use cairn_raft::{BootstrapConfig, Store, StoreConfig};
 use cairn_txn::{Db, DbConfig, TxnError};
 use parking_lot::Mutex;
 
-/// Clocks may be off from each other by at most 100 ms.
-pub const MOST_OFF_MICROS: u64 = 80_000;
+/// The largest clock offset that tests inject. Stores tolerate up to 100 ms.
+pub const MAX_CLOCK_SKEW_MICROS: u64 = 80_000;
 
 pub const NODES: usize = 3;
 
@@ -22,37 +23,37 @@ pub fn delayed(ms: u64) -> Link {
 }
 
 pub struct Cluster {
-    /// Stands for the world outside: it does not crash.
+    /// The environment of the test itself. It never crashes.
     pub outside: Env,
     pub machines: Vec<Machine>,
     pub network: SimNetwork,
-    /// The first range's voters by each node's founding.
-    founded_with: Vec<Vec<NodeId>>,
+    /// The voters of the first range with which each node is bootstrapped.
+    initial_voters: Vec<Vec<NodeId>>,
     dbs: RefCell<Vec<Option<Arc<Db>>>>,
     config: DbConfig,
     pub crashes: Cell<u32>,
-    /// Frames of requests and their answers that each node has sent to each.
+    /// The number of request and response frames sent, by sender and receiver.
     sent: Vec<Arc<Mutex<[u64; NODES]>>>,
-    /// The names of the tasks that the nodes have given their workers.
-    pub spawned: Names,
-    /// Those of the tasks that have come to their end.
-    ended: Names,
+    /// The names of all tasks that the nodes have spawned.
+    pub spawned: TaskNames,
+    /// The names of the spawned tasks that have finished.
+    ended: TaskNames,
 }
 
-type Names = Arc<Mutex<Vec<&'static str>>>;
+type TaskNames = Arc<Mutex<Vec<&'static str>>>;
 
-/// A node's runtime, which notes both.
-struct Noting(Arc<dyn Runtime>, Names, Names);
+/// A runtime that records the names of spawned and finished tasks.
+struct TrackingRuntime(Arc<dyn Runtime>, TaskNames, TaskNames);
 
-impl Runtime for Noting {
+impl Runtime for TrackingRuntime {
     fn spawn(&self, name: &'static str, task: BoxFuture<'static, ()>) {
         self.1.lock().push(name);
         let ended = Arc::clone(&self.2);
-        let noted = async move {
+        let tracked = async move {
             task.await;
             ended.lock().push(name);
         };
-        self.0.spawn(name, Box::pin(noted));
+        self.0.spawn(name, Box::pin(tracked));
     }
 
     fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
@@ -68,10 +69,10 @@ impl Runtime for Noting {
     }
 }
 
-/// A node's transport, which counts them.
-struct Counting(Arc<dyn Transport>, Arc<Mutex<[u64; NODES]>>);
+/// A transport that counts request and response frames per receiver.
+struct CountingTransport(Arc<dyn Transport>, Arc<Mutex<[u64; NODES]>>);
 
-impl Transport for Counting {
+impl Transport for CountingTransport {
     fn send(&self, to: NodeId, channel: Channel, frame: Bytes) {
         if let (Channel::Request, Some(node)) = (channel, (0..NODES).find(|node| id(*node) == to)) {
             self.1.lock()[node] += 1;
@@ -85,18 +86,18 @@ impl Transport for Counting {
 }
 
 impl Cluster {
-    /// Three nodes with a replica each.
+    /// Creates three nodes with one replica each.
     pub fn new(seed: u64, config: DbConfig) -> Cluster {
-        Cluster::founded(seed, config, vec![(0..NODES).map(id).collect(); NODES])
+        Cluster::with_initial_voters(seed, config, vec![(0..NODES).map(id).collect(); NODES])
     }
 
-    pub fn founded(seed: u64, config: DbConfig, founded_with: Vec<Vec<NodeId>>) -> Cluster {
-        let (outside, nodes) = (Env::new(seed), founded_with.len());
+    pub fn with_initial_voters(seed: u64, config: DbConfig, initial_voters: Vec<Vec<NodeId>>) -> Cluster {
+        let (outside, nodes) = (Env::new(seed), initial_voters.len());
         Cluster {
-            machines: (0..nodes).map(|_| Machine::beside(&outside)).collect(),
+            machines: (0..nodes).map(|_| Machine::add_to(&outside)).collect(),
             network: SimNetwork::new(&outside),
             outside,
-            founded_with,
+            initial_voters,
             dbs: RefCell::new(vec![None; nodes]),
             config,
             crashes: Cell::new(0),
@@ -110,27 +111,29 @@ impl Cluster {
         0..self.machines.len()
     }
 
-    /// Drives the world until `future` completes.
+    /// Runs the simulation until `future` completes.
     pub fn run<T>(&self, future: impl Future<Output = T>) -> T {
         let envs: Vec<&Env> = self.machines.iter().map(|machine| &machine.env).collect();
         let crashed = |node: usize| {
             self.crashes.set(self.crashes.get() + 1);
             self.dbs.borrow_mut()[node] = None;
         };
-        match self.outside.run_beside(&envs, crashed, future) {
+        match self.outside.run_cluster(&envs, crashed, future) {
             Ok(output) => output,
             Err(stopped) => panic!("seed {}: {stopped:?}", self.outside.seed),
         }
     }
 
-    /// Starts a node; returns when it has, or has crashed.
+    /// Starts a node. Returns once it has started or crashed.
     pub async fn start(&self, node: usize) {
         let machine = &self.machines[node];
-        let transport = Counting(self.network.endpoint(id(node), &machine.env), Arc::clone(&self.sent[node]));
-        let mut env = machine.env.seams_with(Arc::new(transport));
-        env.runtime = Arc::new(Noting(env.runtime, Arc::clone(&self.spawned), Arc::clone(&self.ended)));
-        let voters = self.founded_with[node].clone();
-        let founding = Founding { cluster: Some([7; 16]), store: id(node), voters };
+        let transport =
+            CountingTransport(self.network.endpoint(id(node), &machine.env), Arc::clone(&self.sent[node]));
+        let mut env = machine.env.env_with_transport(Arc::new(transport));
+        env.runtime =
+            Arc::new(TrackingRuntime(env.runtime, Arc::clone(&self.spawned), Arc::clone(&self.ended)));
+        let voters = self.initial_voters[node].clone();
+        let bootstrap = BootstrapConfig { cluster: Some([7; 16]), store: id(node), voters };
         let store =
             StoreConfig { segment_bytes: 64 << 10, hlc_lead_micros: 50_000, ..StoreConfig::default() };
         let (engine, config) = (machine.traced_engine(), self.config.clone());
@@ -138,9 +141,10 @@ impl Cluster {
         let opened = Arc::new(Mutex::new(None));
         let slot = Arc::clone(&opened);
         let open = async move {
-            let store = Store::open_or_found(env, engine, store, founding).await.expect("the store opens");
+            let store =
+                Store::open_or_bootstrap(env, engine, store, bootstrap).await.expect("the store opens");
             let db = Db::open(store, config).await.expect("the database opens");
-            db.set_contacts(others);
+            db.set_peers(others);
             *slot.lock() = Some(db);
         };
         self.spawn(node, open);
@@ -154,12 +158,12 @@ impl Cluster {
         }
     }
 
-    /// Starts all nodes; returns the one with the lease.
-    pub async fn up(&self) -> usize {
+    /// Starts all nodes and returns the leaseholder of the first shard.
+    pub async fn start_all(&self) -> usize {
         for node in self.nodes() {
             self.start(node).await;
         }
-        self.leader(3_000).await
+        self.wait_for_leader(3_000).await
     }
 
     pub fn crash(&self, node: usize) {
@@ -172,96 +176,104 @@ impl Cluster {
         self.dbs.borrow()[node].clone()
     }
 
-    /// The node with the lease, as soon as there is one.
-    pub async fn leader(&self, limit_ms: u64) -> usize {
-        let begun = self.now_ms();
+    /// Waits until a node holds the first shard's lease, and returns it. Panics after `limit_ms`.
+    pub async fn wait_for_leader(&self, limit_ms: u64) -> usize {
+        let start_ms = self.now_ms();
         loop {
             let leads = |node: &usize| self.db(*node).is_some_and(|db| db.has_lease());
             if let Some(leader) = self.nodes().find(leads) {
                 return leader;
             }
             let seed = self.outside.seed;
-            assert!(self.now_ms() - begun < limit_ms, "seed {seed}: nobody leads after {limit_ms} ms");
+            assert!(self.now_ms() - start_ms < limit_ms, "seed {seed}: no leaseholder after {limit_ms} ms");
             self.sleep_ms(1).await;
         }
     }
 
-    /// The node that serves a key, as soon as there is one.
-    pub async fn server_of(&self, key: &[u8], limit_ms: u64) -> usize {
-        let begun = self.now_ms();
+    /// Waits until a node serves `key`, and returns it. Panics after `limit_ms`.
+    pub async fn wait_for_leaseholder(&self, key: &[u8], limit_ms: u64) -> usize {
+        let start_ms = self.now_ms();
         loop {
             let serves = |node: &usize| self.db(*node).is_some_and(|db| db.serves(key));
-            if let Some(server) = self.nodes().find(serves) {
-                return server;
+            if let Some(leaseholder) = self.nodes().find(serves) {
+                return leaseholder;
             }
             let seed = self.outside.seed;
-            assert!(self.now_ms() - begun < limit_ms, "seed {seed}: nobody serves {key:?}");
+            assert!(self.now_ms() - start_ms < limit_ms, "seed {seed}: no node serves {key:?}");
             self.sleep_ms(1).await;
         }
     }
 
-    /// Has keys led apart from `at` on, by node `to`.
-    pub async fn split_apart(&self, at: &Bytes, to: usize) {
+    /// Starts a new shard at `at` and moves its lease to node `to`.
+    pub async fn split_new_shard(&self, at: &Bytes, to: usize) {
         loop {
-            let server = self.server_of(at, 3_000).await;
-            let (db, at) = (self.db(server).expect("it serves"), at.clone());
-            match self.on(server, async move { db.split_apart(&at).await }).await {
+            let leaseholder = self.wait_for_leaseholder(at, 3_000).await;
+            let (db, at) = (self.db(leaseholder).expect("node is the leaseholder"), at.clone());
+            match self.run_on(leaseholder, async move { db.split_with_new_shard(&at).await }).await {
                 Some(Ok(())) => break,
-                // The lease is about to move.
+                // The lease is about to move, so retry.
                 outcome => assert!(outcome.is_none_or(|done| done.is_err())),
             }
             self.sleep_ms(5).await;
         }
-        while self.server_of(at, 3_000).await != to {
-            self.cede_key(at, to).await;
+        while self.wait_for_leaseholder(at, 3_000).await != to {
+            self.transfer_lease_of(at, to).await;
             self.sleep_ms(5).await;
         }
     }
 
-    /// Gives what has a key to another node; false: that cannot be done now.
-    pub async fn cede_key(&self, key: &[u8], to: usize) -> bool {
+    /// Transfers the lease of the shard that contains `key` to node `to`. Returns false if that is
+    /// not possible right now.
+    pub async fn transfer_lease_of(&self, key: &[u8], to: usize) -> bool {
         let serves = |node: &usize| self.db(*node).is_some_and(|db| db.serves(key));
-        let Some(server) = self.nodes().find(serves) else { return false };
-        let db = self.db(server).expect("it serves");
-        let captain = db.store().ranges().find(key).map_or(FIRST_RANGE, |range| range.captain());
-        self.on(server, async move { db.store().cede(captain, id(to)).await.is_ok() }).await == Some(true)
+        let Some(leaseholder) = self.nodes().find(serves) else { return false };
+        let db = self.db(leaseholder).expect("node is the leaseholder");
+        let shard_id = db.store().ranges().find(key).map_or(FIRST_RANGE, |range| range.lease_range());
+        self.run_on(
+            leaseholder,
+            async move { db.store().transfer_leadership(shard_id, id(to)).await.is_ok() },
+        )
+        .await
+            == Some(true)
     }
 
-    /// Moves the lease from one node to another; false: it cannot be moved now.
-    pub async fn cede(&self, from: usize, to: usize) -> bool {
+    /// Transfers the first shard's lease. Returns false if that is not possible right now.
+    pub async fn transfer_lease(&self, from: usize, to: usize) -> bool {
         let Some(db) = self.db(from) else { return false };
-        let ceded = self.on(from, async move { db.store().cede(FIRST_RANGE, id(to)).await.is_ok() }).await;
-        ceded == Some(true)
+        let transferred = self
+            .run_on(from, async move { db.store().transfer_leadership(FIRST_RANGE, id(to)).await.is_ok() })
+            .await;
+        transferred == Some(true)
     }
 
-    /// Runs something as a task of the node, so that it shares its fate.
+    /// Spawns a task on `node`. A crash of the node cancels it.
     pub fn spawn(&self, node: usize, task: impl Future<Output = ()> + Send + 'static) {
         self.machines[node].env.executor.runtime().spawn("client", Box::pin(task));
     }
 
-    /// What something comes to that runs as a task of the node; `None`: that has crashed.
-    pub async fn on<T: Send + 'static>(
+    /// Runs `task` on `node` and returns its output, or `None` if the node crashed.
+    pub async fn run_on<T: Send + 'static>(
         &self,
         node: usize,
         task: impl Future<Output = T> + Send + 'static,
     ) -> Option<T> {
         let (sender, outcome) = tokio::sync::oneshot::channel();
         let task = async move {
-            // The world may have ended.
+            // The receiver may be gone if the test has ended.
             let _ = sender.send(task.await);
         };
         self.spawn(node, task);
         outcome.await.ok()
     }
 
-    /// The requests that a node sends to each other one for something that it does again and again: what comes now and then by
-    /// itself is left out.
-    pub async fn requests(&self, node: usize, mut does: impl AsyncFnMut()) -> [u64; NODES] {
+    /// Returns how many requests `node` sends to each node for one run of `operation`. Takes the
+    /// median of 7 runs to exclude occasional background requests.
+    pub async fn count_requests(&self, node: usize, mut operation: impl AsyncFnMut()) -> [u64; NODES] {
         let mut counts = Vec::new();
         for _ in 0..7 {
             *self.sent[node].lock() = [0; NODES];
-            does().await;
-            // Some are sent behind its back.
+            operation().await;
+            // Wait for requests that are sent asynchronously after the operation returns.
             self.sleep_ms(2).await;
             counts.push(*self.sent[node].lock());
         }
@@ -269,14 +281,16 @@ impl Cluster {
         counts[counts.len() / 2]
     }
 
-    /// Frames of requests and answers that one node has sent to another since [`Cluster::requests`] has last counted its own.
+    /// Returns the number of request and response frames sent from `from` to `to` since
+    /// [`Cluster::count_requests`] last reset the counters of `from`.
     pub fn frames(&self, from: usize, to: usize) -> u64 {
         self.sent[from].lock()[to]
     }
 
-    /// How many tasks of a name there are on all nodes, none of which has crashed.
-    pub fn running(&self, name: &str) -> usize {
-        let count = |names: &Names| names.lock().iter().filter(|noted| **noted == name).count();
+    /// Returns the number of unfinished tasks called `name` on all nodes. Valid only if no node has
+    /// crashed.
+    pub fn running_tasks(&self, name: &str) -> usize {
+        let count = |names: &TaskNames| names.lock().iter().filter(|tracked| **tracked == name).count();
         count(&self.spawned) - count(&self.ended)
     }
 
@@ -288,14 +302,14 @@ impl Cluster {
         self.outside.clock.monotonic_nanos() / 1_000_000
     }
 
-    /// Sets the wall clock of a node ahead of the world's.
-    pub fn set_ahead(&self, node: usize, micros: u64) {
+    /// Sets the wall clock of `node` to `micros` ahead of the reference clock.
+    pub fn set_clock_offset(&self, node: usize, micros: u64) {
         let clock = &self.machines[node].env.clock;
         let ahead = clock.wall_micros() as i64 - self.outside.clock.wall_micros() as i64;
         clock.jump(micros as i64 - ahead);
     }
 
-    /// Nothing passes between the node and the others any more.
+    /// Drops all messages between `node` and the other nodes.
     pub fn isolate(&self, node: usize) {
         for other in self.nodes().filter(|other| *other != node) {
             let cut = Link { cut: true, ..Link::default() };
@@ -305,12 +319,12 @@ impl Cluster {
     }
 }
 
-/// The number of a node.
+/// Converts a node index to its node ID.
 pub fn id(node: usize) -> NodeId {
     node as NodeId + 1
 }
 
-/// A failure that a client gets past by doing the same again, as SQL does for it.
-pub fn is_retried<T>(outcome: &Result<T, TxnError>) -> bool {
+/// Returns true for errors that a retry can overcome. The SQL layer retries these automatically.
+pub fn is_retryable<T>(outcome: &Result<T, TxnError>) -> bool {
     matches!(outcome, Err(TxnError::Retry { .. } | TxnError::Deadlock { .. }))
 }

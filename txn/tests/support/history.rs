@@ -1,45 +1,44 @@
-//! Histories of committed transactions, and the check that they are strictly serializable.
+//! Histories of committed transactions, and a checker for strict serializability.
 //!
-//! Every write has a version number of its own, and the order of commit timestamps is the version
-//! order, so what depends on what is known (A. Adya, "Weak Consistency", 1999, chapter 3):
+//! Every write has a unique version number, and commit timestamps define the version order. This
+//! determines the dependencies between transactions (A. Adya, "Weak Consistency", 1999, chapter 3):
 //!
-//! - *ww*: one transaction replaces the version of another,
-//! - *wr*: it reads the version of another,
-//! - *rw*: it reads a version that another replaces. Reads by a predicate name every row they
-//!   could have found: a row that was not found has been read in the last state that the predicate
-//!   does not match, and whoever makes it match comes after.
-//! - *rt*: one was acknowledged before the other began.
+//! - *ww*: a transaction overwrites a version written by another.
+//! - *wr*: a transaction reads a version written by another.
+//! - *rw*: a transaction reads a version that another overwrites. A predicate read records every
+//!   row that it could have found. A row that was not found counts as read in the last state that
+//!   does not match the predicate, and the transaction that makes it match comes later.
+//! - *rt*: a transaction was acknowledged before another began.
 //!
-//! The history is strictly serializable if no circle of such edges exists. That alone would let a
-//! database order transactions otherwise than it says, so each read is also compared with the state
-//! that the commit timestamps before it have made.
+//! The history is strictly serializable if these edges form no cycle. That alone would allow a
+//! serial order that differs from the reported commit timestamps, so each read is also compared
+//! with the state produced by all commits with earlier timestamps.
 
 #![allow(dead_code, reason = "not every test looks at all of it")]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-/// A row. Tests number the rows of all their tables.
+/// A row ID. Tests number the rows of all their tables in one sequence.
 pub type Row = u32;
 
-/// A version's number, never used twice.
+/// A unique version number.
 pub type Version = u64;
 
-/// What a read asks of a row.
+/// The condition that a read applies to a row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Predicate {
-    /// That it is there.
+    /// The row exists.
     Exists,
-    /// That its attribute lies between these, both included.
+    /// The row's attribute is within these inclusive bounds.
     Between(i64, i64),
 }
 
-/// A row's contents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Contents {
-    /// Which write made it.
+    /// Identifies the write that produced these contents.
     pub version: Version,
-    /// What predicates look at.
+    /// The value that predicates test.
     pub attribute: i64,
 }
 
@@ -53,47 +52,47 @@ impl Predicate {
     }
 }
 
-/// What a transaction did, in order.
+/// One operation of a transaction.
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// It looked for a row.
+    /// A read of a row.
     Read {
         row: Row,
         predicate: Predicate,
-        /// The version found; none: the row does not match.
+        /// The version found, or `None` if the row does not match.
         found: Option<Version>,
     },
-    /// It wrote a row; none: deleted it.
+    /// A write of a row. `contents` is `None` for a deletion.
     Write { row: Row, contents: Option<Contents> },
-    /// It set a savepoint.
+    /// The transaction set a savepoint.
     Savepoint,
-    /// It took back what it wrote since its last savepoint, which is gone.
+    /// The transaction rolled back to its last savepoint and released it.
     RollBack,
 }
 
-/// A transaction that committed.
 #[derive(Clone, Debug)]
-pub struct Committed {
-    /// For messages.
+pub struct CommittedTxn {
+    /// Used in failure messages.
     pub name: String,
-    /// Points in real time, in any unit that only rises.
+    /// The start in real time, in any monotonic unit.
     pub began: u64,
-    /// When the commit was acknowledged; none: it never was.
+    /// The time at which the commit was acknowledged, or `None` if it never was.
     pub ended: Option<u64>,
-    /// Its place in the order that the database claims (reads at the same place come after).
+    /// The position in the serial order that the database claims. Read-only transactions come after
+    /// writers with the same timestamp.
     pub commit_ts: u64,
-    /// What it did.
+    /// The transaction's operations, in order.
     pub events: Vec<Event>,
 }
 
-/// What is wrong with a history.
+/// An anomaly found in a history.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Violation {
-    /// A circle of dependencies.
+    /// A dependency cycle.
     Cycle(String),
-    /// A circle that needs the order of real time.
+    /// A cycle that includes a real-time edge.
     Stale(String),
-    /// A read of what was never committed, or not what the order of commits says.
+    /// A read of a version that was never committed, or that contradicts the commit order.
     Read(String),
 }
 
@@ -107,41 +106,42 @@ impl fmt::Display for Violation {
     }
 }
 
-/// A version in the order of its row.
-struct Installed {
-    by: Option<usize>,
+/// One version in a row's version order.
+struct RowVersion {
+    writer: Option<usize>,
     contents: Option<Contents>,
 }
 
-/// A read that is not of the transaction's own writes.
-struct OutsideRead {
+/// A read that is not satisfied by the transaction's own writes.
+struct ExternalRead {
     row: Row,
     predicate: Predicate,
     found: Option<Version>,
 }
 
 #[derive(Default)]
-struct Digest {
-    reads: Vec<OutsideRead>,
+struct TxnSummary {
+    reads: Vec<ExternalRead>,
     writes: BTreeMap<Row, Option<Contents>>,
 }
 
-/// Checks a history. `initial` is what was there before.
-pub fn check(initial: &BTreeMap<Row, Contents>, history: &[Committed]) -> Result<(), Violation> {
+/// Checks that `history` is strictly serializable, starting from the state `initial`.
+pub fn check(initial: &BTreeMap<Row, Contents>, history: &[CommittedTxn]) -> Result<(), Violation> {
     check_where(initial, history, |_, _| true)
 }
 
-/// The same where real time counts only between those that `know` of one another.
+/// Like [`check`], but enforces real-time order only between pairs of transactions for which
+/// `is_ordered` returns true.
 pub fn check_where(
     initial: &BTreeMap<Row, Contents>,
-    history: &[Committed],
-    know: impl Fn(&Committed, &Committed) -> bool,
+    history: &[CommittedTxn],
+    is_ordered: impl Fn(&CommittedTxn, &CommittedTxn) -> bool,
 ) -> Result<(), Violation> {
     let mut order: Vec<usize> = (0..history.len()).collect();
-    let digests: Vec<Digest> = history.iter().map(digest).collect::<Result<_, _>>()?;
-    let place = |index: &usize| (history[*index].commit_ts, digests[*index].writes.is_empty());
-    order.sort_by_key(place);
-    let versions = install(initial, &order, &digests);
+    let digests: Vec<TxnSummary> = history.iter().map(summarize).collect::<Result<_, _>>()?;
+    let position_key = |index: &usize| (history[*index].commit_ts, digests[*index].writes.is_empty());
+    order.sort_by_key(position_key);
+    let versions = build_version_order(initial, &order, &digests);
     let mut graph = Graph { edges: vec![BTreeMap::new(); history.len()] };
     for (reader, digest) in digests.iter().enumerate() {
         for read in &digest.reads {
@@ -150,32 +150,34 @@ pub fn check_where(
     }
     for (row, versions) in &versions {
         for pair in versions.windows(2) {
-            graph.add(pair[0].by, pair[1].by, || format!("ww on row {row}"));
+            graph.add(pair[0].writer, pair[1].writer, || format!("ww on row {row}"));
         }
     }
-    if let Some(cycle) = graph.cycle(history) {
+    if let Some(cycle) = graph.find_cycle(history) {
         return Err(Violation::Cycle(cycle));
     }
     for (earlier, one) in history.iter().enumerate() {
         for (later, other) in history.iter().enumerate() {
-            if one.ended.is_some_and(|ended| ended < other.began) && know(one, other) {
+            if one.ended.is_some_and(|ended| ended < other.began) && is_ordered(one, other) {
                 graph.add(Some(earlier), Some(later), || "rt".into());
             }
         }
     }
-    if let Some(cycle) = graph.cycle(history) {
+    if let Some(cycle) = graph.find_cycle(history) {
         return Err(Violation::Stale(cycle));
     }
-    // Who moves its snapshot up to a version that it has met may commit there, too. Who was answered first, or at all, says nothing then.
-    for tied in order.chunk_by_mut(|one, other| place(one) == place(other)) {
+    // A transaction that advances its snapshot to a version it has seen may commit at that same
+    // timestamp. The order of acknowledgements does not break such ties, so order them by their
+    // dependencies.
+    for tied in order.chunk_by_mut(|one, other| position_key(one) == position_key(other)) {
         graph.sort(tied);
     }
     replay(initial, history, &order, &digests)
 }
 
-/// Whether two transactions have looked at or written the same row.
-pub fn share_row(one: &Committed, other: &Committed) -> bool {
-    let rows = |of: &Committed| {
+/// Returns true if the two transactions accessed a common row.
+pub fn share_row(one: &CommittedTxn, other: &CommittedTxn) -> bool {
+    let rows = |of: &CommittedTxn| {
         let rows = of.events.iter().filter_map(|event| match event {
             Event::Read { row, .. } | Event::Write { row, .. } => Some(*row),
             Event::Savepoint | Event::RollBack => None,
@@ -185,8 +187,8 @@ pub fn share_row(one: &Committed, other: &Committed) -> bool {
     !rows(one).is_disjoint(&rows(other))
 }
 
-/// What a transaction left in each row that it wrote; none: it deleted it.
-pub fn final_writes(committed: &Committed) -> BTreeMap<Row, Option<Contents>> {
+/// Returns the final contents of each row that the transaction wrote. `None` is a deletion.
+pub fn final_writes(committed: &CommittedTxn) -> BTreeMap<Row, Option<Contents>> {
     let mut states = vec![BTreeMap::new()];
     for event in &committed.events {
         let state = states.last_mut().expect("never empty");
@@ -207,9 +209,10 @@ pub fn final_writes(committed: &Committed) -> BTreeMap<Row, Option<Contents>> {
     states.pop().expect("never empty")
 }
 
-/// Separates a transaction's outside reads and final writes from what it saw of itself.
-fn digest(committed: &Committed) -> Result<Digest, Violation> {
-    let mut digest = Digest::default();
+/// Extracts a transaction's external reads and final writes, and checks its reads of its own
+/// writes.
+fn summarize(committed: &CommittedTxn) -> Result<TxnSummary, Violation> {
+    let mut digest = TxnSummary::default();
     let mut savepoints = Vec::new();
     for event in &committed.events {
         match event {
@@ -219,7 +222,7 @@ fn digest(committed: &Committed) -> Result<Digest, Violation> {
             Event::Savepoint => savepoints.push(digest.writes.clone()),
             Event::RollBack => digest.writes = savepoints.pop().expect("a savepoint was set"),
             Event::Read { row, predicate, found } => match digest.writes.get(row) {
-                None => digest.reads.push(OutsideRead { row: *row, predicate: *predicate, found: *found }),
+                None => digest.reads.push(ExternalRead { row: *row, predicate: *predicate, found: *found }),
                 Some(own) => {
                     let expected = own.filter(|_| predicate.matches(*own)).map(|own| own.version);
                     if expected != *found {
@@ -235,63 +238,63 @@ fn digest(committed: &Committed) -> Result<Digest, Violation> {
     Ok(digest)
 }
 
-/// The versions of every row in the order of commit timestamps, behind the initial one.
-fn install(
+/// Returns the versions of each written row in commit order, starting with the initial version.
+fn build_version_order(
     initial: &BTreeMap<Row, Contents>,
     order: &[usize],
-    digests: &[Digest],
-) -> BTreeMap<Row, Vec<Installed>> {
-    let mut versions: BTreeMap<Row, Vec<Installed>> = BTreeMap::new();
+    digests: &[TxnSummary],
+) -> BTreeMap<Row, Vec<RowVersion>> {
+    let mut versions: BTreeMap<Row, Vec<RowVersion>> = BTreeMap::new();
     for index in order {
         for (row, contents) in &digests[*index].writes {
-            let first = || vec![Installed { by: None, contents: initial.get(row).copied() }];
-            let installed = Installed { by: Some(*index), contents: *contents };
+            let first = || vec![RowVersion { writer: None, contents: initial.get(row).copied() }];
+            let installed = RowVersion { writer: Some(*index), contents: *contents };
             versions.entry(*row).or_insert_with(first).push(installed);
         }
     }
     versions
 }
 
-/// Who must come before whom, and why.
+/// The dependency graph. Each edge is labeled with the reason for the dependency.
 struct Graph {
     edges: Vec<BTreeMap<usize, String>>,
 }
 
 impl Graph {
-    fn add(&mut self, from: Option<usize>, to: Option<usize>, why: impl FnOnce() -> String) {
+    fn add(&mut self, from: Option<usize>, to: Option<usize>, reason: impl FnOnce() -> String) {
         if let (Some(from), Some(to)) = (from, to)
             && from != to
         {
-            self.edges[from].entry(to).or_insert_with(why);
+            self.edges[from].entry(to).or_insert_with(reason);
         }
     }
 
-    /// Puts each of some transactions behind those of them that it must follow. There is no circle.
-    fn sort(&self, some: &mut [usize]) {
-        for done in 0..some.len() {
-            let rest = &mut some[done..];
+    /// Sorts the given transactions topologically. The graph must be acyclic.
+    fn sort(&self, txns: &mut [usize]) {
+        for done in 0..txns.len() {
+            let rest = &mut txns[done..];
             let is_first = |one: &usize| rest.iter().all(|other| !self.edges[*other].contains_key(one));
-            let first = rest.iter().position(is_first).expect("there is no circle");
+            let first = rest.iter().position(is_first).expect("the graph is acyclic");
             rest[..=first].rotate_right(1);
         }
     }
 
     fn add_read(
         &mut self,
-        history: &[Committed],
-        versions: &BTreeMap<Row, Vec<Installed>>,
+        history: &[CommittedTxn],
+        versions: &BTreeMap<Row, Vec<RowVersion>>,
         reader: usize,
-        read: &OutsideRead,
+        read: &ExternalRead,
     ) -> Result<(), Violation> {
         let row = read.row;
-        // Rows that nobody wrote are compared with the initial state by `replay`.
+        // `replay` compares rows that were never written with the initial state.
         let Some(versions) = versions.get(&row) else { return Ok(()) };
         let matches = |position: &usize| read.predicate.matches(versions[*position].contents);
         let (seen, next) = match read.found {
             Some(version) => {
-                let seen = versions
-                    .iter()
-                    .position(|installed| installed.contents.is_some_and(|there| there.version == version));
+                let seen = versions.iter().position(|installed| {
+                    installed.contents.is_some_and(|current| current.version == version)
+                });
                 let Some(seen) = seen.filter(matches) else {
                     return Err(Violation::Read(format!(
                         "{} found version {version} of row {row} by {:?}, which no commit left there",
@@ -301,12 +304,12 @@ impl Graph {
                 (seen, seen + 1)
             }
             None => {
-                // Which of several states it was cannot be told; taken is the last that began before the
-                // reader's place in the order.
-                let place = history[reader].commit_ts;
-                let before = |position: &usize| match versions[*position].by {
+                // A read that found nothing could have seen any non-matching state. Assume the last
+                // one that precedes the reader in the commit order.
+                let position_key = history[reader].commit_ts;
+                let before = |position: &usize| match versions[*position].writer {
                     None => true,
-                    Some(by) => by != reader && history[by].commit_ts <= place,
+                    Some(by) => by != reader && history[by].commit_ts <= position_key,
                 };
                 let absent = (0..versions.len()).rev().find(|at| before(at) && !matches(at));
                 let Some(mut seen) = absent.or_else(|| (0..versions.len()).find(|at| !matches(at))) else {
@@ -322,15 +325,15 @@ impl Graph {
                 (seen, next)
             }
         };
-        self.add(versions[seen].by, Some(reader), || format!("wr on row {row} ({:?})", read.predicate));
-        // Its own write follows the version it read: what follows that one is told by ww.
-        let next = versions.get(next).and_then(|next| next.by);
+        self.add(versions[seen].writer, Some(reader), || format!("wr on row {row} ({:?})", read.predicate));
+        // If the next version is the reader's own write, the ww edge covers the version after it.
+        let next = versions.get(next).and_then(|next| next.writer);
         self.add(Some(reader), next, || format!("rw on row {row} ({:?})", read.predicate));
         Ok(())
     }
 
-    /// A shortest circle, told step by step.
-    fn cycle(&self, history: &[Committed]) -> Option<String> {
+    /// Returns a description of a shortest cycle, edge by edge, or `None` if there is no cycle.
+    fn find_cycle(&self, history: &[CommittedTxn]) -> Option<String> {
         let mut shortest: Option<Vec<usize>> = None;
         for start in 0..self.edges.len() {
             let mut came_from = BTreeMap::new();
@@ -343,7 +346,7 @@ impl Graph {
                             path.push(came_from[path.last().expect("not empty")]);
                         }
                         path.reverse();
-                        if shortest.as_ref().is_none_or(|known| path.len() < known.len()) {
+                        if shortest.as_ref().is_none_or(|best| path.len() < best.len()) {
                             shortest = Some(path);
                         }
                         break 'search;
@@ -363,26 +366,26 @@ impl Graph {
         });
         let steps: Vec<String> = steps.collect();
         let involved: BTreeSet<usize> = path.iter().copied().collect();
-        let told = involved.iter().map(|index| format!("  {:?}", history[*index]));
-        Some(steps.into_iter().chain(told).collect::<Vec<_>>().join("\n"))
+        let details = involved.iter().map(|index| format!("  {:?}", history[*index]));
+        Some(steps.into_iter().chain(details).collect::<Vec<_>>().join("\n"))
     }
 }
 
-/// Compares every read with the state that the order of commits makes.
+/// Replays the history in commit order and compares every read with the resulting state.
 fn replay(
     initial: &BTreeMap<Row, Contents>,
-    history: &[Committed],
+    history: &[CommittedTxn],
     order: &[usize],
-    digests: &[Digest],
+    digests: &[TxnSummary],
 ) -> Result<(), Violation> {
     let mut state = initial.clone();
     for index in order {
         for read in &digests[*index].reads {
-            let there = state.get(&read.row).copied();
-            let expected = there.filter(|_| read.predicate.matches(there)).map(|there| there.version);
+            let current = state.get(&read.row).copied();
+            let expected = current.filter(|_| read.predicate.matches(current)).map(|current| current.version);
             if expected != read.found {
                 return Err(Violation::Read(format!(
-                    "{} @{} found {:?} of row {} by {:?}; its timestamp says {there:?}",
+                    "{} @{} found {:?} of row {} by {:?}; its timestamp says {current:?}",
                     history[*index].name, history[*index].commit_ts, read.found, read.row, read.predicate
                 )));
             }

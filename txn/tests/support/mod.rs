@@ -1,8 +1,9 @@
-//! Stores and databases in one thread: tasks chosen by a seed, virtual time, files in memory.
+//! A deterministic single-threaded environment for transaction tests: a seeded task scheduler,
+//! virtual time and an in-memory disk.
 
 #![allow(dead_code)]
 
-mod line;
+mod fake_rpc;
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -14,23 +15,23 @@ use std::time::Duration;
 
 use cairn_kv::engine::SharedEngine;
 use cairn_kv::engine::mem::MemEngine;
-use cairn_kv::seam::{BoxFuture, Clock, Disk, DiskFile, Env, NoPeers, Rng, Runtime};
+use cairn_kv::env::{BoxFuture, Clock, Disk, DiskFile, Env, NoPeers, Rng, Runtime};
 use cairn_raft::{Store, StoreConfig};
 use cairn_txn::{Db, DbConfig};
 
 #[allow(unused_imports)]
-pub use line::{ASKED_AGAIN_AFTER, Fate, Line};
+pub use fake_rpc::{FakeRpc, RESEND_DELAY, RpcFault};
 
-/// Whether databases are opened as those of a node without the lease: `remote.rs` has the tests that run
-/// in both ways.
+/// Whether [`World::open`] returns a gateway on a node without the lease. True in the `remote` test
+/// crate, which reruns the local tests that way.
 pub const IS_REMOTE: bool = matches!(env!("CARGO_CRATE_NAME").as_bytes(), b"remote");
 
-/// A linear congruential generator, mixed.
-pub struct Seeded(AtomicU64);
+/// A SplitMix64 random number generator.
+pub struct SeededRng(AtomicU64);
 
-impl Seeded {
-    pub fn new(seed: u64) -> Seeded {
-        Seeded(AtomicU64::new(seed))
+impl SeededRng {
+    pub fn new(seed: u64) -> SeededRng {
+        SeededRng(AtomicU64::new(seed))
     }
 
     pub fn below(&self, bound: u64) -> u64 {
@@ -38,7 +39,7 @@ impl Seeded {
     }
 }
 
-impl Rng for Seeded {
+impl Rng for SeededRng {
     fn next_u64(&self) -> u64 {
         let mut z = self.0.fetch_add(0x9e37_79b9_7f4a_7c15, Ordering::SeqCst);
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -49,23 +50,23 @@ impl Rng for Seeded {
 
 struct Task {
     future: Pin<Box<dyn Future<Output = ()> + Send>>,
-    woken: Arc<Woken>,
+    woken: Arc<WakeFlag>,
 }
 
-struct Woken(AtomicBool);
+struct WakeFlag(AtomicBool);
 
-impl Wake for Woken {
+impl Wake for WakeFlag {
     fn wake(self: Arc<Self>) {
         self.0.store(true, Ordering::SeqCst);
     }
 }
 
-/// Virtual time that no test needs.
-const LONGEST_RUN_NANOS: u64 = 600_000_000_000;
+/// Limit on virtual time per run. A test that exceeds it is considered stuck.
+const MAX_RUN_NANOS: u64 = 600_000_000_000;
 
-/// The executor; also the clock.
+/// A deterministic executor that also serves as the virtual clock.
 pub struct Executor {
-    rng: Seeded,
+    rng: SeededRng,
     nanos: AtomicU64,
     spawned: Mutex<Vec<Task>>,
     sleepers: Mutex<Vec<(u64, Waker)>>,
@@ -74,14 +75,14 @@ pub struct Executor {
 impl Executor {
     pub fn new(seed: u64) -> Arc<Executor> {
         Arc::new(Executor {
-            rng: Seeded::new(seed),
+            rng: SeededRng::new(seed),
             nanos: AtomicU64::new(1_700_000_000_000_000_000),
             spawned: Mutex::default(),
             sleepers: Mutex::default(),
         })
     }
 
-    /// Runs tasks in an order drawn from the seed until `main` is done.
+    /// Polls ready tasks in a seeded random order until `main` completes.
     pub fn run<T: Send + 'static>(&self, main: impl Future<Output = T> + Send + 'static) -> T {
         let result = Arc::new(Mutex::new(None));
         let store = Arc::clone(&result);
@@ -90,14 +91,15 @@ impl Executor {
             *store.lock().unwrap() = Some(output);
         }));
         let mut tasks: Vec<Task> = Vec::new();
-        let begun = self.nanos.load(Ordering::SeqCst);
+        let start_nanos = self.nanos.load(Ordering::SeqCst);
         loop {
-            // Background tasks sleep and wake for ever, whatever has become of the others.
-            let lasted = self.nanos.load(Ordering::SeqCst) - begun;
-            assert!(lasted < LONGEST_RUN_NANOS, "some task waits for what does not come");
+            // Background tasks keep waking up even if all other tasks are stuck, so limit the total
+            // time.
+            let elapsed = self.nanos.load(Ordering::SeqCst) - start_nanos;
+            assert!(elapsed < MAX_RUN_NANOS, "virtual time limit exceeded: a task is stuck");
             tasks.append(&mut self.spawned.lock().unwrap());
             if let Some(result) = result.lock().unwrap().take() {
-                // What is left runs in the next call.
+                // Unfinished tasks continue in the next call.
                 self.spawned.lock().unwrap().append(&mut tasks);
                 return result;
             }
@@ -106,7 +108,7 @@ impl Executor {
             if ready.is_empty() {
                 let mut sleepers = self.sleepers.lock().unwrap();
                 sleepers.sort_by_key(|(until, _)| *until);
-                assert!(!sleepers.is_empty(), "every task waits for another");
+                assert!(!sleepers.is_empty(), "deadlock: no task is ready or sleeping");
                 let (until, waker) = sleepers.remove(0);
                 self.nanos.fetch_max(until, Ordering::SeqCst);
                 drop(sleepers);
@@ -125,7 +127,7 @@ impl Executor {
     }
 
     fn add(&self, future: BoxFuture<'static, ()>) {
-        let woken = Arc::new(Woken(AtomicBool::new(true)));
+        let woken = Arc::new(WakeFlag(AtomicBool::new(true)));
         self.spawned.lock().unwrap().push(Task { future, woken });
     }
 }
@@ -140,10 +142,10 @@ impl Clock for Executor {
     }
 }
 
-/// The executor as a seam.
-pub struct Tasks(pub Arc<Executor>);
+/// The [`Runtime`] implementation of an [`Executor`].
+pub struct TestRuntime(pub Arc<Executor>);
 
-impl Runtime for Tasks {
+impl Runtime for TestRuntime {
     fn spawn(&self, _: &'static str, task: BoxFuture<'static, ()>) {
         self.0.add(task);
     }
@@ -177,7 +179,7 @@ impl Runtime for Tasks {
     }
 }
 
-/// Files in memory; nothing is ever lost.
+/// An in-memory disk that never loses data.
 #[derive(Default)]
 pub struct MemDisk {
     files: Mutex<BTreeMap<String, Arc<MemFile>>>,
@@ -189,7 +191,7 @@ pub struct MemDisk {
 struct MemFile {
     data: Mutex<Vec<u8>>,
     executor: Option<Arc<Executor>>,
-    /// Whether there is no space for more of it.
+    /// If set, writes fail with a disk-full error.
     full: Arc<AtomicBool>,
 }
 
@@ -257,10 +259,10 @@ impl DiskFile for MemFile {
 
     fn sync(&self) -> BoxFuture<'_, cairn_kv::Result<()>> {
         match &self.executor {
-            // Others run while a commit is on its way to the disk.
+            // Yield so that other tasks run while a commit is being synced.
             Some(executor) => Box::pin(async move {
                 for _ in 0..executor.rng.below(4) {
-                    Tasks(Arc::clone(executor)).yield_now().await;
+                    TestRuntime(Arc::clone(executor)).yield_now().await;
                 }
                 Ok(())
             }),
@@ -274,40 +276,40 @@ impl DiskFile for MemFile {
     }
 }
 
-/// A node's parts that outlive a restart, and the executor.
+/// The executor, and the parts of a node that survive a restart.
 #[derive(Clone)]
 pub struct World {
     pub executor: Arc<Executor>,
     pub engine: SharedEngine,
     disk: Arc<MemDisk>,
-    /// Set: temporary files find no space.
-    pub full: Arc<AtomicBool>,
-    /// The way to the leaseholder from other nodes.
-    pub line: Arc<Line>,
+    /// If set, writes to spill files fail with a disk-full error.
+    pub spill_disk_full: Arc<AtomicBool>,
+    /// The RPC connection from other nodes to the leaseholder.
+    pub rpc: Arc<FakeRpc>,
 }
 
 impl World {
     pub fn new(seed: u64) -> World {
         let executor = Executor::new(seed);
-        World::on(&executor, Line::new(Arc::clone(&executor)))
+        World::with_executor(&executor, FakeRpc::new(Arc::clone(&executor)))
     }
 
-    fn on(executor: &Arc<Executor>, line: Arc<Line>) -> World {
+    fn with_executor(executor: &Arc<Executor>, rpc: Arc<FakeRpc>) -> World {
         let executor = Arc::clone(executor);
-        let full = Arc::new(AtomicBool::new(false));
+        let spill_disk_full = Arc::new(AtomicBool::new(false));
         let disk = MemDisk {
             files: Mutex::default(),
             executor: Some(Arc::clone(&executor)),
-            full: Arc::clone(&full),
+            full: Arc::clone(&spill_disk_full),
         };
-        World { executor, engine: Arc::new(MemEngine::default()), disk: Arc::new(disk), full, line }
+        World { executor, engine: Arc::new(MemEngine::default()), disk: Arc::new(disk), spill_disk_full, rpc }
     }
 
     pub fn env(&self) -> Env {
         Env {
             clock: Arc::clone(&self.executor) as Arc<dyn Clock>,
-            rng: Arc::new(Seeded::new(self.executor.rng.next_u64())),
-            runtime: Arc::new(Tasks(Arc::clone(&self.executor))),
+            rng: Arc::new(SeededRng::new(self.executor.rng.next_u64())),
+            runtime: Arc::new(TestRuntime(Arc::clone(&self.executor))),
             disk: Arc::clone(&self.disk) as Arc<dyn Disk>,
             temporary: Arc::clone(&self.disk) as Arc<dyn Disk>,
             transport: Arc::new(NoPeers),
@@ -319,7 +321,8 @@ impl World {
         Store::open(self.env(), Arc::clone(&self.engine), small).await.expect("the store opens")
     }
 
-    /// Opens store and database, and in the tests that say so a second node's, to be used instead.
+    /// Opens the leaseholder's store and database. If [`IS_REMOTE`] is set, also opens a gateway on
+    /// a second node and returns that instead.
     pub fn open(&self, config: DbConfig) -> Arc<Db> {
         let world = self.clone();
         self.executor.run(async move {
@@ -328,22 +331,23 @@ impl World {
         })
     }
 
-    /// Opens the node with the lease, and has the line end there.
+    /// Opens the node that holds the lease, and routes RPCs to it.
     pub async fn open_leaseholder(&self, config: DbConfig) -> Arc<Db> {
         let db = Db::open(self.open_store().await, config).await.expect("the database opens");
-        self.line.serve(1, Arc::clone(&db));
+        self.rpc.register(1, Arc::clone(&db));
         db
     }
 
-    /// Opens a node without the lease, with an empty store of its own.
+    /// Opens a node without the lease, with its own empty store.
     pub async fn open_gateway(&self, node: u64, config: DbConfig) -> Arc<Db> {
         self.open_gateway_to(node, 1, config).await
     }
 
-    /// The same, where it takes another node for the leaseholder.
+    /// Like [`World::open_gateway`], but the node initially believes that `leaseholder` holds the
+    /// lease.
     pub async fn open_gateway_to(&self, node: u64, leaseholder: u64, config: DbConfig) -> Arc<Db> {
-        let store = World::on(&self.executor, Arc::clone(&self.line)).open_store().await;
-        let remote = Arc::clone(&self.line) as Arc<dyn cairn_txn::wire::Remote>;
+        let store = World::with_executor(&self.executor, Arc::clone(&self.rpc)).open_store().await;
+        let remote = Arc::clone(&self.rpc) as Arc<dyn cairn_txn::wire::RpcClient>;
         Db::open_remote(store, remote, node, leaseholder, config).await.expect("the database opens")
     }
 }

@@ -9,10 +9,11 @@ pub mod strength;
 
 use std::time::Duration;
 
-pub use error::{CONCURRENT_UPDATE, Cycle, TxnError};
-pub use lock::{LockEntry, Owner, Requester};
+pub use error::{CONCURRENT_UPDATE, DeadlockCycle, TxnError};
+pub use lock::{LockEntry, LockOwner, Requester};
 pub use strength::LockStrength;
 
-/// How far in the past every replica can be read, as a rule, by the default lag: that, the pause between two
-/// closed timestamps, and a second in which the word of it comes and is applied.
+/// How far in the past a read must be for every replica to serve it under normal conditions: the
+/// default closed timestamp lag (3 s), the interval between updates (1 s), and time for an update
+/// to arrive and be applied.
 pub const FOLLOWER_READ_LAG: Duration = Duration::from_millis(4_800);

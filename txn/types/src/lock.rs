@@ -1,54 +1,51 @@
 //! Entries of a lock table, as reported by lock listings and deadlock errors.
 
 use bytes::Bytes;
-use cairn_kv::seam::NodeId;
+use cairn_kv::env::NodeId;
 
-use crate::strength::{LockStrength, Strengths};
+use crate::strength::{LockStrength, StrengthSet};
 
-/// A transaction in the lock table: numbered in order of beginning.
-pub type Owner = u64;
+/// Identifies a transaction in the lock table. Assigned in increasing order.
+pub type LockOwner = u64;
 
-/// Who asks.
+/// The transaction and session that request a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Requester {
-    /// The transaction.
-    pub owner: Owner,
-    /// Its session, as messages name it; zero: none.
+    pub owner: LockOwner,
+    /// The SQL session as named in messages, or zero.
     pub session: u64,
-    /// The node that has the session.
+    /// The session's node.
     pub node: NodeId,
 }
 
 impl Requester {
-    /// Whether one of them waits for whatever the other one waits for.
-    pub fn is_one_with(&self, other: &Requester) -> bool {
+    /// Returns whether both are the same vertex of the wait-for graph.
+    pub fn is_same_party(&self, other: &Requester) -> bool {
         self.owner == other.owner
             || self.session != 0 && (self.session, self.node) == (other.session, other.node)
     }
 }
 
-/// A lock that is held or waited for.
+/// A lock that is held or requested.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LockEntry {
-    /// What is locked.
     pub key: Bytes,
-    /// Whose it is.
-    pub who: Requester,
-    /// How.
+    pub requester: Requester,
     pub strength: LockStrength,
-    /// Held, rather than waited for.
+    /// False while the request is waiting.
     pub granted: bool,
 }
 
 impl LockEntry {
-    /// What the entry at `position` waits for, among all of a lock table in their order (`LockTable::list`).
+    /// What the entry at `position` waits for, among all of a lock table in their order
+    /// (`LockTable::list`).
     pub fn blockers(locks: &[LockEntry], position: usize) -> impl Iterator<Item = &LockEntry> {
         let waiting = &locks[position];
         let before = locks[..position].iter().rev().take_while(|other| other.key == waiting.key);
         before.filter(|other| {
             !waiting.granted
-                && !other.who.is_one_with(&waiting.who)
-                && Strengths::of(other.strength).exclude(waiting.strength)
+                && !other.requester.is_same_party(&waiting.requester)
+                && StrengthSet::of(other.strength).conflicts_with(waiting.strength)
         })
     }
 }

@@ -1,16 +1,16 @@
-//! How keys are locked.
+//! Lock strengths and their conflict table.
 //!
-//! The strengths are PostgreSQL's modes of locks on tables, and so is what keeps what out. Rows and advisory locks, which
-//! PostgreSQL keeps elsewhere, use some of them:
+//! The strengths and their conflicts are PostgreSQL's table-level lock modes. PostgreSQL manages
+//! row locks and advisory locks separately; Cairn maps them to a subset of the same modes:
 //!
-//! | | strength | keeps out |
+//! | row lock | strength | conflicts with |
 //! |---|---|---|
 //! | FOR KEY SHARE, foreign keys | [`LockStrength::KEY_SHARE`] | FOR UPDATE |
 //! | FOR SHARE | [`LockStrength::Share`] | FOR NO KEY UPDATE, FOR UPDATE |
-//! | FOR NO KEY UPDATE, a new value | [`LockStrength::NO_KEY_UPDATE`] | all but FOR KEY SHARE |
-//! | FOR UPDATE, a deletion | [`LockStrength::Exclusive`] | all |
+//! | FOR NO KEY UPDATE, an update | [`LockStrength::NO_KEY_UPDATE`] | all but FOR KEY SHARE |
+//! | FOR UPDATE, a delete | [`LockStrength::Exclusive`] | all |
 
-/// How a key is locked, from the weakest to the strongest.
+/// A lock mode, from weakest to strongest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 #[allow(missing_docs)]
@@ -23,7 +23,7 @@ pub enum LockStrength {
     ShareRowExclusive,
     Exclusive,
     AccessExclusive,
-    /// PostgreSQL has none like it: it keeps all others out, save reads that lock nothing.
+    /// Specific to Cairn. Conflicts with every mode, but does not block reads that take no locks.
     SchemaChange,
 }
 
@@ -44,41 +44,41 @@ const ALL: [LockStrength; 9] = [
     SchemaChange,
 ];
 
-/// What each of them keeps out.
-const EXCLUDED: [Strengths; 9] = [
-    Strengths::at_least(AccessExclusive),
-    Strengths::at_least(Exclusive),
-    Strengths::at_least(Share),
-    Strengths::at_least(ShareUpdateExclusive),
-    Strengths::of(RowExclusive).with(ShareUpdateExclusive).and(Strengths::at_least(ShareRowExclusive)),
-    Strengths::at_least(RowExclusive),
-    Strengths::at_least(RowShare),
-    Strengths::at_least(AccessShare),
-    Strengths::at_least(AccessShare),
+/// For each strength, the strengths that it conflicts with.
+const CONFLICTS: [StrengthSet; 9] = [
+    StrengthSet::at_least(AccessExclusive),
+    StrengthSet::at_least(Exclusive),
+    StrengthSet::at_least(Share),
+    StrengthSet::at_least(ShareUpdateExclusive),
+    StrengthSet::of(RowExclusive).with(ShareUpdateExclusive).union(StrengthSet::at_least(ShareRowExclusive)),
+    StrengthSet::at_least(RowExclusive),
+    StrengthSet::at_least(RowShare),
+    StrengthSet::at_least(AccessShare),
+    StrengthSet::at_least(AccessShare),
 ];
 
 impl LockStrength {
-    /// A row's key stays: whatever its value becomes, it is not deleted.
+    /// Prevents deletion of a row, but allows updates that keep its key.
     pub const KEY_SHARE: LockStrength = RowShare;
-    /// A row gets a new value under the same key.
+    /// Taken to update a row without changing its key.
     pub const NO_KEY_UPDATE: LockStrength = ShareRowExclusive;
 
-    /// What it keeps out.
-    pub fn excluded(self) -> Strengths {
-        EXCLUDED[self as usize]
+    /// Returns the strengths that conflict with this one.
+    pub fn conflicts(self) -> StrengthSet {
+        CONFLICTS[self as usize]
     }
 
-    /// As it is sent.
-    pub fn number(self) -> u32 {
+    /// Returns the wire representation.
+    pub fn to_wire(self) -> u32 {
         self as u32
     }
 
-    /// As it was sent.
-    pub fn from_number(number: u32) -> Option<LockStrength> {
+    /// Decodes the wire representation.
+    pub fn from_wire(number: u32) -> Option<LockStrength> {
         ALL.get(number as usize).copied()
     }
 
-    /// PostgreSQL's name for it.
+    /// Returns PostgreSQL's name for the mode.
     pub fn name(self) -> &'static str {
         match self {
             AccessShare => "AccessShareLock",
@@ -93,86 +93,80 @@ impl LockStrength {
     }
 }
 
-/// Some of them: a transaction may hold a key in several ways.
+/// A set of lock strengths. A transaction may hold one key in several modes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Strengths(u16);
+pub struct StrengthSet(u16);
 
-impl Strengths {
-    /// None.
-    pub const NONE: Strengths = Strengths(0);
+impl StrengthSet {
+    pub const NONE: StrengthSet = StrengthSet(0);
 
-    /// One.
-    pub const fn of(strength: LockStrength) -> Strengths {
-        Strengths(1 << strength as u16)
+    /// Returns the set that contains only `strength`.
+    pub const fn of(strength: LockStrength) -> StrengthSet {
+        StrengthSet(1 << strength as u16)
     }
 
-    /// This one and all stronger ones.
-    const fn at_least(strength: LockStrength) -> Strengths {
-        Strengths((1 << ALL.len()) - (1 << strength as u16))
+    /// Returns `strength` and all stronger modes.
+    const fn at_least(strength: LockStrength) -> StrengthSet {
+        StrengthSet((1 << ALL.len()) - (1 << strength as u16))
     }
 
-    /// These and another one.
+    /// Returns the set with `strength` added.
     #[must_use]
-    pub const fn with(self, strength: LockStrength) -> Strengths {
-        self.and(Strengths::of(strength))
+    pub const fn with(self, strength: LockStrength) -> StrengthSet {
+        self.union(StrengthSet::of(strength))
     }
 
-    /// What they are once `strength` is held, too: weaker ones do not count any more.
+    /// Adds `strength` and removes the modes that it makes redundant.
     #[must_use]
-    pub fn strengthened(self, strength: LockStrength) -> Strengths {
-        let new = Strengths::of(strength);
-        self.each().filter(|held| !new.cover(*held)).fold(new, Strengths::with)
+    pub fn strengthened(self, strength: LockStrength) -> StrengthSet {
+        let new = StrengthSet::of(strength);
+        self.iter().filter(|held| !new.covers(*held)).fold(new, StrengthSet::with)
     }
 
-    /// All of both.
     #[must_use]
-    pub const fn and(self, other: Strengths) -> Strengths {
-        Strengths(self.0 | other.0)
+    pub const fn union(self, other: StrengthSet) -> StrengthSet {
+        StrengthSet(self.0 | other.0)
     }
 
-    /// Whether there are none.
-    pub fn is_none(self) -> bool {
+    pub fn is_empty(self) -> bool {
         self.0 == 0
     }
 
-    /// Whether `strength` is one of them.
-    pub fn contain(self, strength: LockStrength) -> bool {
-        self.0 & Strengths::of(strength).0 != 0
+    pub fn contains(self, strength: LockStrength) -> bool {
+        self.0 & StrengthSet::of(strength).0 != 0
     }
 
-    /// Whether one of them keeps `strength` out.
-    pub fn exclude(self, strength: LockStrength) -> bool {
-        self.0 & strength.excluded().0 != 0
+    pub fn conflicts_with(self, strength: LockStrength) -> bool {
+        self.0 & strength.conflicts().0 != 0
     }
 
-    /// Whether one of them keeps one of `others` out.
-    pub fn exclude_any(self, others: Strengths) -> bool {
-        others.each().any(|other| self.exclude(other))
+    pub fn conflicts_with_any(self, others: StrengthSet) -> bool {
+        others.iter().any(|other| self.conflicts_with(other))
     }
 
-    /// Whether whoever holds these gains nothing by `strength`: they keep out all that it does.
-    pub fn cover(self, strength: LockStrength) -> bool {
-        strength.excluded().each().all(|other| self.exclude(other))
+    /// Returns whether acquiring `strength` would add nothing, because this set already conflicts
+    /// with every mode that `strength` conflicts with.
+    pub fn covers(self, strength: LockStrength) -> bool {
+        strength.conflicts().iter().all(|other| self.conflicts_with(other))
     }
 
-    /// Whether they are a row's whose value may be changed.
-    pub fn allow_writing(self) -> bool {
-        self.exclude(Share)
+    /// Returns whether these row locks are strong enough to update the row.
+    pub fn allows_writing(self) -> bool {
+        self.conflicts_with(Share)
     }
 
-    /// Each of them.
-    pub fn each(self) -> impl Iterator<Item = LockStrength> {
-        ALL.into_iter().filter(move |strength| self.contain(*strength))
+    pub fn iter(self) -> impl Iterator<Item = LockStrength> {
+        ALL.into_iter().filter(move |strength| self.contains(*strength))
     }
 
-    /// As they are sent.
+    /// Returns the wire representation.
     pub fn bits(self) -> u32 {
         u32::from(self.0)
     }
 
-    /// As they were sent; what is not known is left out.
-    pub fn from_bits(bits: u32) -> Strengths {
-        Strengths(bits as u16 & Strengths::at_least(AccessShare).0)
+    /// Decodes the wire representation, ignoring unknown bits.
+    pub fn from_bits(bits: u32) -> StrengthSet {
+        StrengthSet(bits as u16 & StrengthSet::at_least(AccessShare).0)
     }
 }
 
@@ -181,9 +175,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_kept_out_is_as_in_postgresql() {
-        // By strength, those of PostgreSQL that it goes with.
-        let together: [&[LockStrength]; 8] = [
+    fn conflict_table_matches_postgresql() {
+        // For each PostgreSQL mode, the modes that are compatible with it.
+        let compatible: [&[LockStrength]; 8] = [
             &[AccessShare, RowShare, RowExclusive, ShareUpdateExclusive, Share, ShareRowExclusive, Exclusive],
             &[AccessShare, RowShare, RowExclusive, ShareUpdateExclusive, Share, ShareRowExclusive],
             &[AccessShare, RowShare, RowExclusive, ShareUpdateExclusive],
@@ -193,28 +187,39 @@ mod tests {
             &[AccessShare],
             &[],
         ];
-        for (strength, together) in ALL.into_iter().zip(together) {
+        for (strength, compatible) in ALL.into_iter().zip(compatible) {
             for other in ALL {
-                let expected = !together.contains(&other);
-                assert_eq!(Strengths::of(strength).exclude(other), expected, "{strength:?} {other:?}");
-                assert_eq!(Strengths::of(other).exclude(strength), expected, "{other:?} {strength:?}");
+                let expected = !compatible.contains(&other);
+                assert_eq!(
+                    StrengthSet::of(strength).conflicts_with(other),
+                    expected,
+                    "{strength:?} {other:?}"
+                );
+                assert_eq!(
+                    StrengthSet::of(other).conflicts_with(strength),
+                    expected,
+                    "{other:?} {strength:?}"
+                );
             }
         }
     }
 
     #[test]
-    fn rows_are_locked_in_four_ways() {
+    fn row_lock_conflicts_match_postgresql() {
         let rows =
-            [LockStrength::KEY_SHARE, Share, LockStrength::NO_KEY_UPDATE, Exclusive].map(Strengths::of);
-        let excludes = |held: Strengths| rows.map(|other| other.each().any(|other| held.exclude(other)));
+            [LockStrength::KEY_SHARE, Share, LockStrength::NO_KEY_UPDATE, Exclusive].map(StrengthSet::of);
+        let excludes =
+            |held: StrengthSet| rows.map(|other| other.iter().any(|other| held.conflicts_with(other)));
         assert_eq!(excludes(rows[0]), [false, false, false, true]);
         assert_eq!(excludes(rows[1]), [false, false, true, true]);
         assert_eq!(excludes(rows[2]), [false, true, true, true]);
         assert_eq!(excludes(rows[3]), [true; 4]);
-        assert_eq!(rows.map(Strengths::allow_writing), [false, false, true, true]);
-        assert!(rows[3].cover(Share) && rows[2].cover(LockStrength::KEY_SHARE) && !rows[2].cover(Exclusive));
-        let both = Strengths::of(Share).with(RowExclusive);
-        assert!(both.cover(RowExclusive) && !Strengths::of(Share).cover(RowExclusive));
-        assert_eq!(Strengths::from_bits(both.bits()), both);
+        assert_eq!(rows.map(StrengthSet::allows_writing), [false, false, true, true]);
+        assert!(
+            rows[3].covers(Share) && rows[2].covers(LockStrength::KEY_SHARE) && !rows[2].covers(Exclusive)
+        );
+        let both = StrengthSet::of(Share).with(RowExclusive);
+        assert!(both.covers(RowExclusive) && !StrengthSet::of(Share).covers(RowExclusive));
+        assert_eq!(StrengthSet::from_bits(both.bits()), both);
     }
 }

@@ -1,162 +1,169 @@
-//! A client outside the cluster, connected to a session on one of its nodes.
+//! A simulated client outside the cluster. It talks over a channel to a session task on one node,
+//! so it survives that node's crash and sees it as a lost connection.
 
 use std::sync::atomic::Ordering;
 
-use cairn_kv::seam::Runtime;
+use cairn_kv::env::Runtime;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::client::{Answer, Client, Failure, Op};
+use crate::client::{Client, Op, OpError, OpResult};
 use crate::sim::sql_client::SqlClient;
 
-use super::world::World;
+use super::world::SimCluster;
 
-/// What a client asks of its session.
-enum Ask {
+enum SessionRequest {
     CreateTables,
     Begin,
     BeginReadCommitted,
     BeginAsOf(String),
-    Past,
+    CurrentTime,
     Execute(Op),
     Commit,
     Rollback,
 }
 
-/// What it is told.
-enum Told {
+enum SessionResponse {
     Done,
-    Past(String),
-    Answer(Answer),
+    Time(String),
+    Executed(OpResult),
 }
 
-type Call = (Ask, oneshot::Sender<Result<Told, Failure>>);
+type SessionCall = (SessionRequest, oneshot::Sender<Result<SessionResponse, OpError>>);
 
-/// A connection. It is lost with its node.
-pub struct Connection {
+/// A connection to a simulated node. It is lost when the node crashes.
+pub struct SimConnection {
     node: usize,
-    calls: mpsc::UnboundedSender<Call>,
-    /// Nothing of what is open takes effect before a commit is asked for.
+    calls: mpsc::UnboundedSender<SessionCall>,
+    /// Inside a transaction, a statement cannot take effect before COMMIT is sent.
     in_transaction: bool,
     is_lost: bool,
 }
 
-impl Connection {
-    /// Connects to a node; `None`: it does not serve.
-    pub fn open(world: &World, node: usize) -> Option<Connection> {
+impl SimConnection {
+    /// Connects to a node. Returns `None` if the node does not serve SQL.
+    pub fn open(world: &SimCluster, node: usize) -> Option<SimConnection> {
         let layers = world.layers(node)?;
-        let id = world.sessions.fetch_add(1, Ordering::SeqCst);
+        let id = world.next_session_id.fetch_add(1, Ordering::SeqCst);
         let client = SqlClient::new(&layers.sql, id).ok()?;
         let executor = world.machines[node].env.executor.clone();
-        let (calls, asked) = mpsc::unbounded_channel();
+        let (calls, requests) = mpsc::unbounded_channel();
         let runtime = executor.runtime();
-        let lives = {
+        let is_running = {
             let runtime = runtime.clone();
-            // What is answered after the power failed was not answered.
+            // A response produced after the node lost power must not reach the client.
             move || runtime.is_running()
         };
-        runtime.spawn("session", Box::pin(serve(client, asked, lives)));
-        Some(Connection { node, calls, in_transaction: false, is_lost: false })
+        runtime.spawn("session", Box::pin(serve(client, requests, is_running)));
+        Some(SimConnection { node, calls, in_transaction: false, is_lost: false })
     }
 
-    /// Whether its node has gone.
+    /// Returns true if the node has crashed.
     pub fn is_lost(&self) -> bool {
         self.is_lost
     }
 
-    async fn ask(&mut self, ask: Ask) -> Result<Told, Failure> {
-        let nothing_happened = match &ask {
-            Ask::Execute(op) => self.in_transaction || op.is_read(),
-            Ask::Commit | Ask::CreateTables => false,
+    async fn request(&mut self, request: SessionRequest) -> Result<SessionResponse, OpError> {
+        let has_no_effect = match &request {
+            SessionRequest::Execute(op) => self.in_transaction || op.is_read(),
+            SessionRequest::Commit | SessionRequest::CreateTables => false,
             _ => true,
         };
-        let (reply, told) = oneshot::channel();
-        let sent = self.calls.send((ask, reply)).is_ok();
-        match told.await {
-            Ok(told) => told,
+        let (reply, response) = oneshot::channel();
+        let sent = self.calls.send((request, reply)).is_ok();
+        match response.await {
+            Ok(response) => response,
             Err(_) => {
                 self.is_lost = true;
-                let what = String::from("the node has gone");
-                Err(if nothing_happened || !sent { Failure::Retry(what) } else { Failure::Unknown(what) })
+                let message = String::from("the node crashed");
+                Err(if has_no_effect || !sent { OpError::Retry(message) } else { OpError::Unknown(message) })
             }
         }
     }
 
-    async fn done(&mut self, ask: Ask) -> Result<(), Failure> {
-        self.ask(ask).await.map(|_| ())
+    async fn request_unit(&mut self, request: SessionRequest) -> Result<(), OpError> {
+        self.request(request).await.map(|_| ())
     }
 }
 
-/// The session's side.
-async fn serve(mut client: SqlClient, mut asked: mpsc::UnboundedReceiver<Call>, lives: impl Fn() -> bool) {
-    while let Some((ask, reply)) = asked.recv().await {
-        let told = match ask {
-            Ask::CreateTables => client.create_tables().await.map(|()| Told::Done),
-            Ask::Begin => client.begin().await.map(|()| Told::Done),
-            Ask::BeginReadCommitted => client.begin_read_committed().await.map(|()| Told::Done),
-            Ask::BeginAsOf(past) => client.begin_as_of(&past).await.map(|()| Told::Done),
-            Ask::Past => client.past().await.map(Told::Past),
-            Ask::Execute(op) => client.execute(&op).await.map(Told::Answer),
-            Ask::Commit => client.commit().await.map(|()| Told::Done),
-            Ask::Rollback => {
+/// Executes requests on the node until the client disconnects or the node crashes.
+async fn serve(
+    mut client: SqlClient,
+    mut requests: mpsc::UnboundedReceiver<SessionCall>,
+    is_running: impl Fn() -> bool,
+) {
+    while let Some((request, reply)) = requests.recv().await {
+        let response = match request {
+            SessionRequest::CreateTables => client.create_tables().await.map(|()| SessionResponse::Done),
+            SessionRequest::Begin => client.begin().await.map(|()| SessionResponse::Done),
+            SessionRequest::BeginReadCommitted => {
+                client.begin_read_committed().await.map(|()| SessionResponse::Done)
+            }
+            SessionRequest::BeginAsOf(time) => {
+                client.begin_as_of(&time).await.map(|()| SessionResponse::Done)
+            }
+            SessionRequest::CurrentTime => client.current_time().await.map(SessionResponse::Time),
+            SessionRequest::Execute(op) => client.execute(&op).await.map(SessionResponse::Executed),
+            SessionRequest::Commit => client.commit().await.map(|()| SessionResponse::Done),
+            SessionRequest::Rollback => {
                 client.rollback().await;
-                Ok(Told::Done)
+                Ok(SessionResponse::Done)
             }
         };
-        if !lives() {
+        if !is_running() {
             return;
         }
-        // The client may be gone.
-        let _ = reply.send(told);
+        // The client may have disconnected.
+        let _ = reply.send(response);
     }
 }
 
-impl Client for Connection {
+impl Client for SimConnection {
     fn gateway(&self) -> u64 {
         self.node as u64
     }
 
-    async fn create_tables(&mut self) -> Result<(), Failure> {
-        self.done(Ask::CreateTables).await
+    async fn create_tables(&mut self) -> Result<(), OpError> {
+        self.request_unit(SessionRequest::CreateTables).await
     }
 
-    async fn begin(&mut self) -> Result<(), Failure> {
+    async fn begin(&mut self) -> Result<(), OpError> {
         self.in_transaction = true;
-        self.done(Ask::Begin).await
+        self.request_unit(SessionRequest::Begin).await
     }
 
-    async fn begin_read_committed(&mut self) -> Result<(), Failure> {
+    async fn begin_read_committed(&mut self) -> Result<(), OpError> {
         self.in_transaction = true;
-        self.done(Ask::BeginReadCommitted).await
+        self.request_unit(SessionRequest::BeginReadCommitted).await
     }
 
-    async fn begin_as_of(&mut self, past: &str) -> Result<(), Failure> {
+    async fn begin_as_of(&mut self, time: &str) -> Result<(), OpError> {
         self.in_transaction = true;
-        self.done(Ask::BeginAsOf(past.into())).await
+        self.request_unit(SessionRequest::BeginAsOf(time.into())).await
     }
 
-    async fn past(&mut self) -> Result<String, Failure> {
-        match self.ask(Ask::Past).await? {
-            Told::Past(past) => Ok(past),
-            _ => Err(Failure::Broken("another answer than was asked for".into())),
+    async fn current_time(&mut self) -> Result<String, OpError> {
+        match self.request(SessionRequest::CurrentTime).await? {
+            SessionResponse::Time(time) => Ok(time),
+            _ => Err(OpError::Unexpected("unexpected response type".into())),
         }
     }
 
-    async fn execute(&mut self, op: &Op) -> Result<Answer, Failure> {
-        match self.ask(Ask::Execute(op.clone())).await? {
-            Told::Answer(answer) => Ok(answer),
-            _ => Err(Failure::Broken("another answer than was asked for".into())),
+    async fn execute(&mut self, op: &Op) -> Result<OpResult, OpError> {
+        match self.request(SessionRequest::Execute(op.clone())).await? {
+            SessionResponse::Executed(result) => Ok(result),
+            _ => Err(OpError::Unexpected("unexpected response type".into())),
         }
     }
 
-    async fn commit(&mut self) -> Result<(), Failure> {
-        let result = self.done(Ask::Commit).await;
+    async fn commit(&mut self) -> Result<(), OpError> {
+        let result = self.request_unit(SessionRequest::Commit).await;
         self.in_transaction = false;
         result
     }
 
     async fn rollback(&mut self) {
         self.in_transaction = false;
-        // It is rolled back with its node, where that has gone.
-        let _ = self.done(Ask::Rollback).await;
+        // If the node has crashed, the transaction ended with it.
+        let _ = self.request_unit(SessionRequest::Rollback).await;
     }
 }

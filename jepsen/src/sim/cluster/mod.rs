@@ -1,16 +1,24 @@
-//! Simulation of a cluster: nodes of the production crates, each on a machine of its own, a network between them,
-//! clients outside that go from node to node, and misfortunes, all from one seed.
+//! Deterministic simulation of a cluster. Nodes built from the production crates run on simulated
+//! machines joined by a simulated network. Clients move between nodes while faults are injected,
+//! all derived from one seed.
 //!
-//! While it runs, never two nodes serve the same keys, leases follow on one another, no node has a key in two ranges, and replicas of a range
-//! that have applied the same entry have the same content. Then the network is whole, all nodes run, every client gets its last answer, all replicas come to
-//! the same state, and the workloads check it and their histories.
+//! These invariants are checked continuously:
+//! - No two nodes serve the same keys at once.
+//! - Lease sequence numbers never decrease.
+//! - No node has a key in two ranges.
+//! - Replicas of a range that have applied the same entry have the same content.
 //!
-//! Where ranges are led apart, commits over them are struck between their steps ([`ambush`]), and before the end the coordinator of one
-//! stays dead: the others have to be rid of all that it has left within seconds.
+//! At the end, the network is healed and all nodes are restarted. Every client must get its last
+//! response and all replicas must converge; then the workloads check the final state and their
+//! histories.
+//!
+//! In multi-shard runs, faults also target multi-shard commits between their steps ([`ambush`]).
+//! Before the end, one coordinator is killed and stays down, and the other nodes must clean up its
+//! transactions within seconds.
 
-pub mod ambush;
 mod client;
 pub mod schedule;
+pub mod targeted;
 mod world;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,163 +29,172 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_kv::engine::Cf;
-use cairn_kv::seam::{Clock, Runtime};
+use cairn_kv::env::{Clock, Runtime};
 use cairn_kv::sim::{Digest, Link, SimRng, Timeline};
 use cairn_raft::store::FIRST_RANGE;
 use cairn_raft::{RangeId, SnapshotConfig, Store, StoreConfig};
-use cairn_server::cluster::placement::VOTERS;
+use cairn_server::cluster::placement::REPLICATION_FACTOR;
 use cairn_server::layers;
-use cairn_txn::{CancelToken, DbConfig, Sizing};
+use cairn_txn::{CancelToken, DbConfig, SplitPolicy};
 
 use crate::client::{Client, Op};
-use crate::history::{RealTime, Recorder};
+use crate::history::{RealTimeOrder, Recorder};
 use crate::sim::on_own_thread;
-use crate::sim::told::Told;
-use crate::workload::{self, Context, Workload};
+use crate::sim::traced_client::TracedClient;
+use crate::workload::{self, ClientContext, Workload};
 
-use self::ambush::{Blow, Tally};
-use self::client::Connection;
-use self::schedule::{Event, Misfortune};
-use self::world::World;
+use self::client::SimConnection;
+use self::schedule::{ClusterFault, FaultEvent};
+use self::targeted::{CrossShardStats, TargetedFault};
+use self::world::SimCluster;
 
-/// A bug built into all nodes on purpose, to see that it is found.
+/// A deliberate bug in all nodes, injected to verify that the checkers detect it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub enum Plant {
-    /// A leader serves reads for as long as it believes to lead.
+pub enum ClusterInjectedBug {
+    /// A leader serves reads for as long as it believes that it leads, even after its liveness
+    /// support expired.
     ServeBeyondSupport,
-    /// Promises of support are made before they are durable.
+    /// Liveness support is promised before it is durable.
     NoSupportSync,
-    /// A restarted store votes at once, as if its earlier life had promised nothing.
+    /// A restarted store votes immediately, ignoring the support that it promised before the
+    /// restart.
     ForgetPromises,
-    /// The log is not synced before it is answered for.
+    /// Log writes are acknowledged without a sync.
     NoSync,
-    /// A commit is answered before a quorum has it.
+    /// A commit is acknowledged before a quorum has it.
     AnswerBeforeQuorum,
-    /// A snapshot leaves a family out.
+    /// A Raft snapshot omits the history column family.
     SnapshotWithoutHistory,
-    /// A snapshot is ingested without a marker that has recovery do it again.
+    /// A Raft snapshot is ingested without the marker that makes recovery redo the ingestion.
     NoRedoMarker,
-    /// A follower serves the past before it has all of it.
+    /// A follower serves historical reads before it has all commits up to their timestamp.
     CloseEarly,
-    /// The log is truncated before the state made from it is flushed.
+    /// The log is truncated before the applied state is flushed.
     TruncateEarly,
-    /// After a restart the hybrid logical clock starts from the wall clock alone.
+    /// After a restart, the hybrid logical clock starts from the wall clock alone.
     HlcBack,
-    /// A transaction's snapshot is drawn from its gateway's clock.
+    /// A transaction takes its snapshot timestamp from its gateway's clock.
     OwnSnapshots,
     /// Reads are not recorded in the timestamp cache.
     NoTimestampCache,
-    /// Proposals are forwarded to the leader, and apply under any lease.
+    /// Proposals are forwarded to the leader and applied under any lease.
     ForwardProposals,
-    /// Commands are proposed again, and apply each time.
+    /// Commands are reproposed, and applied each time.
     ProposeTwice,
-    /// A leader of the first range serves all others, too, whoever leads them.
+    /// A store takes a shard's lease even if other nodes lead some of its ranges.
     LeadApart,
-    /// A snapshot is put in place whatever other replicas have some of its keys.
+    /// A Raft snapshot is installed even if other replicas of the store overlap its keys.
     OverlappingSnapshots,
-    /// Commands go by ranges that are split since, and are accepted there.
+    /// Commands are routed with descriptors from before a split, and are accepted.
     StaleRanges,
-    /// A range takes commands on while it is merged with the one before. With `--resize`.
+    /// A range accepts commands while it is being merged into its left neighbor. Requires
+    /// `--resize`.
     MergeUnfrozen,
-    /// Half of a commit over ranges is made visible.
+    /// Only part of a multi-range commit becomes visible.
     HalfCommits,
-    /// A range made by a split does not know what was read before.
+    /// A range created by a split forgets earlier reads of its keys.
     ForgottenReads,
-    /// A long scan goes on at its gateway before that has all of it.
+    /// A long scan continues on the gateway's replica before that has caught up.
     ReadBehind,
-    /// A key that a row refers to is read like any other.
+    /// A foreign key check reads the referenced key at its snapshot, without a lock.
     BlindReferences,
-    /// A transaction whose timestamp moves does not look at what it has read again.
+    /// A transaction whose timestamp is pushed does not refresh its reads.
     NoRefresh,
-    /// A commit does not look whether what it has locked or overwrites is still the newest.
+    /// A commit does not validate that the versions that it locked or overwrites are still the
+    /// latest.
     NoValidation,
-    /// A snapshot is read at any leaseholder, whatever its clock shows.
+    /// A snapshot timestamp acquired at one shard's leaseholder is used at any other, regardless of
+    /// that node's clock.
     OneClock,
-    /// Intents whose coordinator is lost are taken for aborted.
+    /// Intents whose coordinator is lost are assumed to be aborted.
     AbortUnasked,
-    /// They are taken for committed.
+    /// Intents whose coordinator is lost are assumed to be committed.
     CommitUnasked,
-    /// An anchor that has no record yet says that there will be none.
+    /// An anchor that has no transaction record yet reports that there will never be one.
     AnswerUndecided,
-    /// Readers pass prepared intents as if they had pushed them.
+    /// Readers skip prepared intents as if they had pushed them.
     PushPrepared,
-    /// A leaseholder serves keys that were split apart from its own.
+    /// A leaseholder serves keys that were split off into another shard.
     AnyKeys,
-    /// Stamps that were taken under another lease count.
+    /// Slot versions obtained under an earlier lease are accepted.
     OldStamps,
-    /// What a gateway that has died has at a leaseholder stays there.
+    /// A leaseholder never cleans up the transactions of a dead gateway.
     KeepTheDead,
-    /// Who has said that a staging transaction lacks an intent lays it all the same.
+    /// A participant that reported an intent of a staging transaction as missing still writes it
+    /// later.
     LateIntents,
-    /// What was seen under a lock that a savepoint gives back is not remembered as read.
+    /// Values read under a lock that a savepoint rollback releases are not added to the read set.
     ForgetReleased,
 }
 
-/// One simulation of a cluster.
+/// The configuration of one cluster simulation.
 #[derive(Clone, Debug)]
-pub struct Plan {
-    /// What everything is drawn from.
+pub struct ClusterConfig {
+    /// Determines all random choices.
     pub seed: u64,
-    /// Nodes that found the cluster; where ranges are led apart three do, and the others join at once.
+    /// Initial number of nodes. In a multi-shard run, 3 bootstrap the cluster and the others join
+    /// immediately.
     pub nodes: usize,
-    /// Nodes that join it. With some, nodes leave and die, and are replaced.
+    /// Nodes that join later. If nonzero, nodes also leave or die, and are replaced.
     pub spares: usize,
-    /// Ranges are split apart from one another, and led by different nodes.
-    pub apart: bool,
-    /// So are the workloads' indexes from the beginning, and queue and bank go by them.
+    /// Split ranges into several shards, which different nodes lead.
+    pub multi_shard: bool,
+    /// Give the workloads' indexes their own shards from the start, and make the queue and bank
+    /// workloads use them.
     pub by_index: bool,
-    /// Ranges split and merge by themselves, at tiny sizes, and are merged on request.
+    /// Let ranges split and merge automatically at tiny sizes, and also merge them manually.
     pub resizes: bool,
-    /// Some frames come seconds late, under other leases.
+    /// Delay some frames by seconds, so that they arrive under later leases.
     pub stragglers: bool,
-    /// Records of commits go out together with the intents, where they can.
+    /// Write the transaction record in parallel with the intents, where possible.
     pub parallel_commit: bool,
-    /// Virtual milliseconds of misfortunes.
-    pub ms: u64,
-    /// The misfortunes; none: as the seed says.
-    pub events: Option<Vec<Event>>,
-    /// The clients' workloads, one client each.
+    /// Duration of fault injection in virtual milliseconds.
+    pub fault_ms: u64,
+    /// The fault schedule. `None` generates one from the seed.
+    pub events: Option<Vec<FaultEvent>>,
+    /// One client is started for each entry.
     pub clients: Vec<Workload>,
-    /// A planted bug.
-    pub plant: Option<Plant>,
-    /// What to do with the timeline.
+    pub injected_bug: Option<ClusterInjectedBug>,
+    /// Whether to print the timeline or keep its tail.
     pub timeline: Option<Timeline>,
 }
 
-impl Plan {
-    /// The usual simulation of a seed: a client of each usual workload, and some more whose transactions cross one
-    /// another's. In every fourth most clients are about foreign keys.
-    pub fn new(seed: u64, nodes: usize) -> Plan {
+impl ClusterConfig {
+    /// Returns the default configuration for a seed: one client for each standard workload, plus
+    /// extra clients with conflicting transactions. For every fourth seed, most clients test
+    /// foreign keys.
+    pub fn new(seed: u64, nodes: usize) -> ClusterConfig {
         let clients = if seed.is_multiple_of(4) {
             [&[Workload::References; 7][..], &[Workload::Bank, Workload::Set]].concat()
         } else {
-            let usual = Workload::USUAL.into_iter().filter(|workload| *workload != Workload::Load);
-            usual.chain([Workload::Cells; 2]).collect()
+            let standard = Workload::STANDARD.into_iter().filter(|workload| *workload != Workload::Load);
+            standard.chain([Workload::Cells; 2]).collect()
         };
-        Plan {
+        ClusterConfig {
             seed,
             nodes,
             spares: 0,
-            apart: false,
+            multi_shard: false,
             by_index: false,
             resizes: false,
             stragglers: false,
             parallel_commit: true,
-            ms: 8_000,
+            fault_ms: 8_000,
             events: None,
             clients,
-            plant: None,
+            injected_bug: None,
             timeline: None,
         }
     }
 
-    /// The same where ranges are led apart. As crews are few, so are workloads: three, with three clients each, that meet.
-    pub fn apart(seed: u64, nodes: usize) -> Plan {
+    /// Returns the default multi-shard configuration. Because there are few shards, it runs only 3
+    /// workloads, with 3 conflicting clients each.
+    pub fn multi_shard(seed: u64, nodes: usize) -> ClusterConfig {
         let mut all = <Workload as clap::ValueEnum>::value_variants().to_vec();
-        // What catches errors runs where it is asked for, so that seeds stay what they are.
+        // The catch workload runs only on request, so that existing seeds keep their workloads.
         all.retain(|workload| !matches!(workload, Workload::Load | Workload::Catch));
-        // One of them commits over crews all the time.
-        let crossing = [
+        // One workload always makes multi-shard commits.
+        let cross_shard_workloads = [
             Workload::Bank,
             Workload::Append,
             Workload::Set,
@@ -186,80 +203,80 @@ impl Plan {
             Workload::Queue,
         ];
         let rng = SimRng::stream(seed, "workloads");
-        let workloads = [*rng.choose(&crossing), all[seed as usize % all.len()], *rng.choose(&all)];
+        let workloads =
+            [*rng.choose(&cross_shard_workloads), all[seed as usize % all.len()], *rng.choose(&all)];
         let parallel_commit = !rng.one_in(3);
-        Plan {
-            apart: true,
+        ClusterConfig {
+            multi_shard: true,
             by_index: true,
             parallel_commit,
             clients: workloads.repeat(3),
-            ..Plan::new(seed, nodes)
+            ..ClusterConfig::new(seed, nodes)
         }
     }
 }
 
-/// What a simulation did.
+/// The result of a cluster simulation.
 #[derive(Debug)]
-pub struct Report {
+pub struct ClusterReport {
     /// Acknowledged writing transactions.
     pub commits: u64,
-    /// Conflicts shown to clients.
+    /// Conflicts reported to clients.
     pub conflicts: u64,
-    /// Outcomes that stayed unknown.
+    /// Transactions with an unknown outcome.
     pub unknown: u64,
-    /// Crashes.
     pub crashes: u64,
-    /// Leases that were seen.
+    /// Number of distinct leases observed.
     pub leases: u64,
-    /// Ranges that were seen, and are no more.
+    /// Number of observed ranges that no longer exist.
     pub merges: u64,
-    /// Looks at the past that followers served.
+    /// Historical reads served by followers.
     pub follower_reads: u64,
-    /// Acknowledged writing transactions while some node that served SQL lacked the replicas of a crew.
-    pub commits_while_spread: u64,
-    /// Commits over crews, and what befell them.
-    pub over_crews: Tally,
-    /// From the last coordinator's death until nothing was left of any transaction, virtual milliseconds.
-    pub cleared_ms: u64,
-    /// Virtual time that passed.
+    /// Acknowledged writing transactions while some serving node had no replica of some shard.
+    pub commits_while_sparse: u64,
+    /// Multi-shard commits and the targeted faults that hit them.
+    pub cross_shard: CrossShardStats,
+    /// Virtual milliseconds from the final coordinator crash until all transactions were cleaned
+    /// up.
+    pub cleanup_ms: u64,
     pub virtual_time: Duration,
-    /// Hash of everything that happened, and how much that was.
+    /// Hash and number of all trace events.
     pub digest: (Digest, u64),
-    /// The misfortunes.
-    pub events: Vec<Event>,
-    /// What was wrong.
+    /// The fault schedule.
+    pub events: Vec<FaultEvent>,
+    /// The first violation, if any.
     pub failure: Option<String>,
-    /// The end of the timeline, where it was kept.
+    /// The end of the timeline, if it was kept.
     pub tail: Vec<String>,
 }
 
-/// Runs a simulation on a thread of its own; a panic of a node is its failure.
-pub fn run(plan: &Plan) -> Report {
-    let events = plan.events.clone().unwrap_or_else(|| {
-        let nodes = plan.nodes + plan.spares;
-        let mut events = schedule::draw(plan.seed, nodes, plan.ms);
-        if plan.spares > 0 {
-            events.extend(schedule::draw_departures(plan.seed, nodes, plan.ms));
+/// Runs a simulation on its own thread. A panic in a node is reported as a failure.
+pub fn run(config: &ClusterConfig) -> ClusterReport {
+    let events = config.events.clone().unwrap_or_else(|| {
+        let nodes = config.nodes + config.spares;
+        let mut events = schedule::generate(config.seed, nodes, config.fault_ms);
+        if config.spares > 0 {
+            events.extend(schedule::generate_departures(config.seed, nodes, config.fault_ms));
         }
-        if plan.apart {
-            events.extend(schedule::draw_crews(
-                plan.seed,
+        if config.multi_shard {
+            events.extend(schedule::generate_shard_events(
+                config.seed,
                 nodes,
-                plan.ms,
-                workload::places(&plan.clients, plan.by_index).0.len(),
+                config.fault_ms,
+                workload::split_points(&config.clients, config.by_index).0.len(),
             ));
         }
-        if plan.resizes {
-            events.extend(schedule::draw_merges(plan.seed, nodes, plan.ms));
+        if config.resizes {
+            events.extend(schedule::generate_merges(config.seed, nodes, config.fault_ms));
         }
-        if plan.stragglers {
-            events.extend(schedule::draw_stragglers(plan.seed, nodes, plan.ms));
+        if config.stragglers {
+            events.extend(schedule::generate_stragglers(config.seed, nodes, config.fault_ms));
         }
         events.sort_by_key(|event| event.at_ms);
         events
     });
-    let owned = Plan { events: Some(events.clone()), ..plan.clone() };
-    on_own_thread(plan.seed, move || run_here(&owned)).unwrap_or_else(|panic| Report {
+    let owned = ClusterConfig { events: Some(events.clone()), ..config.clone() };
+    on_own_thread(config.seed, move || run_on_this_thread(&owned)).unwrap_or_else(|panic| ClusterReport {
         commits: 0,
         conflicts: 0,
         unknown: 0,
@@ -267,9 +284,9 @@ pub fn run(plan: &Plan) -> Report {
         leases: 0,
         merges: 0,
         follower_reads: 0,
-        commits_while_spread: 0,
-        over_crews: Tally::default(),
-        cleared_ms: 0,
+        commits_while_sparse: 0,
+        cross_shard: CrossShardStats::default(),
+        cleanup_ms: 0,
         virtual_time: Duration::ZERO,
         digest: Default::default(),
         events,
@@ -278,45 +295,51 @@ pub fn run(plan: &Plan) -> Report {
     })
 }
 
-/// Leaves out of a failing simulation's misfortunes what it fails without, in at most `tries` runs.
-pub fn shrink(plan: &Plan, events: &[Event], tries: usize) -> Vec<Event> {
-    let quiet = Plan { timeline: None, ..plan.clone() };
+/// Removes the faults that a failing simulation does not need in order to fail, in at most `tries`
+/// runs.
+pub fn shrink(config: &ClusterConfig, events: &[FaultEvent], tries: usize) -> Vec<FaultEvent> {
+    let quiet = ClusterConfig { timeline: None, ..config.clone() };
     schedule::shrink(events, tries, |tried| {
-        run(&Plan { events: Some(tried.to_vec()), ..quiet.clone() }).failure.is_some()
+        run(&ClusterConfig { events: Some(tried.to_vec()), ..quiet.clone() }).failure.is_some()
     })
 }
 
-fn run_here(plan: &Plan) -> Report {
-    let (store, mut db) = configs(plan.plant);
-    // As in a real cluster of so many, each crew is on three of them.
-    let founders = if plan.apart { plan.nodes.min(VOTERS) } else { plan.nodes };
-    let joining = plan.nodes + plan.spares - founders;
-    db.parallel_commit = plan.parallel_commit;
-    let sizing = Sizing { max_bytes: 2 << 10, look_every: Duration::from_millis(50), ..Sizing::default() };
-    let sizing = if plan.apart { Sizing { crew_bytes: 8 << 10, ..sizing } } else { sizing };
-    db.sizing = plan.resizes.then_some(sizing);
-    let world = Arc::new(World::new(plan.seed, founders, joining, store, db, plan.timeline));
-    let run = Run {
+fn run_on_this_thread(config: &ClusterConfig) -> ClusterReport {
+    let (store, mut db) = configs(config.injected_bug);
+    // As in a real cluster of this size, each shard is on 3 of the nodes.
+    let bootstrap_nodes =
+        if config.multi_shard { config.nodes.min(REPLICATION_FACTOR) } else { config.nodes };
+    let joining = config.nodes + config.spares - bootstrap_nodes;
+    db.parallel_commit = config.parallel_commit;
+    let sizing = SplitPolicy {
+        max_bytes: 2 << 10,
+        check_interval: Duration::from_millis(50),
+        ..SplitPolicy::default()
+    };
+    let sizing = if config.multi_shard { SplitPolicy { shard_bytes: 8 << 10, ..sizing } } else { sizing };
+    db.sizing = config.resizes.then_some(sizing);
+    let world = Arc::new(SimCluster::new(config.seed, bootstrap_nodes, joining, store, db, config.timeline));
+    let run = ClusterRun {
         recorder: Arc::new(Recorder::new(|| true)),
         stop: Arc::new(AtomicBool::new(false)),
-        clients: Arc::new(AtomicU64::new(plan.clients.len() as u64)),
+        clients: Arc::new(AtomicU64::new(config.clients.len() as u64)),
         follower_reads: AtomicU64::new(0),
-        commits_while_spread: AtomicU64::new(0),
+        commits_while_sparse: AtomicU64::new(0),
         leases: AtomicU64::new(0),
         merges: AtomicU64::new(0),
-        cleared_ms: AtomicU64::new(0),
+        cleanup_ms: AtomicU64::new(0),
         world: Arc::clone(&world),
-        plan,
+        plan: config,
     };
-    if plan.apart {
-        run.recorder.invoke(|histories| histories.real_time = RealTime::WhereShared);
+    if config.multi_shard {
+        run.recorder.invoke(|histories| histories.real_time = RealTimeOrder::SharedKeyOrGateway);
     }
-    let outcome = world.run(run.all());
+    let outcome = world.run(run.run());
     let failure = match outcome {
         Ok(outcome) => outcome.err(),
         Err(stopped) => Some(format!("the simulation stopped: {stopped:?}")),
     };
-    let report = Report {
+    let report = ClusterReport {
         commits: run.recorder.commits(),
         conflicts: run.recorder.conflicts(),
         unknown: run.recorder.unknowns(),
@@ -324,28 +347,29 @@ fn run_here(plan: &Plan) -> Report {
         leases: run.leases.load(Ordering::SeqCst),
         merges: run.merges.load(Ordering::SeqCst),
         follower_reads: run.follower_reads.load(Ordering::SeqCst),
-        commits_while_spread: run.commits_while_spread.load(Ordering::SeqCst),
-        over_crews: world.ambush.tally(),
-        cleared_ms: run.cleared_ms.load(Ordering::SeqCst),
-        virtual_time: Duration::from_nanos(world.outside.clock.now_nanos()),
-        digest: world.outside.trace.digest(),
-        events: plan.events.clone().unwrap_or_default(),
+        commits_while_sparse: run.commits_while_sparse.load(Ordering::SeqCst),
+        cross_shard: world.interceptor.stats(),
+        cleanup_ms: run.cleanup_ms.load(Ordering::SeqCst),
+        virtual_time: Duration::from_nanos(world.harness.clock.now_nanos()),
+        digest: world.harness.trace.digest(),
+        events: config.events.clone().unwrap_or_default(),
         failure,
-        tail: world.outside.trace.tail(),
+        tail: world.harness.trace.tail(),
     };
-    // What is left of the nodes keeps itself alive.
+    // The nodes' tasks hold references to themselves, so crash the machines to free them.
     world.machines.iter().for_each(|machine| machine.env.crash());
     report
 }
 
-/// So small that segments roll, flushes happen, snapshots are needed and garbage is collected within a simulation.
-fn configs(plant: Option<Plant>) -> (StoreConfig, DbConfig) {
+/// Returns configurations with limits so small that log segments roll over, flushes run, Raft
+/// snapshots are needed and garbage is collected within one simulation.
+fn configs(injected_bug: Option<ClusterInjectedBug>) -> (StoreConfig, DbConfig) {
     let mut store = StoreConfig {
         segment_bytes: 128 << 10,
         flush_log_bytes: 512 << 10,
         flush_keys: 500,
         log_bytes_for_followers: 128 << 10,
-        snapshot: SnapshotConfig { piece_bytes: 4 << 10, table_bytes: 32 << 10, ..SnapshotConfig::default() },
+        snapshot: SnapshotConfig { chunk_bytes: 4 << 10, table_bytes: 32 << 10, ..SnapshotConfig::default() },
         ..StoreConfig::default()
     };
     let mut db = DbConfig {
@@ -354,56 +378,58 @@ fn configs(plant: Option<Plant>) -> (StoreConfig, DbConfig) {
         marker_lag_micros: 30_000_000,
         closed_lag_micros: 100_000,
         max_buffer_bytes: 400,
-        far_rows: 2,
-        // How often planted bugs are found was counted without turns.
-        turn_micros: if plant.is_none() { 5_000 } else { 0 },
+        remote_scan_rows: 2,
+        // The detection rates of the injected bugs were measured without the contention queue.
+        contention_wait_micros: if injected_bug.is_none() { 5_000 } else { 0 },
         ..layers::db_config()
     };
-    match plant {
+    match injected_bug {
         None => {}
-        Some(Plant::ServeBeyondSupport) => store.faults.serve_beyond_support = true,
-        Some(Plant::NoSupportSync) => store.faults.skip_support_sync = true,
-        Some(Plant::ForgetPromises) => store.faults.free_after_restart = true,
-        Some(Plant::NoSync) => store.faults.skip_sync = true,
-        Some(Plant::AnswerBeforeQuorum) => store.faults.answer_before_quorum = true,
-        Some(Plant::SnapshotWithoutHistory) => store.faults.snapshot_without_history = true,
-        Some(Plant::NoRedoMarker) => store.faults.no_redo_marker = true,
-        Some(Plant::CloseEarly) => store.faults.close_early = true,
-        Some(Plant::TruncateEarly) => store.faults.truncate_before_flush = true,
-        Some(Plant::HlcBack) => store.faults.hlc_back_after_restart = true,
-        Some(Plant::OwnSnapshots) => db.faults.own_snapshots = true,
-        Some(Plant::NoTimestampCache) => db.faults.no_timestamp_cache = true,
-        Some(Plant::ForwardProposals) => store.faults.forward_proposals = true,
-        Some(Plant::ProposeTwice) => store.faults.propose_twice = true,
-        Some(Plant::LeadApart) => store.faults.lead_apart = true,
-        Some(Plant::OverlappingSnapshots) => store.faults.overlapping_snapshots = true,
-        Some(Plant::StaleRanges) => (db.faults.stale_ranges, store.faults.cross_splits) = (true, true),
-        Some(Plant::MergeUnfrozen) => store.faults.merge_unfrozen = true,
-        Some(Plant::HalfCommits) => db.faults.half_commits = true,
-        Some(Plant::ReadBehind) => db.faults.read_behind = true,
-        Some(Plant::BlindReferences) => db.faults.blind_references = true,
-        Some(Plant::ForgottenReads) => db.faults.forget_reads_at_split = true,
-        Some(Plant::NoRefresh) => db.faults.no_refresh = true,
-        Some(Plant::NoValidation) => db.faults.no_validation = true,
-        Some(Plant::OneClock) => db.faults.one_clock = true,
-        Some(Plant::AbortUnasked) => db.faults.abort_unasked = true,
-        Some(Plant::CommitUnasked) => db.faults.commit_unasked = true,
-        Some(Plant::AnswerUndecided) => db.faults.answer_undecided = true,
-        Some(Plant::PushPrepared) => db.faults.push_prepared = true,
-        Some(Plant::AnyKeys) => db.faults.any_keys = true,
-        Some(Plant::OldStamps) => db.faults.old_stamps = true,
-        Some(Plant::KeepTheDead) => db.faults.keep_the_dead = true,
-        Some(Plant::LateIntents) => db.faults.late_intents = true,
-        Some(Plant::ForgetReleased) => db.faults.forget_released = true,
+        Some(ClusterInjectedBug::ServeBeyondSupport) => store.faults.serve_beyond_support = true,
+        Some(ClusterInjectedBug::NoSupportSync) => store.faults.skip_support_sync = true,
+        Some(ClusterInjectedBug::ForgetPromises) => store.faults.free_after_restart = true,
+        Some(ClusterInjectedBug::NoSync) => store.faults.skip_sync = true,
+        Some(ClusterInjectedBug::AnswerBeforeQuorum) => store.faults.answer_before_quorum = true,
+        Some(ClusterInjectedBug::SnapshotWithoutHistory) => store.faults.snapshot_without_history = true,
+        Some(ClusterInjectedBug::NoRedoMarker) => store.faults.no_redo_marker = true,
+        Some(ClusterInjectedBug::CloseEarly) => store.faults.close_early = true,
+        Some(ClusterInjectedBug::TruncateEarly) => store.faults.truncate_before_flush = true,
+        Some(ClusterInjectedBug::HlcBack) => store.faults.hlc_back_after_restart = true,
+        Some(ClusterInjectedBug::OwnSnapshots) => db.faults.own_snapshots = true,
+        Some(ClusterInjectedBug::NoTimestampCache) => db.faults.no_timestamp_cache = true,
+        Some(ClusterInjectedBug::ForwardProposals) => store.faults.forward_proposals = true,
+        Some(ClusterInjectedBug::ProposeTwice) => store.faults.propose_twice = true,
+        Some(ClusterInjectedBug::LeadApart) => store.faults.lead_apart = true,
+        Some(ClusterInjectedBug::OverlappingSnapshots) => store.faults.overlapping_snapshots = true,
+        Some(ClusterInjectedBug::StaleRanges) => {
+            (db.faults.stale_ranges, store.faults.cross_splits) = (true, true)
+        }
+        Some(ClusterInjectedBug::MergeUnfrozen) => store.faults.merge_unfrozen = true,
+        Some(ClusterInjectedBug::HalfCommits) => db.faults.half_commits = true,
+        Some(ClusterInjectedBug::ReadBehind) => db.faults.read_behind = true,
+        Some(ClusterInjectedBug::BlindReferences) => db.faults.blind_references = true,
+        Some(ClusterInjectedBug::ForgottenReads) => db.faults.forget_reads_at_split = true,
+        Some(ClusterInjectedBug::NoRefresh) => db.faults.no_refresh = true,
+        Some(ClusterInjectedBug::NoValidation) => db.faults.no_validation = true,
+        Some(ClusterInjectedBug::OneClock) => db.faults.one_clock = true,
+        Some(ClusterInjectedBug::AbortUnasked) => db.faults.abort_unasked = true,
+        Some(ClusterInjectedBug::CommitUnasked) => db.faults.commit_unasked = true,
+        Some(ClusterInjectedBug::AnswerUndecided) => db.faults.answer_undecided = true,
+        Some(ClusterInjectedBug::PushPrepared) => db.faults.push_prepared = true,
+        Some(ClusterInjectedBug::AnyKeys) => db.faults.any_keys = true,
+        Some(ClusterInjectedBug::OldStamps) => db.faults.old_stamps = true,
+        Some(ClusterInjectedBug::KeepTheDead) => db.faults.keep_the_dead = true,
+        Some(ClusterInjectedBug::LateIntents) => db.faults.late_intents = true,
+        Some(ClusterInjectedBug::ForgetReleased) => db.faults.forget_released = true,
     }
     (store, db)
 }
 
-/// Ranges that a cluster is split into at most, and those of them that are led by themselves.
-const MOST_RANGES: usize = 12;
-const MOST_CREWS: usize = 7;
+/// Limits on the numbers of ranges and shards that splits may create.
+const MAX_RANGES: usize = 12;
+const MAX_SHARDS: usize = 7;
 
-/// One of the first keys that a store has.
+/// Returns the store's key at this index, wrapping around at the end.
 fn nth_key(store: &Store, number: u64) -> Option<Bytes> {
     let mut iter = store.engine().iter(Cf::Data, b"", b"").ok()?;
     iter.seek_to_first();
@@ -417,42 +443,42 @@ fn nth_key(store: &Store, number: u64) -> Option<Bytes> {
     iter.entry().map(|(key, _)| Bytes::copy_from_slice(key))
 }
 
-/// Virtual milliseconds within which a whole and healthy cluster must have come to rest.
-const PEACE_MS: u64 = 40_000;
+/// Virtual milliseconds within which a healed cluster must converge.
+const CONVERGENCE_TIMEOUT_MS: u64 = 40_000;
 
-/// Within so many after a coordinator's death nothing must be left of it.
-const CLEARED_MS: u64 = 5_000;
+/// Virtual milliseconds within which a dead coordinator's transactions must be cleaned up.
+const CLEANUP_TIMEOUT_MS: u64 = 5_000;
 
-/// Now and then a simulated disk takes so many times as long for a sync.
-const SLOWEST_SYNC: u64 = 20;
+/// A simulated disk occasionally takes this many times longer for a sync.
+const SLOWEST_SYNC_FACTOR: u64 = 20;
 
-/// For so many milliseconds the commit is waited for whose coordinator dies last.
-const LAST_AMBUSH_MS: u64 = 300;
+/// How long the final coordinator crash waits for a multi-shard commit to target.
+const FINAL_CRASH_WAIT_MS: u64 = 300;
 
-struct Run<'a> {
-    plan: &'a Plan,
-    world: Arc<World>,
+struct ClusterRun<'a> {
+    plan: &'a ClusterConfig,
+    world: Arc<SimCluster>,
     recorder: Arc<Recorder>,
     stop: Arc<AtomicBool>,
-    /// Clients at work.
+    /// Number of clients that are still running.
     clients: Arc<AtomicU64>,
     follower_reads: AtomicU64,
-    commits_while_spread: AtomicU64,
+    commits_while_sparse: AtomicU64,
     leases: AtomicU64,
     merges: AtomicU64,
-    cleared_ms: AtomicU64,
+    cleanup_ms: AtomicU64,
 }
 
-impl Run<'_> {
+impl ClusterRun<'_> {
     fn nodes(&self) -> std::ops::Range<usize> {
         0..self.world.machines.len()
     }
 
-    async fn all(&self) -> Result<(), String> {
+    async fn run(&self) -> Result<(), String> {
         let world = &self.world;
         for node in self.nodes() {
-            let off = SimRng::stream(self.plan.seed, &format!("clock {node}")).below(70_000);
-            world.machines[node].env.clock.jump(off as i64);
+            let skew_micros = SimRng::stream(self.plan.seed, &format!("clock {node}")).below(70_000);
+            world.machines[node].env.clock.jump(skew_micros as i64);
             world.start(node);
         }
         let mut client = self.connect_within(0, 10_000).await?;
@@ -463,28 +489,28 @@ impl Run<'_> {
         for (number, workload) in self.plan.clients.iter().enumerate() {
             self.start_client(number, *workload);
         }
-        let begun = world.now_ms();
-        let watched = self.watch();
-        let struck = world.ambush.strike_all(world, SimRng::stream(self.plan.seed, "blows"));
-        let troubled = async {
-            self.trouble(begun).await?;
+        let start_ms = world.now_ms();
+        let violation = self.monitor_invariants();
+        let targeted_faults = world.interceptor.run(world, SimRng::stream(self.plan.seed, "blows"));
+        let faults_done = async {
+            self.run_fault_schedule(start_ms).await?;
             self.heal();
-            if self.plan.apart { self.last_death().await } else { Ok(()) }
+            if self.plan.multi_shard { self.crash_final_coordinator().await } else { Ok(()) }
         };
         tokio::select! {
             biased;
-            never = struck => match never {},
-            failure = watched => return Err(failure),
-            troubled = troubled => troubled?,
+            never = targeted_faults => match never {},
+            failure = violation => return Err(failure),
+            faults_done = faults_done => faults_done?,
         }
-        self.peace().await
+        self.converge_and_check().await
     }
 
     fn start_client(&self, number: usize, workload: Workload) {
         let world = Arc::clone(&self.world);
         let rng = Arc::new(SimRng::stream(self.plan.seed, &format!("client {number}")));
-        let runtime: Arc<dyn Runtime> = Arc::new(world.outside.executor.runtime());
-        let context = Context {
+        let runtime: Arc<dyn Runtime> = Arc::new(world.harness.executor.runtime());
+        let context = ClientContext {
             recorder: Arc::clone(&self.recorder),
             rng: Arc::clone(&rng),
             runtime: Arc::clone(&runtime),
@@ -493,22 +519,22 @@ impl Run<'_> {
         };
         let (clients, nodes) = (Arc::clone(&self.clients), self.nodes().len());
         let task = async move {
-            let mut connection: Option<Told<Connection>> = None;
+            let mut connection: Option<TracedClient<SimConnection>> = None;
             while !context.is_stopped() {
-                if connection.as_ref().is_none_or(|told| told.inner().is_lost()) || rng.one_in(50) {
+                if connection.as_ref().is_none_or(|traced| traced.inner().is_lost()) || rng.one_in(50) {
                     let node = rng.below(nodes as u64) as usize;
-                    let trace = &world.outside.trace;
+                    let trace = &world.harness.trace;
                     trace.note("client", || format!("{number} connects to node {}", world.id(node)));
-                    let told = |connection| Told::new(connection, trace.clone(), number as u32);
-                    connection = Connection::open(&world, node).map(told);
+                    let traced = |connection| TracedClient::new(connection, trace.clone(), number as u32);
+                    connection = SimConnection::open(&world, node).map(traced);
                 }
                 let Some(client) = &mut connection else {
                     context.pause(Duration::from_millis(40)).await;
                     continue;
                 };
                 let step = workload::step(workload, client, &context).await;
-                if let Err(failure) = workload::settle(step, client, &context.recorder).await {
-                    context.recorder.violation(format!("{workload:?}: {failure}"));
+                if let Err(failure) = workload::handle_step_result(step, client, &context.recorder).await {
+                    context.recorder.report_violation(format!("{workload:?}: {failure}"));
                     break;
                 }
                 context.pause(Duration::from_millis(20)).await;
@@ -519,32 +545,35 @@ impl Run<'_> {
         runtime.spawn("client", Box::pin(task));
     }
 
-    /// Completes with what must not be.
-    async fn watch(&self) -> String {
+    /// Checks the invariants continuously. Completes with the first violation.
+    async fn monitor_invariants(&self) -> String {
         let world = &self.world;
         let mut leases: BTreeMap<RangeId, u64> = BTreeMap::new();
         let (mut compared, mut ranges) = (0, BTreeSet::new());
         loop {
             let commits = self.recorder.commits();
             world.sleep(3).await;
-            if self.plan.apart && world.replaces() && self.nodes().any(|node| world.lacks_crews(node)) {
-                self.commits_while_spread.fetch_add(self.recorder.commits() - commits, Ordering::SeqCst);
+            if self.plan.multi_shard
+                && world.has_dynamic_membership()
+                && self.nodes().any(|node| world.lacks_shards(node))
+            {
+                self.commits_while_sparse.fetch_add(self.recorder.commits() - commits, Ordering::SeqCst);
             }
             if let Some(store) = world.serving().first().and_then(|(node, _)| world.store(*node)) {
-                let now = store.known();
+                let now = store.cached_ranges();
                 ranges.extend(now.iter().map(|range| range.range));
                 self.merges.store(ranges.len().saturating_sub(now.iter().len()) as u64, Ordering::SeqCst);
             }
-            for captain in world.captains() {
-                let serving = world.serving_for(captain);
+            for shard_id in world.shard_ids() {
+                let serving = world.serving_for(shard_id);
                 if serving.len() > 1 {
-                    return format!("nodes serve for range {captain} at once: {serving:?} (node, lease)");
+                    return format!("nodes serve for range {shard_id} at once: {serving:?} (node, lease)");
                 }
                 let Some(&(node, sequence)) = serving.first() else { continue };
-                let lease = leases.entry(captain).or_default();
+                let lease = leases.entry(shard_id).or_default();
                 if sequence < *lease {
                     return format!(
-                        "node {node} serves for range {captain} under lease {sequence} after {lease}"
+                        "node {node} serves for range {shard_id} under lease {sequence} after {lease}"
                     );
                 }
                 if sequence > *lease {
@@ -552,34 +581,37 @@ impl Run<'_> {
                     self.leases.fetch_add(1, Ordering::SeqCst);
                 }
             }
-            if let Some(captains) = world.served_twice() {
-                return format!("some keys are served for two captains: {captains:?}");
+            if let Some(shard_ids) = world.find_overlapping_shards() {
+                return format!("some keys are served by two shards: {shard_ids:?}");
             }
             if let Some(failure) = self.recorder.with(|histories| histories.violations.first().cloned()) {
                 return failure;
             }
-            if let Some((node, reason)) = world.refused() {
+            if let Some((node, reason)) = world.find_open_error() {
                 return format!("node {node} does not open: {reason}");
             }
-            if let Some((node, ranges)) = world.overlapping() {
+            if let Some((node, ranges)) = world.find_overlapping_replicas() {
                 return format!("node {node} has some keys twice: in ranges {ranges:?}");
             }
             if world.now_ms() >= compared + 500 {
                 compared = world.now_ms();
-                if let Err(differ) = self.compare() {
-                    return differ;
+                if let Err(difference) = self.compare_replicas() {
+                    return difference;
                 }
             }
         }
     }
 
-    /// Replicas that have applied the same entry are the same. Returns what they have applied of each range.
-    fn compare(&self) -> Result<BTreeMap<RangeId, Vec<u64>>, String> {
-        let mut seen: BTreeMap<(RangeId, u64), (usize, world::Content)> = BTreeMap::new();
+    /// Checks that replicas that have applied the same entry have the same content. Returns the
+    /// applied indexes of each range's replicas.
+    fn compare_replicas(&self) -> Result<BTreeMap<RangeId, Vec<u64>>, String> {
+        let mut seen: BTreeMap<(RangeId, u64), (usize, world::ReplicaContent)> = BTreeMap::new();
         let mut applied: BTreeMap<RangeId, Vec<u64>> = BTreeMap::new();
         let has_replica = |node: &usize| {
             let store = self.world.store(*node);
-            store.is_some_and(|store| !self.world.replaces() || store.descriptor(FIRST_RANGE).is_some())
+            store.is_some_and(|store| {
+                !self.world.has_dynamic_membership() || store.descriptor(FIRST_RANGE).is_some()
+            })
         };
         for node in self.nodes().filter(has_replica) {
             let content = self.world.content(node);
@@ -600,36 +632,36 @@ impl Run<'_> {
         Ok(applied)
     }
 
-    /// Whether all replicas have come to the same end, given what each has applied.
-    fn is_at_rest(&self, applied: &BTreeMap<RangeId, Vec<u64>>) -> bool {
-        let has_ended = |(range, of): (&RangeId, &Vec<u64>)| {
-            self.world.replicas_of(*range) == Some(of.len()) && of.iter().all(|index| *index == of[0])
+    /// Returns true if all replicas of each range exist and have applied the same index.
+    fn has_converged(&self, applied: &BTreeMap<RangeId, Vec<u64>>) -> bool {
+        let is_converged = |(range, item): (&RangeId, &Vec<u64>)| {
+            self.world.replicas_of(*range) == Some(item.len()) && item.iter().all(|index| *index == item[0])
         };
-        applied.contains_key(&FIRST_RANGE) && applied.iter().all(has_ended)
+        applied.contains_key(&FIRST_RANGE) && applied.iter().all(is_converged)
     }
 
-    /// Brings the misfortunes, and takes them back when their time is over.
-    async fn trouble(&self, begun: u64) -> Result<(), String> {
+    /// Injects the scheduled faults, reverts each when it expires, and restarts crashed nodes.
+    async fn run_fault_schedule(&self, start_ms: u64) -> Result<(), String> {
         let world = &self.world;
         let mut events = self.plan.events.iter().flatten();
         let mut next = events.next();
-        let mut passing: Vec<(u64, Event)> = Vec::new();
+        let mut active: Vec<(u64, FaultEvent)> = Vec::new();
         let mut starts_at: BTreeMap<usize, u64> = BTreeMap::new();
-        let end = begun + self.plan.ms;
+        let end = start_ms + self.plan.fault_ms;
         while world.now_ms() < end {
             world.sleep(1).await;
             let now = world.now_ms();
-            while let Some(event) = next.filter(|event| begun + event.at_ms <= now) {
-                world.outside.trace.note("nemesis", || event.to_string());
-                self.befall(event);
-                passing.push((now + event.for_ms, *event));
+            while let Some(event) = next.filter(|event| start_ms + event.at_ms <= now) {
+                world.harness.trace.note("nemesis", || event.to_string());
+                self.inject(event);
+                active.push((now + event.duration_ms, *event));
                 next = events.next();
             }
-            for (_, event) in passing.extract_if(.., |(until, _)| *until <= now) {
-                self.undo(&event);
+            for (_, event) in active.extract_if(.., |(until, _)| *until <= now) {
+                self.revert(&event);
             }
             for node in self.nodes() {
-                self.end_failed(node);
+                self.crash_if_failed(node);
                 if world.is_started(node) {
                     starts_at.remove(&node);
                 } else if now >= *starts_at.entry(node).or_insert(now + 100 + node as u64 * 150) {
@@ -637,45 +669,45 @@ impl Run<'_> {
                 }
             }
         }
-        for (_, event) in passing {
-            self.undo(&event);
+        for (_, event) in active {
+            self.revert(&event);
         }
         Ok(())
     }
 
-    /// A node whose store has stopped ends, as its process would.
-    fn end_failed(&self, node: usize) {
+    /// Crashes a node whose store has failed, as its process would exit.
+    fn crash_if_failed(&self, node: usize) {
         let Some(reason) = self.world.store(node).and_then(|store| store.failure()) else { return };
-        self.world.outside.trace.note("nemesis", || format!("node {} has ended: {reason}", node + 1));
+        self.world.harness.trace.note("nemesis", || format!("node {} stopped: {reason}", node + 1));
         self.set_clock(node, 0);
         self.world.crash(node);
     }
 
     fn set_clock(&self, node: usize, ahead_micros: u64) {
         let clock = &self.world.machines[node].env.clock;
-        let ahead = clock.wall_micros() as i64 - self.world.outside.clock.wall_micros() as i64;
+        let ahead = clock.wall_micros() as i64 - self.world.harness.clock.wall_micros() as i64;
         clock.jump(ahead_micros as i64 - ahead);
     }
 
-    fn befall(&self, event: &Event) {
+    fn inject(&self, event: &FaultEvent) {
         let (world, node) = (&self.world, event.node);
         let machine = &world.machines[node];
         let runtime = machine.env.executor.runtime();
         let others = self.nodes().filter(|other| *other != node);
-        match event.what {
-            Misfortune::Crash if world.is_started(node) => world.crash(node),
-            Misfortune::CrashSoon { after, at_operation: false } => machine.env.crash_after_polls(after),
-            Misfortune::CrashSoon { after, at_operation: true } => {
+        match event.fault {
+            ClusterFault::Crash if world.is_started(node) => world.crash(node),
+            ClusterFault::CrashSoon { after, at_operation: false } => machine.env.crash_after_polls(after),
+            ClusterFault::CrashSoon { after, at_operation: true } => {
                 machine.env.crash_after_operations(after as u32);
             }
-            Misfortune::Isolate => {
+            ClusterFault::Isolate => {
                 for other in others {
                     self.cut(node, other);
                     self.cut(other, node);
                 }
             }
-            Misfortune::CutTo(other) => self.cut(node, other),
-            Misfortune::Flaky { to, lost, repeated, delay_ms } => {
+            ClusterFault::CutTo(other) => self.cut(node, other),
+            ClusterFault::Flaky { to, lost, repeated, delay_ms } => {
                 let link = Link {
                     lost_per_mille: lost,
                     repeated_per_mille: repeated,
@@ -684,22 +716,24 @@ impl Run<'_> {
                 };
                 world.network.set_link(world.id(node), world.id(to), link);
             }
-            Misfortune::SlowDisk { sync_ms } => {
+            ClusterFault::SlowDisk { sync_ms } => {
                 machine.env.disk.set_sync_nanos(20_000, sync_ms * 1_000_000);
             }
-            Misfortune::Clock(ahead) => self.set_clock(node, ahead),
-            Misfortune::WrongClock => machine.env.clock.jump(400_000),
-            Misfortune::Cede(to) => {
+            ClusterFault::ClockSkew(ahead) => self.set_clock(node, ahead),
+            ClusterFault::ExcessClockSkew => machine.env.clock.jump(400_000),
+            ClusterFault::TransferLease(to) => {
                 if let Some(store) = world.store(node) {
                     let to = world.id(to);
-                    let captains = store.ranges().captains().to_vec();
-                    let captain = captains.get(event.at_ms as usize % captains.len().max(1)).copied();
-                    // It has the lease or not.
-                    let cede = async move { drop(store.cede(captain.unwrap_or(FIRST_RANGE), to).await) };
+                    let shard_ids = store.ranges().lease_ranges().to_vec();
+                    let shard_id = shard_ids.get(event.at_ms as usize % shard_ids.len().max(1)).copied();
+                    // Fails harmlessly if the node does not hold the lease.
+                    let cede = async move {
+                        drop(store.transfer_leadership(shard_id.unwrap_or(FIRST_RANGE), to).await)
+                    };
                     runtime.spawn("cede", Box::pin(cede));
                 }
             }
-            Misfortune::Stray { range, to } => {
+            ClusterFault::TransferRangeLeader { range, to } => {
                 if let Some(store) = world.store(node) {
                     let to = world.id(to);
                     let others: Vec<RangeId> = store
@@ -709,101 +743,115 @@ impl Run<'_> {
                         .filter(|id| *id != FIRST_RANGE)
                         .collect();
                     if let Some(&range) = others.get(range as usize % others.len().max(1)) {
-                        // It leads it or not.
-                        runtime.spawn("stray", Box::pin(async move { drop(store.cede(range, to).await) }));
+                        // Fails harmlessly if the node does not lead the range.
+                        runtime.spawn(
+                            "stray",
+                            Box::pin(async move { drop(store.transfer_leadership(range, to).await) }),
+                        );
                     }
                 }
             }
-            Misfortune::Split(key) => {
+            ClusterFault::Split(key) => {
                 if let Some(layers) =
-                    world.layers(node).filter(|of| of.store.known().iter().len() < MOST_RANGES)
+                    world.layers(node).filter(|item| item.store.cached_ranges().iter().len() < MAX_RANGES)
                     && let Some(at) = nth_key(&layers.store, key)
                 {
-                    // It fails where the leaseholder is not reached.
-                    world.outside.trace.note("nemesis", || format!("split before {}", at.escape_ascii()));
+                    // May fail if the leaseholder is unreachable.
+                    world.harness.trace.note("nemesis", || format!("split before {}", at.escape_ascii()));
                     runtime.spawn("split", Box::pin(async move { drop(layers.db.split(&at).await) }));
                 }
             }
-            Misfortune::SplitApart(key) => {
-                if let Some(layers) =
-                    world.layers(node).filter(|of| of.store.known().captains().len() < MOST_CREWS)
+            ClusterFault::SplitShard(key) => {
+                if let Some(layers) = world
+                    .layers(node)
+                    .filter(|item| item.store.cached_ranges().lease_ranges().len() < MAX_SHARDS)
                     && let Some(at) = nth_key(&layers.store, key)
                 {
-                    world.outside.trace.note("nemesis", || format!("split apart {}", at.escape_ascii()));
-                    // It fails in the catalog, and while the lease moves.
-                    runtime.spawn("split", Box::pin(async move { drop(layers.db.split_apart(&at).await) }));
+                    world
+                        .harness
+                        .trace
+                        .note("nemesis", || format!("split with new shard at {}", at.escape_ascii()));
+                    // May fail inside the catalog's span, or during a lease transfer.
+                    runtime.spawn(
+                        "split",
+                        Box::pin(async move { drop(layers.db.split_with_new_shard(&at).await) }),
+                    );
                 }
             }
-            Misfortune::Merge(range) => {
+            ClusterFault::Merge(range) => {
                 if let Some(layers) = world.layers(node) {
                     let ranges = layers.store.ranges();
-                    let at = ranges.firsts().get(range as usize % ranges.firsts().len().max(1));
+                    let at = ranges.start_keys().get(range as usize % ranges.start_keys().len().max(1));
                     let at = at.cloned().unwrap_or_default();
-                    world.outside.trace.note("nemesis", || format!("merge at {}", at.escape_ascii()));
-                    // It fails where a replica is behind.
+                    world.harness.trace.note("nemesis", || format!("merge at {}", at.escape_ascii()));
+                    // May fail if a replica lags.
                     runtime.spawn("merge", Box::pin(async move { drop(layers.db.merge(&at).await) }));
                 }
             }
-            Misfortune::EndCrew(crew) => {
+            ClusterFault::MergeShard(shard) => {
                 if let Some(layers) = world.layers(node) {
                     let ranges = layers.store.ranges();
-                    let captains: Vec<_> = ranges.iter().skip(1).filter(|range| range.is_captain()).collect();
-                    if let Some(captain) = captains.get(crew as usize % captains.len().max(1)) {
-                        let at = captain.start.clone();
-                        world.outside.trace.note("nemesis", || format!("end crew at {}", at.escape_ascii()));
-                        // It fails where a leaseholder is not reached.
+                    let shard_ids: Vec<_> =
+                        ranges.iter().skip(1).filter(|range| range.is_lease_range()).collect();
+                    if let Some(shard_id) = shard_ids.get(shard as usize % shard_ids.len().max(1)) {
+                        let at = shard_id.start.clone();
+                        world
+                            .harness
+                            .trace
+                            .note("nemesis", || format!("merge shard at {}", at.escape_ascii()));
+                        // May fail if a leaseholder is unreachable.
                         runtime.spawn("merge", Box::pin(async move { drop(layers.db.merge(&at).await) }));
                     }
                 }
             }
-            Misfortune::SplitAt { place, apart } => {
-                let (firsts, others) = workload::places(&self.plan.clients, self.plan.by_index);
-                let places = [firsts, others].concat();
-                let apart = apart && world.captains().len() < MOST_CREWS;
-                let sql = places[place as usize % places.len()].split(apart);
-                if let Some(connection) = Connection::open(world, node) {
-                    let mut client = Told::new(connection, world.outside.trace.clone(), u32::MAX);
-                    // It fails where a range begins there already, or the node does.
+            ClusterFault::SplitAt { point, new_shard } => {
+                let (firsts, others) = workload::split_points(&self.plan.clients, self.plan.by_index);
+                let split_points = [firsts, others].concat();
+                let new_shard = new_shard && world.shard_ids().len() < MAX_SHARDS;
+                let sql = split_points[point as usize % split_points.len()].to_split_sql(new_shard);
+                if let Some(connection) = SimConnection::open(world, node) {
+                    let mut client = TracedClient::new(connection, world.harness.trace.clone(), u32::MAX);
+                    // May fail if a range already starts there, or if the node fails.
                     let split = async move { drop(client.execute(&Op::Sql(sql)).await) };
-                    world.outside.executor.runtime().spawn("split", Box::pin(split));
+                    world.harness.executor.runtime().spawn("split", Box::pin(split));
                 }
             }
-            Misfortune::Lead(crew) => {
-                let captains: Vec<RangeId> = world.captains().into_iter().collect();
-                if let Some(captain) = captains.get(crew as usize % captains.len().max(1)) {
-                    world.give_away(*captain, node, || {});
+            ClusterFault::TakeLease(shard) => {
+                let shard_ids: Vec<RangeId> = world.shard_ids().into_iter().collect();
+                if let Some(shard_id) = shard_ids.get(shard as usize % shard_ids.len().max(1)) {
+                    world.transfer_lease(*shard_id, node, || {});
                 }
             }
-            Misfortune::Ambush(blow, step) => world.ambush.lay(Some((blow, step))),
-            Misfortune::Flush => {
+            ClusterFault::Targeted(blow, step) => world.interceptor.arm(Some((blow, step))),
+            ClusterFault::Flush => {
                 if let Some(store) = world.store(node) {
-                    // It fails where the store does, which is seen elsewhere.
+                    // Fails only if the store does, which is detected elsewhere.
                     runtime.spawn("flush", Box::pin(async move { drop(store.flush().await) }));
                 }
             }
-            Misfortune::Collect => {
+            ClusterFault::CollectGarbage => {
                 if let Some(layers) = world.layers(node) {
                     let collect = async move {
-                        // It fails where the leaseholder is not reached.
+                        // May fail if the leaseholder is unreachable.
                         drop(layers.db.collect_all_garbage(&CancelToken::default()).await);
                     };
                     runtime.spawn("collect", Box::pin(collect));
                 }
             }
-            Misfortune::Cancel => {
+            ClusterFault::Cancel => {
                 if let Some(layers) = world.layers(node) {
                     layers.sql.sessions().into_iter().for_each(|(_, session)| session.cancel.cancel());
                 }
             }
-            Misfortune::Leave if world.is_started(node) => {
-                world.send_away(node, world.now_ms() + event.for_ms);
+            ClusterFault::Outage if world.is_started(node) => {
+                world.crash_until(node, world.now_ms() + event.duration_ms);
             }
-            Misfortune::Die if world.is_started(node) && world.can_spare(node) => {
-                world.send_away(node, u64::MAX);
+            ClusterFault::Die if world.is_started(node) && world.can_spare(node) => {
+                world.crash_until(node, u64::MAX);
             }
-            Misfortune::Die if world.is_started(node) => world.crash(node),
-            Misfortune::Decommission => world.set_leaving(node, true),
-            Misfortune::Crash | Misfortune::Leave | Misfortune::Die => {}
+            ClusterFault::Die if world.is_started(node) => world.crash(node),
+            ClusterFault::Decommission => world.set_leaving(node, true),
+            ClusterFault::Crash | ClusterFault::Outage | ClusterFault::Die => {}
         }
     }
 
@@ -812,145 +860,154 @@ impl Run<'_> {
         self.world.network.set_link(self.world.id(from), self.world.id(to), link);
     }
 
-    fn mend(&self, from: usize, to: usize) {
+    fn restore_link(&self, from: usize, to: usize) {
         self.world.network.set_link(self.world.id(from), self.world.id(to), Link::default());
     }
 
-    fn undo(&self, event: &Event) {
+    fn revert(&self, event: &FaultEvent) {
         let node = event.node;
-        match event.what {
-            Misfortune::Isolate => {
+        match event.fault {
+            ClusterFault::Isolate => {
                 for other in self.nodes().filter(|other| *other != node) {
-                    self.mend(node, other);
-                    self.mend(other, node);
+                    self.restore_link(node, other);
+                    self.restore_link(other, node);
                 }
             }
-            Misfortune::CutTo(other) | Misfortune::Flaky { to: other, .. } => self.mend(node, other),
-            Misfortune::SlowDisk { .. } => self.world.machines[node].env.disk.set_sync_nanos(20_000, 400_000),
-            Misfortune::WrongClock => self.set_clock(node, 0),
-            Misfortune::Decommission => self.world.set_leaving(node, false),
+            ClusterFault::CutTo(other) | ClusterFault::Flaky { to: other, .. } => {
+                self.restore_link(node, other)
+            }
+            ClusterFault::SlowDisk { .. } => {
+                self.world.machines[node].env.disk.set_sync_nanos(20_000, 400_000)
+            }
+            ClusterFault::ExcessClockSkew => self.set_clock(node, 0),
+            ClusterFault::Decommission => self.world.set_leaving(node, false),
             _ => {}
         }
     }
 
-    /// No more misfortunes come.
+    /// Heals the network and cancels all pending faults.
     fn heal(&self) {
         let world = &self.world;
         world.network.heal();
-        world.call_back();
-        world.ambush.lay(None);
+        world.end_outages();
+        world.interceptor.arm(None);
         for machine in &world.machines {
             machine.env.crash_after_polls(u64::from(u32::MAX));
             machine.env.crash_after_operations(u32::MAX);
         }
     }
 
-    /// Lets a moment pass, and starts the nodes that have ended and may.
-    async fn tend(&self) {
+    /// Advances time by 20 ms and restarts the nodes that are down and allowed to start.
+    async fn step_and_restart(&self) {
         self.world.sleep(20).await;
         for node in self.nodes() {
-            self.end_failed(node);
+            self.crash_if_failed(node);
             self.world.start(node);
         }
     }
 
-    /// Whether all that live serve SQL, all crews are led, and replicas are where they belong.
-    fn is_whole(&self) -> bool {
+    /// Returns true if all live nodes serve SQL, every shard has one leaseholder, and no replica
+    /// needs to move.
+    fn is_healthy(&self) -> bool {
         let world = &self.world;
         self.nodes().all(|node| world.layers(node).is_some() || world.is_dead(node))
-            && world.captains().into_iter().all(|captain| world.serving_for(captain).len() == 1)
-            && world.to_mend().is_none()
+            && world.shard_ids().into_iter().all(|shard_id| world.serving_for(shard_id).len() == 1)
+            && world.find_misplaced_range().is_none()
     }
 
-    /// Whether time has caught up with what a wrong clock has shown: a hybrid clock does not go back, and until then its requests are refused.
+    /// Returns true once real time has caught up with the timestamps from a skewed clock. An HLC
+    /// never moves backwards, and its node's requests are rejected until then.
     fn clocks_agree(&self) -> bool {
-        let now = Timestamp::from_micros(self.world.outside.clock.wall_micros());
+        let now = Timestamp::from_micros(self.world.harness.clock.wall_micros());
         let mut stores = self.nodes().filter_map(|node| self.world.store(node));
         stores.all(|store| store.hlc().last() <= now.add_micros(store.max_offset().as_micros() as u64))
     }
 
-    /// In a cluster that is whole again, a node dies while it commits, and does not come back to clear up. No new transactions begin.
-    async fn last_death(&self) -> Result<(), String> {
+    /// Once the cluster is healthy again, kills a node during a commit and keeps it down. Clients
+    /// start no new transactions, and the other nodes must clean up in time.
+    async fn crash_final_coordinator(&self) -> Result<(), String> {
         let (world, rng) = (&self.world, SimRng::stream(self.plan.seed, "last death"));
-        // A disk that was slow may hang in a sync still, and its node be as good as dead: a restart ends that.
+        // A disk that was slow may still be stuck in a sync, which makes its node effectively dead.
+        // Restart the node.
         for event in self.plan.events.iter().flatten() {
-            if let Misfortune::SlowDisk { sync_ms } = event.what
-                && event.at_ms + event.for_ms + sync_ms * SLOWEST_SYNC > self.plan.ms
+            if let ClusterFault::SlowDisk { sync_ms } = event.fault
+                && event.at_ms + event.duration_ms + sync_ms * SLOWEST_SYNC_FACTOR > self.plan.fault_ms
                 && world.is_started(event.node)
             {
                 world.crash(event.node);
             }
         }
-        let begun = world.now_ms();
-        while !self.is_whole() {
-            if world.now_ms() > begun + PEACE_MS {
-                // Peace will say why.
+        let start_ms = world.now_ms();
+        while !self.is_healthy() {
+            if world.now_ms() > start_ms + CONVERGENCE_TIMEOUT_MS {
+                // The convergence check will report the cause.
                 return Ok(());
             }
-            self.tend().await;
+            self.step_and_restart().await;
         }
         let living: Vec<usize> = self.nodes().filter(|node| !world.is_dead(*node)).collect();
         let dead = || living.iter().copied().find(|node| !world.is_started(*node));
-        world.ambush.lay(Some((Blow::CoordinatorDies, *rng.choose(&ambush::STEPS))));
-        let laid = world.now_ms();
-        while dead().is_none() && world.now_ms() < laid + LAST_AMBUSH_MS {
+        world.interceptor.arm(Some((TargetedFault::CoordinatorDies, *rng.choose(&targeted::COMMIT_STEPS))));
+        let armed_ms = world.now_ms();
+        while dead().is_none() && world.now_ms() < armed_ms + FINAL_CRASH_WAIT_MS {
             world.sleep(1).await;
         }
-        world.ambush.lay(None);
+        world.interceptor.arm(None);
         let (victim, died) = (dead().unwrap_or_else(|| *rng.choose(&living)), world.now_ms());
-        world.outside.trace.note("nemesis", || format!("node {} stays dead", victim + 1));
-        world.send_away(victim, died + CLEARED_MS + PEACE_MS);
+        world.harness.trace.note("nemesis", || format!("node {} stays dead", victim + 1));
+        world.crash_until(victim, died + CLEANUP_TIMEOUT_MS + CONVERGENCE_TIMEOUT_MS);
         self.stop.store(true, Ordering::SeqCst);
         loop {
-            self.tend().await;
-            let (clients, passed) = (self.clients.load(Ordering::SeqCst), world.now_ms() - died);
-            let left = world.unfinished().map_err(|error| error.to_string())?;
-            let is_led = |captain: &RangeId| world.leaseholder(*captain).is_some();
-            let unled = || world.captains().into_iter().find(|captain| !is_led(captain));
+            self.step_and_restart().await;
+            let (clients, elapsed_ms) = (self.clients.load(Ordering::SeqCst), world.now_ms() - died);
+            let left = world.find_unfinished_txn().map_err(|error| error.to_string())?;
+            let is_led = |shard_id: &RangeId| world.leaseholder(*shard_id).is_some();
+            let find_leaderless = || world.shard_ids().into_iter().find(|shard_id| !is_led(shard_id));
             let left = left
-                .or_else(|| unled().map(|captain| format!("nobody leads the crew of {captain}")))
+                .or_else(|| find_leaderless().map(|shard_id| format!("shard {shard_id} has no leaseholder")))
                 .or_else(|| (clients > 0).then(|| format!("{clients} clients wait")));
             match left {
-                Some(left) if passed > CLEARED_MS => {
+                Some(left) if elapsed_ms > CLEANUP_TIMEOUT_MS => {
                     return Err(format!(
-                        "{passed} ms after the death of node {}, left behind: {left}",
+                        "{elapsed_ms} ms after the death of node {}, left behind: {left}",
                         victim + 1
                     ));
                 }
                 Some(_) => {}
                 None => {
-                    self.cleared_ms.store(passed, Ordering::SeqCst);
-                    world.call_back();
+                    self.cleanup_ms.store(elapsed_ms, Ordering::SeqCst);
+                    world.end_outages();
                     return Ok(());
                 }
             }
         }
     }
 
-    /// All is well: everything comes to an end, and to the same end everywhere.
-    async fn peace(&self) -> Result<(), String> {
+    /// Waits until all clients have finished and all replicas have converged, then runs the
+    /// workloads' checks.
+    async fn converge_and_check(&self) -> Result<(), String> {
         let world = &self.world;
         self.stop.store(true, Ordering::SeqCst);
-        let begun = world.now_ms();
+        let start_ms = world.now_ms();
         let mut indexes = BTreeMap::new();
         loop {
-            self.tend().await;
-            if let Some((node, reason)) = world.refused() {
+            self.step_and_restart().await;
+            if let Some((node, reason)) = world.find_open_error() {
                 return Err(format!("node {node} does not open: {reason}"));
             }
             let clients = self.clients.load(Ordering::SeqCst);
-            if clients == 0 && self.is_whole() && self.clocks_agree() {
-                indexes = self.compare()?;
-                if self.is_at_rest(&indexes) {
+            if clients == 0 && self.is_healthy() && self.clocks_agree() {
+                indexes = self.compare_replicas()?;
+                if self.has_converged(&indexes) {
                     break;
                 }
             }
-            if world.now_ms() > begun + PEACE_MS {
+            if world.now_ms() > start_ms + CONVERGENCE_TIMEOUT_MS {
                 return Err(format!(
-                    "no peace: {clients} clients wait, {:?} serve, replicas have applied {indexes:?}, to be mended: \
+                    "no convergence: {clients} clients wait, {:?} serve, replicas have applied {indexes:?}, misplaced replicas: \
                      {}",
                     world.serving(),
-                    world.to_mend().unwrap_or_default()
+                    world.find_misplaced_range().unwrap_or_default()
                 ));
             }
         }
@@ -964,16 +1021,16 @@ impl Run<'_> {
         workload::check(&mut client, &self.recorder, &self.plan.clients).await
     }
 
-    async fn connect_within(&self, node: usize, ms: u64) -> Result<Connection, String> {
-        let begun = self.world.now_ms();
+    async fn connect_within(&self, node: usize, ms: u64) -> Result<SimConnection, String> {
+        let start_ms = self.world.now_ms();
         loop {
-            if let Some(connection) = Connection::open(&self.world, node) {
+            if let Some(connection) = SimConnection::open(&self.world, node) {
                 return Ok(connection);
             }
-            if let Some((node, reason)) = self.world.refused() {
+            if let Some((node, reason)) = self.world.find_open_error() {
                 return Err(format!("node {node} does not open: {reason}"));
             }
-            if self.world.now_ms() > begun + ms {
+            if self.world.now_ms() > start_ms + ms {
                 return Err(format!("node {node} does not serve SQL within {ms} ms"));
             }
             self.world.sleep(1).await;

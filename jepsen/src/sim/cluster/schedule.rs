@@ -1,253 +1,261 @@
-//! What befalls a cluster, drawn from a seed before it runs, so that it can be taken apart afterwards.
+//! The fault schedule of a cluster simulation. It is generated from the seed before the run starts,
+//! so that a failing schedule can be shrunk afterwards.
 
 use std::fmt;
 
 use cairn_kv::sim::SimRng;
-use cairn_server::cluster::placement::VOTERS;
-use cairn_txn::Progress;
+use cairn_server::cluster::placement::REPLICATION_FACTOR;
+use cairn_txn::CommitPhase;
 
-use super::ambush::{Blow, STEPS};
+use super::targeted::{COMMIT_STEPS, TargetedFault};
 
-/// Clocks may be off from one another by so much, microseconds: less than what nodes tolerate.
-const MOST_OFF_MICROS: u64 = 70_000;
+/// Maximum skew between clocks. It is below the maximum offset that nodes tolerate.
+const MAX_SKEW_MICROS: u64 = 70_000;
 
-/// Before one of so many keys ranges are split: of the catalog and of the workloads' tables.
-const KEYS_TO_SPLIT_AT: u64 = 600;
+/// Split keys are chosen among this many first keys, which cover the catalog and the workloads'
+/// tables.
+const SPLIT_KEY_CHOICES: u64 = 600;
 
-/// A misfortune.
+/// A fault or an administrative action applied to one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Misfortune {
-    /// The power fails.
+pub enum ClusterFault {
+    /// The node loses power.
     Crash,
-    /// It fails in the middle of the node's work: at a poll or at an operation of disk or engine.
+    /// The node loses power in the middle of its work, at a task poll or at a disk or engine
+    /// operation.
     CrashSoon {
-        /// Polls or operations until then.
+        /// Number of polls or operations until the crash.
         after: u64,
-        /// Operations.
+        /// If true, `after` counts operations.
         at_operation: bool,
     },
-    /// Nothing comes or goes.
+    /// Cuts all links to and from the node.
     Isolate,
-    /// Nothing passes to that node.
+    /// Cuts the link to the given node, in that direction only.
     CutTo(usize),
-    /// The way to that node loses, repeats and delays.
+    /// Makes the link to a node lose, duplicate and delay frames.
     Flaky {
-        /// Where to.
         to: usize,
-        /// Of a thousand.
+        /// Loss rate in per mille.
         lost: u64,
-        /// Of a thousand.
+        /// Duplication rate in per mille.
         repeated: u64,
-        /// Longest delay.
+        /// Maximum delay.
         delay_ms: u64,
     },
-    /// The disk's syncs take so long.
+    /// Slows down the disk's syncs.
     SlowDisk {
-        /// Most milliseconds.
+        /// Maximum duration of a sync.
         sync_ms: u64,
     },
-    /// The wall clock is ahead by so many microseconds from now on.
-    Clock(u64),
-    /// The wall clock is wrong by more than any may be.
-    WrongClock,
-    /// The node, if it has the lease, gives it to that one.
-    Cede(usize),
-    /// The node, if it leads a range behind the first one, gives just that to another node.
-    Stray {
-        /// Which of them.
+    /// Sets the wall clock this many microseconds ahead.
+    ClockSkew(u64),
+    /// Skews the wall clock beyond the maximum offset.
+    ExcessClockSkew,
+    /// Transfers one of the node's leases to the given node.
+    TransferLease(usize),
+    /// Transfers the leadership of a single range, other than the first, away from the rest of its
+    /// shard.
+    TransferRangeLeader {
+        /// Selects the range.
         range: u64,
-        /// To whom.
         to: usize,
     },
-    /// A range is split before one of the node's first keys.
+    /// Splits a range at the node's key with this index.
     Split(u64),
-    /// The same; what lies behind it is led by itself from then on.
-    SplitApart(u64),
-    /// One of the ranges that the node has is merged with the one before.
+    /// Like `Split`, but the right side becomes a new shard.
+    SplitShard(u64),
+    /// Merges one of the node's ranges into its left neighbor.
     Merge(u64),
-    /// The same of a captain: its crew ends.
-    EndCrew(u64),
-    /// The node is told in SQL to split at one of the workloads' places ([`crate::workload::places`]).
+    /// Merges a lease range into its left neighbor, which ends its shard.
+    MergeShard(u64),
+    /// Runs a SQL split at one of the workloads' split points ([`crate::workload::split_points`]).
     SplitAt {
-        /// Which of them.
-        place: u64,
-        /// What lies behind it is led by itself from then on.
-        apart: bool,
+        /// Selects the split point.
+        point: u64,
+        /// If true, the right side becomes a new shard.
+        new_shard: bool,
     },
-    /// The node is given the lease of one of the crews.
-    Lead(u64),
-    /// The next commit over crews that takes a step, whosever it is, gets a blow.
-    Ambush(Blow, Progress),
-    /// The engine flushes.
+    /// Transfers the lease of one shard to the node.
+    TakeLease(u64),
+    /// Arms a targeted fault for the next multi-shard commit, on any node, that reaches this step.
+    Targeted(TargetedFault, CommitPhase),
+    /// Flushes the engine.
     Flush,
-    /// All garbage is collected.
-    Collect,
-    /// All running statements are canceled.
+    /// Runs a full garbage collection.
+    CollectGarbage,
+    /// Cancels all running statements.
     Cancel,
-    /// The power fails, and is away for so long that the node is replaced.
-    Leave,
-    /// The machine burns down, if the cluster can spare it now; else the power fails.
+    /// The node loses power and stays down for the event's duration, which may get it replaced.
+    Outage,
+    /// The node dies permanently if the cluster can tolerate that now. Otherwise it only crashes.
     Die,
-    /// The node is decommissioned, if the others are enough, and recommissioned later.
+    /// Decommissions the node, if enough others remain, and recommissions it later.
     Decommission,
 }
 
-/// Something that happens at a time.
+/// One entry of the schedule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Event {
-    /// When, virtual milliseconds after the clients began.
+pub struct FaultEvent {
+    /// Virtual milliseconds after the clients started.
     pub at_ms: u64,
-    /// To whom.
+    /// Index of the affected node.
     pub node: usize,
-    /// What.
-    pub what: Misfortune,
-    /// How long it lasts, or until a crashed node starts again.
-    pub for_ms: u64,
+    pub fault: ClusterFault,
+    /// Duration of the fault, for faults that are reverted.
+    pub duration_ms: u64,
 }
 
-impl fmt::Display for Event {
+impl fmt::Display for FaultEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Event { at_ms, node, what, for_ms } = self;
-        write!(f, "at {at_ms} ms: node {}: {what:?}, for {for_ms} ms", node + 1)
+        let FaultEvent { at_ms, node, fault, duration_ms } = self;
+        write!(f, "at {at_ms} ms: node {}: {fault:?}, for {duration_ms} ms", node + 1)
     }
 }
 
-/// The misfortunes of `ms` milliseconds of a cluster of `nodes`.
-pub fn draw(seed: u64, nodes: usize, ms: u64) -> Vec<Event> {
+/// Generates the basic schedule for `ms` milliseconds and `nodes` nodes.
+pub fn generate(seed: u64, nodes: usize, ms: u64) -> Vec<FaultEvent> {
     let rng = SimRng::stream(seed, "schedule of misfortunes");
     let mut events = Vec::new();
     let mut at_ms = 200;
     while at_ms < ms {
         let node = rng.below(nodes as u64) as usize;
         let other = (node + 1 + rng.below(nodes as u64 - 1) as usize) % nodes;
-        let what = match rng.below(27) {
-            0 | 1 => Misfortune::Crash,
-            2 => Misfortune::CrashSoon { after: rng.below(2_000), at_operation: false },
-            3 => Misfortune::CrashSoon { after: rng.below(60), at_operation: true },
-            4 | 5 => Misfortune::Isolate,
-            6 | 7 => Misfortune::CutTo(other),
-            8..=10 => Misfortune::Flaky {
+        let fault = match rng.below(27) {
+            0 | 1 => ClusterFault::Crash,
+            2 => ClusterFault::CrashSoon { after: rng.below(2_000), at_operation: false },
+            3 => ClusterFault::CrashSoon { after: rng.below(60), at_operation: true },
+            4 | 5 => ClusterFault::Isolate,
+            6 | 7 => ClusterFault::CutTo(other),
+            8..=10 => ClusterFault::Flaky {
                 to: other,
                 lost: rng.below(400),
                 repeated: rng.below(300),
                 delay_ms: *rng.choose(&[1, 20, 300]),
             },
-            11 | 12 => Misfortune::SlowDisk { sync_ms: *rng.choose(&[5, 60, 900]) },
-            13 | 14 => Misfortune::Clock(rng.below(MOST_OFF_MICROS)),
-            15 if rng.one_in(3) => Misfortune::WrongClock,
-            15 | 16 => Misfortune::Cede(other),
-            17 | 18 => Misfortune::Flush,
-            19 => Misfortune::Collect,
-            20 => Misfortune::Cancel,
-            21..=24 => Misfortune::Split(rng.below(KEYS_TO_SPLIT_AT)),
-            25 => Misfortune::Stray { range: rng.below(16), to: other },
-            _ => Misfortune::Cede(other),
+            11 | 12 => ClusterFault::SlowDisk { sync_ms: *rng.choose(&[5, 60, 900]) },
+            13 | 14 => ClusterFault::ClockSkew(rng.below(MAX_SKEW_MICROS)),
+            15 if rng.one_in(3) => ClusterFault::ExcessClockSkew,
+            15 | 16 => ClusterFault::TransferLease(other),
+            17 | 18 => ClusterFault::Flush,
+            19 => ClusterFault::CollectGarbage,
+            20 => ClusterFault::Cancel,
+            21..=24 => ClusterFault::Split(rng.below(SPLIT_KEY_CHOICES)),
+            25 => ClusterFault::TransferRangeLeader { range: rng.below(16), to: other },
+            _ => ClusterFault::TransferLease(other),
         };
-        events.push(Event { at_ms, node, what, for_ms: rng.between(50, 1_500) });
+        events.push(FaultEvent { at_ms, node, fault, duration_ms: rng.between(50, 1_500) });
         at_ms += rng.between(10, 500);
     }
     events
 }
 
-/// Where ranges are split apart, who leads them next, and what befalls commits over them, in `ms` milliseconds of a cluster of `nodes`.
-/// It begins with the first `places` of the workloads, led by one founder after the other: an index by another one than its rows.
-pub fn draw_crews(seed: u64, nodes: usize, ms: u64, places: usize) -> Vec<Event> {
-    let rng = SimRng::stream(seed, "schedule of crews");
-    let event = |at_ms, what| Event { at_ms, node: rng.below(nodes as u64) as usize, what, for_ms: 0 };
+/// Generates the additional events of a multi-shard run: shard splits and merges, lease transfers
+/// and targeted faults.
+///
+/// It starts by creating a shard at each of the workloads' first `shard_count` split points. Their
+/// leases go round-robin to the bootstrap nodes, so an index and its table have different
+/// leaseholders.
+pub fn generate_shard_events(seed: u64, nodes: usize, ms: u64, shard_count: usize) -> Vec<FaultEvent> {
+    let rng = SimRng::stream(seed, "schedule of shards");
+    let event =
+        |at_ms, fault| FaultEvent { at_ms, node: rng.below(nodes as u64) as usize, fault, duration_ms: 0 };
     let mut events = Vec::new();
-    for place in 0..places as u64 {
-        events.push(event(place * 30, Misfortune::SplitAt { place, apart: true }));
-        let node = (seed % VOTERS as u64 + place) as usize % nodes.min(VOTERS);
-        events.push(Event { node, ..event(place * 30 + 100, Misfortune::Lead(place + 1)) });
+    for point in 0..shard_count as u64 {
+        events.push(event(point * 30, ClusterFault::SplitAt { point, new_shard: true }));
+        let node = (seed % REPLICATION_FACTOR as u64 + point) as usize % nodes.min(REPLICATION_FACTOR);
+        events.push(FaultEvent { node, ..event(point * 30 + 100, ClusterFault::TakeLease(point + 1)) });
     }
     let mut at_ms = 200;
     while at_ms < ms {
-        let what = match rng.below(10) {
-            0 => Misfortune::SplitApart(rng.below(KEYS_TO_SPLIT_AT)),
-            1 | 2 => Misfortune::SplitAt { place: rng.below(64), apart: !rng.one_in(3) },
-            3..=5 => Misfortune::Lead(rng.below(64)),
-            _ => Misfortune::Ambush(*rng.choose(&Blow::ALL), *rng.choose(&STEPS)),
+        let fault = match rng.below(10) {
+            0 => ClusterFault::SplitShard(rng.below(SPLIT_KEY_CHOICES)),
+            1 | 2 => ClusterFault::SplitAt { point: rng.below(64), new_shard: !rng.one_in(3) },
+            3..=5 => ClusterFault::TakeLease(rng.below(64)),
+            _ => ClusterFault::Targeted(*rng.choose(&TargetedFault::ALL), *rng.choose(&COMMIT_STEPS)),
         };
-        events.push(event(at_ms, what));
+        events.push(event(at_ms, fault));
         at_ms += rng.between(20, 400);
     }
     for _ in 0..ms / 1_500 {
-        events.push(event(rng.between(500, ms), Misfortune::EndCrew(rng.below(64))));
+        events.push(event(rng.between(500, ms), ClusterFault::MergeShard(rng.below(64))));
     }
     events
 }
 
-/// Where ranges are split and merged on request, in `ms` milliseconds of a cluster of `nodes`.
-pub fn draw_merges(seed: u64, nodes: usize, ms: u64) -> Vec<Event> {
+/// Generates frequent manual splits and merges.
+pub fn generate_merges(seed: u64, nodes: usize, ms: u64) -> Vec<FaultEvent> {
     let rng = SimRng::stream(seed, "schedule of merges");
     let mut events = Vec::new();
     let mut at_ms = 0;
     while at_ms < ms {
-        let (node, key) = (rng.below(nodes as u64) as usize, rng.below(KEYS_TO_SPLIT_AT));
-        let what = if rng.one_in(2) { Misfortune::Split(key) } else { Misfortune::Merge(key) };
-        events.push(Event { at_ms, node, what, for_ms: 0 });
+        let (node, key) = (rng.below(nodes as u64) as usize, rng.below(SPLIT_KEY_CHOICES));
+        let fault = if rng.one_in(2) { ClusterFault::Split(key) } else { ClusterFault::Merge(key) };
+        events.push(FaultEvent { at_ms, node, fault, duration_ms: 0 });
         at_ms += rng.between(5, 80);
     }
     events
 }
 
-/// Moments in `ms` milliseconds of a cluster of `nodes` at which frames set out that come seconds late, and twice; and leases that move meanwhile.
-pub fn draw_stragglers(seed: u64, nodes: usize, ms: u64) -> Vec<Event> {
+/// Generates short periods in which a link duplicates frames and delays them by seconds, and lease
+/// transfers during those delays.
+pub fn generate_stragglers(seed: u64, nodes: usize, ms: u64) -> Vec<FaultEvent> {
     let rng = SimRng::stream(seed, "schedule of stragglers");
-    let any = || rng.below(nodes as u64) as usize;
+    let random_node = || rng.below(nodes as u64) as usize;
     let mut events = Vec::new();
     let mut at_ms = 200;
     while at_ms < ms {
-        let node = any();
+        let node = random_node();
         let to = (node + 1 + rng.below(nodes as u64 - 1) as usize) % nodes;
-        // All have come when the misfortunes end.
+        // All delayed frames arrive before the end of fault injection.
         let delay_ms = rng.between(500, 4_000).min(ms - at_ms);
-        let what = Misfortune::Flaky { to, lost: 0, repeated: 1_000, delay_ms };
-        events.push(Event { at_ms, node, what, for_ms: rng.between(2, 30) });
+        let fault = ClusterFault::Flaky { to, lost: 0, repeated: 1_000, delay_ms };
+        events.push(FaultEvent { at_ms, node, fault, duration_ms: rng.between(2, 30) });
         if rng.one_in(3) {
-            let (at_ms, what) = (at_ms + rng.below(delay_ms), Misfortune::Lead(rng.below(64)));
-            events.push(Event { at_ms, node: any(), what, for_ms: 0 });
+            let (at_ms, fault) = (at_ms + rng.below(delay_ms), ClusterFault::TakeLease(rng.below(64)));
+            events.push(FaultEvent { at_ms, node: random_node(), fault, duration_ms: 0 });
         }
         at_ms += rng.between(30, 250);
     }
     events
 }
 
-/// Who leaves, for a while or for good, in `ms` milliseconds of a cluster of `nodes` some of which it can spare.
-pub fn draw_departures(seed: u64, nodes: usize, ms: u64) -> Vec<Event> {
+/// Generates outages, permanent deaths and decommissionings, for a cluster with spare nodes.
+pub fn generate_departures(seed: u64, nodes: usize, ms: u64) -> Vec<FaultEvent> {
     let rng = SimRng::stream(seed, "schedule of departures");
     let mut events = Vec::new();
     let mut at_ms = rng.between(200, 1_500);
     while at_ms < ms {
-        let what = *rng.choose(&[Misfortune::Die, Misfortune::Leave, Misfortune::Decommission]);
+        let fault = *rng.choose(&[ClusterFault::Die, ClusterFault::Outage, ClusterFault::Decommission]);
         let node = rng.below(nodes as u64) as usize;
-        events.push(Event { at_ms, node, what, for_ms: rng.between(300, 4_000) });
+        events.push(FaultEvent { at_ms, node, fault, duration_ms: rng.between(300, 4_000) });
         at_ms += rng.between(200, 2_500);
     }
     events
 }
 
-/// The shortest list that still fails that leaving out pieces of `events` leads to, in at most `tries` runs.
-pub fn shrink(events: &[Event], tries: usize, fails: impl Fn(&[Event]) -> bool) -> Vec<Event> {
+/// Shrinks a failing schedule by removing ever smaller chunks of `events` while it still fails
+/// (delta debugging). Uses at most `tries` runs.
+pub fn shrink(events: &[FaultEvent], tries: usize, fails: impl Fn(&[FaultEvent]) -> bool) -> Vec<FaultEvent> {
     let mut kept = events.to_vec();
-    let (mut piece, mut tried) = (kept.len().div_ceil(2), 0);
-    while piece > 0 && !kept.is_empty() {
-        let (mut at, mut shorter) = (0, false);
-        while at < kept.len() && tried < tries {
-            let end = (at + piece).min(kept.len());
-            let without: Vec<Event> = [&kept[..at], &kept[end..]].concat();
+    let (mut chunk_len, mut tried) = (kept.len().div_ceil(2), 0);
+    while chunk_len > 0 && !kept.is_empty() {
+        let (mut start, mut has_shrunk) = (0, false);
+        while start < kept.len() && tried < tries {
+            let end = (start + chunk_len).min(kept.len());
+            let without: Vec<FaultEvent> = [&kept[..start], &kept[end..]].concat();
             tried += 1;
             if fails(&without) {
-                (kept, shorter) = (without, true);
+                (kept, has_shrunk) = (without, true);
             } else {
-                at = end;
+                start = end;
             }
         }
         if tried >= tries {
             break;
         }
-        if !shorter || piece > 1 {
-            piece = if piece == 1 { 0 } else { piece.div_ceil(2) };
+        if !has_shrunk || chunk_len > 1 {
+            chunk_len = if chunk_len == 1 { 0 } else { chunk_len.div_ceil(2) };
         }
     }
     kept
@@ -258,21 +266,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_failure_is_shrunk_to_what_causes_it() {
-        let events = draw(7, 3, 20_000);
+    fn shrinks_to_the_causing_events() {
+        let events = generate(7, 3, 20_000);
         assert!(events.len() > 30);
         let causes = [events[5], events[29]];
         let shrunk = shrink(&events, 1_000, |tried| causes.iter().all(|cause| tried.contains(cause)));
         assert_eq!(shrunk, causes);
-        assert_eq!(shrink(&events, 1_000, |_| true), [], "it fails without any");
+        assert_eq!(shrink(&events, 1_000, |_| true), [], "it fails without any event");
     }
 
     #[test]
-    fn clocks_stay_within_what_they_may_be_off() {
+    fn clock_skew_stays_within_the_limit() {
         for seed in 0..50 {
-            let wrong =
-                |event: &Event| matches!(event.what, Misfortune::Clock(off) if off >= MOST_OFF_MICROS);
-            assert!(!draw(seed, 5, 10_000).iter().any(wrong));
+            let exceeds_limit = |event: &FaultEvent| matches!(event.fault, ClusterFault::ClockSkew(skew) if skew >= MAX_SKEW_MICROS);
+            assert!(!generate(seed, 5, 10_000).iter().any(exceeds_limit));
         }
     }
 }

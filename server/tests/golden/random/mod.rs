@@ -1,17 +1,18 @@
-//! Random schemas, changes and queries, which a node answers like PostgreSQL.
+//! Differential fuzzing against PostgreSQL with random schemas, writes and queries.
 //!
-//! A seed makes *stories*: each begins with an empty schema, defines and alters tables, views, indexes and triggers, changes
-//! rows, and asks questions, one statement after the other. What there is to ask about PostgreSQL's catalog tells. Statements
-//! are made such that one answer is right: whatever depends on the order of rows sorts them by all that tells them apart.
+//! A seed generates a *scenario*, a sequence of statements that starts from an empty schema. It
+//! creates and alters tables, views, indexes and triggers, modifies rows, and runs queries. The
+//! generator reads the current schema from PostgreSQL's catalog. Each statement has only one
+//! correct result: anything that depends on row order sorts by enough columns to break all ties.
 //!
-//! `CAIRN_RANDOM=SEED:FROM:COUNT` tells others than the test does. A single one is shortened to what its first difference
-//! needs: `CAIRN_RANDOM=SEED:NUMBER:1`.
+//! `CAIRN_RANDOM=SEED:FROM:COUNT` runs other scenarios. With `CAIRN_RANDOM=SEED:NUMBER:1`, the
+//! single scenario is shrunk to what is needed to reproduce its first difference.
 
-mod change;
-mod definition;
+mod ddl;
+mod dml;
 mod query;
 mod schema;
-mod shorten;
+mod shrink;
 
 use std::net::SocketAddr;
 
@@ -19,12 +20,12 @@ use crate::postgresql::PostgreSql;
 use crate::process::Node;
 use crate::script::Script;
 use crate::session::{Protocol, Session};
-use query::Maker;
+use query::Generator;
 
-/// SplitMix64, so that a seed always makes the same statements.
-pub struct Chance(pub u64);
+/// A SplitMix64 generator, so that a seed always produces the same statements.
+pub struct SplitMix(pub u64);
 
-impl Chance {
+impl SplitMix {
     pub fn below(&mut self, end: usize) -> usize {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
@@ -37,13 +38,13 @@ impl Chance {
         self.below(n) == 0
     }
 
-    pub fn of<T: Copy>(&mut self, items: &[T]) -> T {
+    pub fn choose<T: Copy>(&mut self, items: &[T]) -> T {
         items[self.below(items.len())]
     }
 }
 
-/// What every story begins with.
-const BEGINNING: &str = "DROP SCHEMA public CASCADE;
+/// The statements that start every scenario.
+const SETUP: &str = "DROP SCHEMA public CASCADE;
 CREATE SCHEMA public;
 CREATE TYPE mood AS ENUM ('sad', 'ok', 'happy');
 CREATE TABLE log (what text);
@@ -53,52 +54,55 @@ BEGIN
     RETURN coalesce(new, old);
 END $$";
 
-/// Statements of a story.
-const LENGTH: usize = 40;
+/// Number of statements per scenario.
+const SCENARIO_LENGTH: usize = 40;
 
-/// PostgreSQL and Cairn.
-struct Both([Session; 2]);
+/// Sessions on PostgreSQL and Cairn, in that order.
+struct ServerPair([Session; 2]);
 
-/// What became of a statement.
+/// The result of comparing the two responses to a statement.
 #[derive(PartialEq, Eq)]
 enum Verdict {
-    Alike,
-    /// An error that depends on what is computed first: from here on they may have other rows.
-    Chance,
+    Same,
+    /// The difference is allowed, such as an error that depends on evaluation order. The servers
+    /// may have different data from here on.
+    Unspecified,
     Different,
 }
 
-impl Both {
-    fn begin(&mut self) {
+impl ServerPair {
+    fn reset(&mut self) {
         for session in &mut self.0 {
             session.query("ROLLBACK");
-            let answer = session.query(BEGINNING);
-            assert!(!answer.contains("ERROR"), "{answer}");
+            let response = session.query(SETUP);
+            assert!(!response.contains("ERROR"), "{response}");
         }
     }
 
-    /// Their answers, without what servers may say in other words.
-    fn ask(&mut self, sql: &str) -> [String; 2] {
+    /// Runs `sql` on both servers and returns their normalized responses.
+    fn run(&mut self, sql: &str) -> [String; 2] {
         let mark = if is_sorted(sql) { "" } else { "--! unordered\n" };
         let script = Script::parse(&format!("{mark}{sql};\n"));
-        self.0.each_mut().map(|session| essence(&session.run(&script.statements[0], Protocol::Simple)))
+        self.0
+            .each_mut()
+            .map(|session| normalize_response(&session.run(&script.statements[0], Protocol::Simple)))
     }
 }
 
-fn judge([expected, found]: &[String; 2], sql: &str) -> Verdict {
+fn compare_responses([expected, found]: &[String; 2], sql: &str) -> Verdict {
     if expected == found {
-        Verdict::Alike
-    } else if is_chance(expected, found, sql) {
-        Verdict::Chance
+        Verdict::Same
+    } else if is_allowed_difference(expected, found, sql) {
+        Verdict::Unspecified
     } else {
         Verdict::Different
     }
 }
 
-/// A statement with what the answers have not in common.
-fn shown(sql: &str, [expected, found]: &[String; 2]) -> String {
-    let only_in = |answer: &str, other: &str| -> String {
-        let own = answer.lines().filter(|line| !other.lines().any(|other| other == *line));
+/// Formats a statement with the lines in which the two responses differ.
+fn format_difference(sql: &str, [expected, found]: &[String; 2]) -> String {
+    let only_in = |response: &str, other: &str| -> String {
+        let own = response.lines().filter(|line| !other.lines().any(|other| other == *line));
         own.take(20).map(|line| format!("{line}\n")).collect()
     };
     let (expected, found) = (only_in(expected, found), only_in(found, expected));
@@ -109,72 +113,75 @@ fn is_query(sql: &str) -> bool {
     sql.starts_with("SELECT") || sql.starts_with("WITH RECURSIVE")
 }
 
-/// Whether a statement says how its rows are ordered: only queries do, by all columns.
+/// Returns whether `sql` determines its row order. Only queries do, by sorting on all columns.
 fn is_sorted(sql: &str) -> bool {
     is_query(sql) && sql.contains(" ORDER BY 1")
 }
 
-/// An answer without what servers may say in other words: of an error the state counts, and of types the length does not,
-/// which PostgreSQL takes from the simplified expression.
-fn essence(answer: &str) -> String {
-    if let Some(error) = answer.lines().find_map(|line| line.strip_prefix("ERROR ")) {
+/// Removes the parts of a response that may legitimately differ. An error is reduced to its
+/// SQLSTATE. Type modifiers are dropped, because PostgreSQL derives them from the simplified
+/// expression.
+fn normalize_response(response: &str) -> String {
+    if let Some(error) = response.lines().find_map(|line| line.strip_prefix("ERROR ")) {
         return format!("ERROR {}", &error[..5]);
     }
-    let (columns, rows) = answer.split_once('\n').unwrap_or((answer, ""));
+    let (columns, rows) = response.split_once('\n').unwrap_or((response, ""));
     let mut parts = columns.split('[');
     let first = parts.next().unwrap_or_default().to_owned();
     let columns = parts.fold(first, |all, part| all + part.split_once(']').map_or(part, |(_, rest)| rest));
     format!("{columns}\n{rows}")
 }
 
-/// Whether answers differ by what no rule says: which row, part of a definition or of an expression is looked at first, and whether at
-/// all; or by what PostgreSQL cannot do: join by any condition, or find a collation for what it computes in advance.
-fn is_chance(expected: &str, found: &str, sql: &str) -> bool {
-    let of_values = ["ERROR 22003", "ERROR 22012", "ERROR 22008", "ERROR 22001"];
-    let is_of_values = |answer: &str| of_values.iter().any(|error| answer.starts_with(error));
-    let violates = |answer: &str| answer.starts_with("ERROR 23");
-    // PostgreSQL looks at unique keys after each row.
-    let passes_through = sql.contains("UPDATE") && expected == "ERROR 23505";
-    let fails = |answer: &str| answer.starts_with("ERROR");
+/// Returns whether the responses differ for an accepted reason. SQL does not specify in which
+/// order, or whether at all, rows, subcommands and subexpressions are evaluated. PostgreSQL also
+/// cannot execute some join conditions, or determine a collation for some precomputed expressions.
+fn is_allowed_difference(expected: &str, found: &str, sql: &str) -> bool {
+    let data_errors = ["ERROR 22003", "ERROR 22012", "ERROR 22008", "ERROR 22001"];
+    let is_data_error = |response: &str| data_errors.iter().any(|error| response.starts_with(error));
+    let violates = |response: &str| response.starts_with("ERROR 23");
+    // PostgreSQL checks unique keys after each row, so it can report a transient duplicate.
+    let transient_duplicate = sql.contains("UPDATE") && expected == "ERROR 23505";
+    let fails = |response: &str| response.starts_with("ERROR");
     let one_of_several = sql.starts_with("ALTER TABLE") && fails(expected) && fails(found);
-    let is_missing = matches!(expected, "ERROR 0A000" | "ERROR 42P22");
+    let unsupported_by_postgresql = matches!(expected, "ERROR 0A000" | "ERROR 42P22");
     one_of_several
-        || is_missing
-        || is_of_values(expected)
-        || is_of_values(found)
+        || unsupported_by_postgresql
+        || is_data_error(expected)
+        || is_data_error(found)
         || violates(expected) && violates(found)
-        || passes_through
+        || transient_duplicate
 }
 
-/// Tells a story; the differences in it. `shortens`: just the first one, as a script.
-fn tell(both: &mut Both, seed: u64, shortens: bool) -> Vec<String> {
-    both.begin();
-    let mut maker = Maker::new(Chance(seed));
-    maker.look(&mut both.0[0]);
-    let mut told: Vec<String> = Vec::new();
+/// Runs one scenario and returns its differences. With `minimize`, returns only the first, as a
+/// minimal script.
+fn run_scenario(servers: &mut ServerPair, seed: u64, minimize: bool) -> Vec<String> {
+    servers.reset();
+    let mut generator = Generator::new(SplitMix(seed));
+    generator.refresh_schema(&mut servers.0[0]);
+    let mut executed: Vec<String> = Vec::new();
     let (mut in_transaction, mut differences) = (false, Vec::new());
     for step in 0.. {
-        if told.len() >= LENGTH {
+        if executed.len() >= SCENARIO_LENGTH {
             break;
         }
-        for sql in maker.next(step) {
-            let answers = both.ask(&sql);
-            let verdict = judge(&answers, &sql);
-            told.push(sql.clone());
+        for sql in generator.next_step(step) {
+            let responses = servers.run(&sql);
+            let verdict = compare_responses(&responses, &sql);
+            executed.push(sql.clone());
             in_transaction = sql == "BEGIN" || in_transaction && sql != "COMMIT" && sql != "ROLLBACK";
             if verdict == Verdict::Different {
-                if shortens {
-                    return vec![shorten::shorten(both, &told)];
+                if minimize {
+                    return vec![shrink::shrink(servers, &executed)];
                 }
-                differences.push(shown(&sql, &answers));
+                differences.push(format_difference(&sql, &responses));
             }
-            // Behind a change that differs all does, and behind an error in a transaction.
-            if verdict != Verdict::Alike && (in_transaction || !is_query(&sql) || sql == definition::CATALOG)
-            {
+            // Stop after a differing write or schema change, or any difference within a
+            // transaction, because all later results would differ too.
+            if verdict != Verdict::Same && (in_transaction || !is_query(&sql) || sql == ddl::CATALOG_QUERY) {
                 return differences;
             }
             if !is_query(&sql) {
-                maker.look(&mut both.0[0]);
+                generator.refresh_schema(&mut servers.0[0]);
             }
         }
     }
@@ -182,26 +189,27 @@ fn tell(both: &mut Both, seed: u64, shortens: bool) -> Vec<String> {
 }
 
 #[test]
-fn random_statements_are_answered_alike() {
+fn random_statements_match_postgresql() {
     let Some(server) = PostgreSql::start() else { return };
     let root = tempfile::tempdir().unwrap();
     let node = Node::start(root.path(), &[]);
     let address: SocketAddr = ([127, 0, 0, 1], node.port).into();
-    let mut both = Both([server.address(), address].map(|address| Session::connect(address, "postgres")));
-    let wanted = std::env::var("CAIRN_RANDOM").unwrap_or_else(|_| "1:4:16".into());
-    let wanted: Vec<u64> = wanted.split(':').map(|number| number.parse().expect("a number")).collect();
-    let (seed, from, count) = match wanted[..] {
+    let mut servers =
+        ServerPair([server.address(), address].map(|address| Session::connect(address, "postgres")));
+    let config = std::env::var("CAIRN_RANDOM").unwrap_or_else(|_| "1:4:16".into());
+    let config: Vec<u64> = config.split(':').map(|number| number.parse().expect("a number")).collect();
+    let (seed, from, count) = match config[..] {
         [seed, from, count] => (seed, from, count),
         _ => panic!("CAIRN_RANDOM is SEED:FROM:COUNT"),
     };
-    let mut differ = 0;
+    let mut difference_count = 0;
     for number in from..from + count {
         println!("-- CAIRN_RANDOM={seed}:{number}:1");
-        for difference in tell(&mut both, seed << 32 | number, count == 1) {
+        for difference in run_scenario(&mut servers, seed << 32 | number, count == 1) {
             println!("{difference}");
-            differ += 1;
+            difference_count += 1;
         }
     }
     node.stop();
-    assert_eq!(differ, 0, "statements of {count} stories differ");
+    assert_eq!(difference_count, 0, "statements of {count} scenarios differ");
 }

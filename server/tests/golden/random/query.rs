@@ -1,13 +1,13 @@
-//! Expressions and queries.
+//! Generates random expressions and queries.
 
-use super::Chance;
+use super::SplitMix;
 use super::schema::Table;
 
-/// What kind of value an expression gives; several types may be of one.
+/// The kind of value that an expression returns. Several SQL types can have the same kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum ValueKind {
     Int,
-    /// With two digits behind the point, so that equal ones look alike.
+    /// Always has scale 2, so that equal values print identically.
     Numeric,
     Float,
     Text,
@@ -15,83 +15,89 @@ pub enum Kind {
     Date,
     Timestamp,
     Json,
-    /// An array of `int`.
-    List,
-    /// A user's enum.
+    IntArray,
+    /// The user-defined enum `mood`.
     Mood,
 }
 
-impl Kind {
-    /// That of a type's values.
-    pub fn of(type_name: &str) -> Option<Kind> {
+impl ValueKind {
+    /// Returns the kind of a SQL type, or `None` if the generator does not support it.
+    pub fn from_type_name(type_name: &str) -> Option<ValueKind> {
         Some(match type_name {
-            "int2" | "int4" | "int8" => Kind::Int,
-            "numeric" => Kind::Numeric,
-            "float8" => Kind::Float,
-            "text" | "varchar" | "bpchar" => Kind::Text,
-            "bool" => Kind::Bool,
-            "date" => Kind::Date,
-            "timestamp" => Kind::Timestamp,
-            "jsonb" => Kind::Json,
-            "_int4" => Kind::List,
-            "mood" => Kind::Mood,
+            "int2" | "int4" | "int8" => ValueKind::Int,
+            "numeric" => ValueKind::Numeric,
+            "float8" => ValueKind::Float,
+            "text" | "varchar" | "bpchar" => ValueKind::Text,
+            "bool" => ValueKind::Bool,
+            "date" => ValueKind::Date,
+            "timestamp" => ValueKind::Timestamp,
+            "jsonb" => ValueKind::Json,
+            "_int4" => ValueKind::IntArray,
+            "mood" => ValueKind::Mood,
             _ => return None,
         })
     }
 }
 
-/// What is drawn from, the usual ones more often.
-pub const KINDS: [Kind; 14] = [
-    Kind::Int,
-    Kind::Int,
-    Kind::Int,
-    Kind::Numeric,
-    Kind::Float,
-    Kind::Text,
-    Kind::Text,
-    Kind::Bool,
-    Kind::Bool,
-    Kind::Date,
-    Kind::Timestamp,
-    Kind::Json,
-    Kind::List,
-    Kind::Mood,
+/// The kinds to choose from. Common ones are repeated to give them more weight.
+pub const KINDS: [ValueKind; 14] = [
+    ValueKind::Int,
+    ValueKind::Int,
+    ValueKind::Int,
+    ValueKind::Numeric,
+    ValueKind::Float,
+    ValueKind::Text,
+    ValueKind::Text,
+    ValueKind::Bool,
+    ValueKind::Bool,
+    ValueKind::Date,
+    ValueKind::Timestamp,
+    ValueKind::Json,
+    ValueKind::IntArray,
+    ValueKind::Mood,
 ];
 
-/// What `min` and `max` are for.
-const ORDERED: [Kind; 7] =
-    [Kind::Int, Kind::Numeric, Kind::Float, Kind::Text, Kind::Date, Kind::Timestamp, Kind::Mood];
+/// The kinds that support `min` and `max`.
+const ORDERED: [ValueKind; 7] = [
+    ValueKind::Int,
+    ValueKind::Numeric,
+    ValueKind::Float,
+    ValueKind::Text,
+    ValueKind::Date,
+    ValueKind::Timestamp,
+    ValueKind::Mood,
+];
 
-/// What an expression can be made of.
+/// An operand that is in scope for a generated expression.
 #[derive(Clone)]
-pub struct Part {
+pub struct Operand {
     pub sql: String,
-    pub kind: Kind,
-    /// A column, which subqueries may use, too.
+    pub kind: ValueKind,
+    /// Whether this is a plain column, which subqueries may also reference.
     pub is_column: bool,
 }
 
-impl Part {
-    pub fn column(sql: impl Into<String>, kind: Kind) -> Part {
-        Part { sql: sql.into(), kind, is_column: true }
+impl Operand {
+    pub fn column(sql: impl Into<String>, kind: ValueKind) -> Operand {
+        Operand { sql: sql.into(), kind, is_column: true }
     }
 }
 
-/// What tells the rows apart that have these columns.
-fn all(parts: &[Part]) -> String {
-    parts.iter().map(|part| part.sql.as_str()).collect::<Vec<_>>().join(", ")
+/// Joins the SQL of the operands with commas. Sorting by this list breaks all ties.
+fn operand_list(operands: &[Operand]) -> String {
+    operands.iter().map(|operand| operand.sql.as_str()).collect::<Vec<_>>().join(", ")
 }
 
-/// Makes statements about the tables that there are.
-pub struct Maker {
-    pub chance: Chance,
+/// Generates random statements over the current tables.
+pub struct Generator {
+    pub rng: SplitMix,
     pub tables: Vec<Table>,
     aliases: usize,
 }
 
-impl Maker {
-    pub fn new(chance: Chance) -> Maker {
-        Maker { chance, tables: Vec::new(), aliases: 0 }
+impl Generator {
+    pub fn new(rng: SplitMix) -> Generator {
+        Generator { rng, tables: Vec::new(), aliases: 0 }
     }
 
     pub fn alias(&mut self) -> String {
@@ -99,244 +105,263 @@ impl Maker {
         format!("r{}", self.aliases)
     }
 
-    pub fn kind(&mut self) -> Kind {
-        self.chance.of(&KINDS)
+    pub fn kind(&mut self) -> ValueKind {
+        self.rng.choose(&KINDS)
     }
 
-    pub fn literal(&mut self, kind: Kind) -> String {
+    pub fn literal(&mut self, kind: ValueKind) -> String {
         match kind {
-            Kind::Int => (self.chance.below(9) as i32 - 2).to_string(),
-            Kind::Numeric => format!("{}.{}", self.chance.below(5), self.chance.of(&["00", "50", "25"])),
-            Kind::Float => format!("{}.{}::float8", self.chance.below(5), self.chance.of(&["5", "25"])),
-            Kind::Text => self.chance.of(&["'a'", "'b'", "''", "'ab'", "'c'"]).to_owned(),
-            Kind::Bool => self.chance.of(&["true", "false", "NULL::bool"]).to_owned(),
-            Kind::Date => format!("date '2024-01-0{}'", 1 + self.chance.below(6)),
-            Kind::Timestamp => {
-                let hour = self.chance.of(&["00:00", "12:30"]);
-                format!("timestamp '2024-01-0{} {hour}'", 1 + self.chance.below(6))
+            ValueKind::Int => (self.rng.below(9) as i32 - 2).to_string(),
+            ValueKind::Numeric => format!("{}.{}", self.rng.below(5), self.rng.choose(&["00", "50", "25"])),
+            ValueKind::Float => format!("{}.{}::float8", self.rng.below(5), self.rng.choose(&["5", "25"])),
+            ValueKind::Text => self.rng.choose(&["'a'", "'b'", "''", "'ab'", "'c'"]).to_owned(),
+            ValueKind::Bool => self.rng.choose(&["true", "false", "NULL::bool"]).to_owned(),
+            ValueKind::Date => format!("date '2024-01-0{}'", 1 + self.rng.below(6)),
+            ValueKind::Timestamp => {
+                let hour = self.rng.choose(&["00:00", "12:30"]);
+                format!("timestamp '2024-01-0{} {hour}'", 1 + self.rng.below(6))
             }
-            Kind::Json => {
-                let of = ["{}", "[1, 2]", r#"{"a": 1}"#, r#"{"a": null, "b": "a"}"#, r#""a""#, "1"];
-                format!("'{}'::jsonb", self.chance.of(&of))
+            ValueKind::Json => {
+                let documents = ["{}", "[1, 2]", r#"{"a": 1}"#, r#"{"a": null, "b": "a"}"#, r#""a""#, "1"];
+                format!("'{}'::jsonb", self.rng.choose(&documents))
             }
-            Kind::List => {
-                format!("'{}'::int[]", self.chance.of(&["{}", "{1}", "{1,2}", "{3,NULL}", "{2,1,1}"]))
+            ValueKind::IntArray => {
+                format!("'{}'::int[]", self.rng.choose(&["{}", "{1}", "{1,2}", "{3,NULL}", "{2,1,1}"]))
             }
-            Kind::Mood => format!("'{}'::mood", self.chance.of(&["sad", "ok", "happy"])),
+            ValueKind::Mood => format!("'{}'::mood", self.rng.choose(&["sad", "ok", "happy"])),
         }
     }
 
-    pub fn value(&mut self, kind: Kind, parts: &[Part], depth: usize) -> String {
-        let own: Vec<&Part> = parts.iter().filter(|part| part.kind == kind).collect();
-        if depth == 0 || self.chance.one_in(3) {
-            return if own.is_empty() || self.chance.one_in(6) {
+    pub fn value(&mut self, kind: ValueKind, operands: &[Operand], depth: usize) -> String {
+        let own: Vec<&Operand> = operands.iter().filter(|operand| operand.kind == kind).collect();
+        if depth == 0 || self.rng.one_in(3) {
+            return if own.is_empty() || self.rng.one_in(6) {
                 self.literal(kind)
             } else {
-                own[self.chance.below(own.len())].sql.clone()
+                own[self.rng.below(own.len())].sql.clone()
             };
         }
         let depth = depth - 1;
-        let (a, b) = (self.value(kind, parts, depth), self.value(kind, parts, depth));
-        match self.chance.below(9) {
+        let (a, b) = (self.value(kind, operands, depth), self.value(kind, operands, depth));
+        match self.rng.below(9) {
             0 => return format!("coalesce({a}, {b})"),
-            1 => return format!("CASE WHEN {} THEN {a} ELSE {b} END", self.value(Kind::Bool, parts, depth)),
-            2 => return format!("nullif({a}, {b})"),
-            3 if kind != Kind::Bool => {
-                return format!("{}({a}, {b})", self.chance.of(&["greatest", "least"]));
+            1 => {
+                return format!(
+                    "CASE WHEN {} THEN {a} ELSE {b} END",
+                    self.value(ValueKind::Bool, operands, depth)
+                );
             }
-            4 if depth > 0 => return self.scalar_subquery(kind, parts),
+            2 => return format!("nullif({a}, {b})"),
+            3 if kind != ValueKind::Bool => {
+                return format!("{}({a}, {b})", self.rng.choose(&["greatest", "least"]));
+            }
+            4 if depth > 0 => return self.scalar_subquery(kind, operands),
             _ => {}
         }
-        self.call(kind, [a, b], parts, depth)
+        self.call(kind, [a, b], operands, depth)
     }
 
-    /// What only this kind has, of two values of it.
-    fn call(&mut self, kind: Kind, [a, b]: [String; 2], parts: &[Part], depth: usize) -> String {
-        let which = self.chance.below(6);
-        let mut other = |kind: Kind| self.value(kind, parts, depth);
+    /// Generates a function call or operator specific to `kind`, using two operands of that kind.
+    fn call(&mut self, kind: ValueKind, [a, b]: [String; 2], operands: &[Operand], depth: usize) -> String {
+        let which = self.rng.below(6);
+        let mut other = |kind: ValueKind| self.value(kind, operands, depth);
         match (kind, which) {
-            (Kind::Int, 0) => format!("({a} - {b})"),
-            (Kind::Int, 1) => format!("abs({a} % 4)"),
-            (Kind::Int, 2) => format!("length({})", other(Kind::Text)),
-            (Kind::Int, 3) => format!("({} - {})", other(Kind::Date), other(Kind::Date)),
-            (Kind::Int, 4) => format!("({})[1]", other(Kind::List)),
-            (Kind::Numeric, 0 | 1) => format!("round({a} * {b}, 2)"),
-            (Kind::Numeric, 2) => format!("round({}::numeric, 2)", other(Kind::Int)),
-            (Kind::Float, 0) => format!("{}::float8", other(Kind::Int)),
-            (Kind::Int | Kind::Numeric | Kind::Float, _) => format!("({a} + {b})"),
-            (Kind::Text, 0) => format!("upper({a})"),
-            (Kind::Text, 1) => format!("substr({a}, 1, 2)"),
-            (Kind::Text, 2) => format!("({})::text", other(Kind::Int)),
-            (Kind::Text, 3) => format!("({} ->> 'a')", other(Kind::Json)),
-            (Kind::Text, 4) => format!("{}::text", other(Kind::Mood)),
-            (Kind::Text, _) => format!("({a} || {b})"),
-            (Kind::Date, 0) => format!("{}::date", other(Kind::Timestamp)),
-            (Kind::Date, _) => format!("({a} + {which})"),
-            (Kind::Timestamp, 0 | 1) => format!("{}::timestamp", other(Kind::Date)),
-            (Kind::Timestamp, 2) => format!("date_trunc('day', {a})"),
-            (Kind::Timestamp, _) => format!("({a} + interval '{which} hours')"),
-            (Kind::Json, 0) => format!("({a} -> 'a')"),
-            (Kind::Json, 1) => format!("to_jsonb({})", other(Kind::Bool)),
-            (Kind::Json, 2) => format!("to_jsonb({})", other(Kind::List)),
-            (Kind::Json, _) => {
-                format!("jsonb_build_object('a', {}, 'b', ({})::text)", other(Kind::Int), other(Kind::Text))
+            (ValueKind::Int, 0) => format!("({a} - {b})"),
+            (ValueKind::Int, 1) => format!("abs({a} % 4)"),
+            (ValueKind::Int, 2) => format!("length({})", other(ValueKind::Text)),
+            (ValueKind::Int, 3) => format!("({} - {})", other(ValueKind::Date), other(ValueKind::Date)),
+            (ValueKind::Int, 4) => format!("({})[1]", other(ValueKind::IntArray)),
+            (ValueKind::Numeric, 0 | 1) => format!("round({a} * {b}, 2)"),
+            (ValueKind::Numeric, 2) => format!("round({}::numeric, 2)", other(ValueKind::Int)),
+            (ValueKind::Float, 0) => format!("{}::float8", other(ValueKind::Int)),
+            (ValueKind::Int | ValueKind::Numeric | ValueKind::Float, _) => format!("({a} + {b})"),
+            (ValueKind::Text, 0) => format!("upper({a})"),
+            (ValueKind::Text, 1) => format!("substr({a}, 1, 2)"),
+            (ValueKind::Text, 2) => format!("({})::text", other(ValueKind::Int)),
+            (ValueKind::Text, 3) => format!("({} ->> 'a')", other(ValueKind::Json)),
+            (ValueKind::Text, 4) => format!("{}::text", other(ValueKind::Mood)),
+            (ValueKind::Text, _) => format!("({a} || {b})"),
+            (ValueKind::Date, 0) => format!("{}::date", other(ValueKind::Timestamp)),
+            (ValueKind::Date, _) => format!("({a} + {which})"),
+            (ValueKind::Timestamp, 0 | 1) => format!("{}::timestamp", other(ValueKind::Date)),
+            (ValueKind::Timestamp, 2) => format!("date_trunc('day', {a})"),
+            (ValueKind::Timestamp, _) => format!("({a} + interval '{which} hours')"),
+            (ValueKind::Json, 0) => format!("({a} -> 'a')"),
+            (ValueKind::Json, 1) => format!("to_jsonb({})", other(ValueKind::Bool)),
+            (ValueKind::Json, 2) => format!("to_jsonb({})", other(ValueKind::IntArray)),
+            (ValueKind::Json, _) => {
+                format!(
+                    "jsonb_build_object('a', {}, 'b', ({})::text)",
+                    other(ValueKind::Int),
+                    other(ValueKind::Text)
+                )
             }
-            (Kind::List, 0) => format!("ARRAY[({})::int, {which}]", other(Kind::Int)),
-            (Kind::List, 1) => format!("array_remove({a}, ({})::int)", other(Kind::Int)),
-            (Kind::List, _) => format!("({a} || {b})"),
-            (Kind::Mood, _) => format!("coalesce({a}, {b})"),
-            (Kind::Bool, 0) => format!("({} @> {})", other(Kind::Json), other(Kind::Json)),
-            (Kind::Bool, 1) => format!("({} = ANY ({}))", other(Kind::Int), other(Kind::List)),
-            (Kind::Bool, 2) => format!("({} LIKE '%a%')", other(Kind::Text)),
-            (Kind::Bool, _) => self.condition(parts, depth),
+            (ValueKind::IntArray, 0) => format!("ARRAY[({})::int, {which}]", other(ValueKind::Int)),
+            (ValueKind::IntArray, 1) => format!("array_remove({a}, ({})::int)", other(ValueKind::Int)),
+            (ValueKind::IntArray, _) => format!("({a} || {b})"),
+            (ValueKind::Mood, _) => format!("coalesce({a}, {b})"),
+            (ValueKind::Bool, 0) => format!("({} @> {})", other(ValueKind::Json), other(ValueKind::Json)),
+            (ValueKind::Bool, 1) => {
+                format!("({} = ANY ({}))", other(ValueKind::Int), other(ValueKind::IntArray))
+            }
+            (ValueKind::Bool, 2) => format!("({} LIKE '%a%')", other(ValueKind::Text)),
+            (ValueKind::Bool, _) => self.condition(operands, depth),
         }
     }
 
-    fn condition(&mut self, parts: &[Part], depth: usize) -> String {
+    fn condition(&mut self, operands: &[Operand], depth: usize) -> String {
         let kind = self.kind();
-        let (a, b) = (self.value(kind, parts, depth), self.value(kind, parts, depth));
-        match self.chance.below(12) {
+        let (a, b) = (self.value(kind, operands, depth), self.value(kind, operands, depth));
+        match self.rng.below(12) {
             0 => format!("({a} IS NULL)"),
             1 => format!("({a} IS DISTINCT FROM {b})"),
-            // Of lists there are no lists.
-            2 if kind != Kind::List => format!("({a} IN ({b}, {}))", self.literal(kind)),
-            3 => format!("({a} BETWEEN {b} AND {})", self.value(kind, parts, depth)),
-            4 => format!("(NOT {})", self.value(Kind::Bool, parts, depth)),
+            // An IN list of arrays would need an array of arrays.
+            2 if kind != ValueKind::IntArray => format!("({a} IN ({b}, {}))", self.literal(kind)),
+            3 => format!("({a} BETWEEN {b} AND {})", self.value(kind, operands, depth)),
+            4 => format!("(NOT {})", self.value(ValueKind::Bool, operands, depth)),
             5 | 6 => {
-                let (a, b) = (self.value(Kind::Bool, parts, depth), self.value(Kind::Bool, parts, depth));
-                format!("({a} {} {b})", self.chance.of(&["AND", "OR"]))
+                let (a, b) = (
+                    self.value(ValueKind::Bool, operands, depth),
+                    self.value(ValueKind::Bool, operands, depth),
+                );
+                format!("({a} {} {b})", self.rng.choose(&["AND", "OR"]))
             }
             7 if depth > 0 => {
-                let query = self.select(&[kind], parts, 0);
-                format!("({a} {} ({query}))", self.chance.of(&["IN", "NOT IN", "= ANY", "> ALL"]))
+                let query = self.select(&[kind], operands, 0);
+                format!("({a} {} ({query}))", self.rng.choose(&["IN", "NOT IN", "= ANY", "> ALL"]))
             }
             8 if depth > 0 => {
-                format!("{} ({})", self.chance.of(&["EXISTS", "NOT EXISTS"]), self.select(&[], parts, 0))
+                format!("{} ({})", self.rng.choose(&["EXISTS", "NOT EXISTS"]), self.select(&[], operands, 0))
             }
             9 if depth > 0 => {
                 let other = self.kind();
-                let c = self.value(other, parts, depth);
-                let query = self.select(&[kind, other], parts, 0);
-                format!("(({a}, {c}) {} ({query}))", self.chance.of(&["IN", "NOT IN"]))
+                let c = self.value(other, operands, depth);
+                let query = self.select(&[kind, other], operands, 0);
+                format!("(({a}, {c}) {} ({query}))", self.rng.choose(&["IN", "NOT IN"]))
             }
-            _ => format!("({a} {} {b})", self.chance.of(&["=", "<>", "<", "<=", ">", ">="])),
+            _ => format!("({a} {} {b})", self.rng.choose(&["=", "<>", "<", "<=", ">", ">="])),
         }
     }
 
-    fn scalar_subquery(&mut self, kind: Kind, parts: &[Part]) -> String {
-        let query = self.select(&[kind], parts, 0);
-        if ORDERED.contains(&kind) && self.chance.one_in(2) {
-            return format!("(SELECT {}(q.c1) FROM ({query}) q)", self.chance.of(&["min", "max"]));
+    fn scalar_subquery(&mut self, kind: ValueKind, operands: &[Operand]) -> String {
+        let query = self.select(&[kind], operands, 0);
+        if ORDERED.contains(&kind) && self.rng.one_in(2) {
+            return format!("(SELECT {}(q.c1) FROM ({query}) q)", self.rng.choose(&["min", "max"]));
         }
         format!("(SELECT q.c1 FROM ({query}) q ORDER BY q.c1 LIMIT 1)")
     }
 
-    /// An item of FROM with its columns.
-    fn relation(&mut self, before: &[Part], depth: usize) -> (String, Vec<Part>) {
+    /// Generates a FROM item and returns it with its columns.
+    fn relation(&mut self, before: &[Operand], depth: usize) -> (String, Vec<Operand>) {
         let alias = self.alias();
         let first = format!("{alias}.c1");
-        match self.chance.below(if depth == 0 { 10 } else { 14 }) {
+        match self.rng.below(if depth == 0 { 10 } else { 14 }) {
             0 => {
-                let (from, to) = (self.chance.below(3), 1 + self.chance.below(5));
+                let (from, to) = (self.rng.below(3), 1 + self.rng.below(5));
                 return (
                     format!("generate_series({from}, {to}) {alias} (c1)"),
-                    vec![Part::column(first, Kind::Int)],
+                    vec![Operand::column(first, ValueKind::Int)],
                 );
             }
             1 => {
                 let kind = self.kind();
                 let rows: Vec<String> =
-                    (0..1 + self.chance.below(3)).map(|_| format!("({})", self.literal(kind))).collect();
+                    (0..1 + self.rng.below(3)).map(|_| format!("({})", self.literal(kind))).collect();
                 return (
                     format!("(VALUES {}) {alias} (c1)", rows.join(", ")),
-                    vec![Part::column(first, kind)],
+                    vec![Operand::column(first, kind)],
                 );
             }
             2 if !before.is_empty() => {
-                let list = self.value(Kind::List, before, 0);
+                let list = self.value(ValueKind::IntArray, before, 0);
                 return (
                     format!("LATERAL unnest({list}) {alias} (c1)"),
-                    vec![Part::column(first, Kind::Int)],
+                    vec![Operand::column(first, ValueKind::Int)],
                 );
             }
             10.. => {
-                let kinds: Vec<Kind> = (0..1 + self.chance.below(3)).map(|_| self.kind()).collect();
-                let is_lateral = self.chance.one_in(3);
+                let kinds: Vec<ValueKind> = (0..1 + self.rng.below(3)).map(|_| self.kind()).collect();
+                let is_lateral = self.rng.one_in(3);
                 let query = self.query(&kinds, if is_lateral { before } else { &[] }, depth - 1);
                 let columns = kinds.iter().enumerate();
                 let columns =
-                    columns.map(|(i, kind)| Part::column(format!("{alias}.c{}", i + 1), *kind)).collect();
+                    columns.map(|(i, kind)| Operand::column(format!("{alias}.c{}", i + 1), *kind)).collect();
                 return (format!("{}({query}) {alias}", if is_lateral { "LATERAL " } else { "" }), columns);
             }
             _ => {}
         }
-        let table = &self.tables[self.chance.below(self.tables.len())];
-        (format!("{} {alias}", table.name), table.parts(&alias))
+        let table = &self.tables[self.rng.below(self.tables.len())];
+        (format!("{} {alias}", table.name), table.operands(&alias))
     }
 
-    /// FROM with the columns that it offers.
-    fn from(&mut self, outer: &[Part], depth: usize) -> (String, Vec<Part>) {
-        let (mut sql, mut parts) = self.relation(outer, depth);
-        for _ in 0..self.chance.of(&[0, 0, 1, 1, 2]) {
+    /// Generates a FROM clause and returns it with the columns that it brings into scope.
+    fn join_tree(&mut self, outer: &[Operand], depth: usize) -> (String, Vec<Operand>) {
+        let (mut sql, mut operands) = self.relation(outer, depth);
+        for _ in 0..self.rng.choose(&[0, 0, 1, 1, 2]) {
             let kind =
-                self.chance.of(&["JOIN", "JOIN", "LEFT JOIN", "RIGHT JOIN", "FULL JOIN", "CROSS JOIN"]);
-            let is_open = matches!(kind, "JOIN" | "LEFT JOIN" | "CROSS JOIN");
-            let before: Vec<Part> = if is_open { [outer, &parts].concat() } else { outer.to_vec() };
+                self.rng.choose(&["JOIN", "JOIN", "LEFT JOIN", "RIGHT JOIN", "FULL JOIN", "CROSS JOIN"]);
+            let allows_lateral = matches!(kind, "JOIN" | "LEFT JOIN" | "CROSS JOIN");
+            let before: Vec<Operand> =
+                if allows_lateral { [outer, &operands].concat() } else { outer.to_vec() };
             let (other, columns) = self.relation(&before, depth);
-            let key = |parts: &[Part], chance: &mut Chance| {
-                let ints: Vec<&Part> = parts.iter().filter(|part| part.kind == Kind::Int).collect();
-                if ints.is_empty() { "1".to_owned() } else { ints[chance.below(ints.len())].sql.clone() }
+            let key = |operands: &[Operand], rng: &mut SplitMix| {
+                let ints: Vec<&Operand> =
+                    operands.iter().filter(|operand| operand.kind == ValueKind::Int).collect();
+                if ints.is_empty() { "1".to_owned() } else { ints[rng.below(ints.len())].sql.clone() }
             };
-            let (left, right) = (key(&parts, &mut self.chance), key(&columns, &mut self.chance));
-            // PostgreSQL has no full joins by other conditions than between both sides.
+            let (left, right) = (key(&operands, &mut self.rng), key(&columns, &mut self.rng));
+            // PostgreSQL supports FULL JOIN only on a condition that compares the two sides.
             let kind =
                 if left == "1" || right == "1" { kind.replace("FULL", "RIGHT") } else { kind.to_owned() };
-            parts.extend(columns);
+            operands.extend(columns);
             sql += &format!(" {kind} {other}");
             if kind != "CROSS JOIN" {
                 sql += &format!(" ON {left} = {right}");
-                if is_open && self.chance.one_in(4) {
-                    sql += &format!(" AND {}", self.value(Kind::Bool, &parts, 1));
+                if allows_lateral && self.rng.one_in(4) {
+                    sql += &format!(" AND {}", self.value(ValueKind::Bool, &operands, 1));
                 }
             }
         }
-        (sql, parts)
+        (sql, operands)
     }
 
-    fn window(&mut self, parts: &[Part]) -> Part {
-        let partition = match self.chance.below(3) {
+    fn window(&mut self, operands: &[Operand]) -> Operand {
+        let partition = match self.rng.below(3) {
             0 => {
                 let kind = self.kind();
-                format!("PARTITION BY {} ", self.value(kind, parts, 0))
+                format!("PARTITION BY {} ", self.value(kind, operands, 0))
             }
             _ => String::new(),
         };
-        let ints = self.value(Kind::Int, parts, 1);
-        let direction = self.chance.of(&["", " DESC", " NULLS FIRST", " DESC NULLS LAST"]);
-        let whole = format!("{partition}ORDER BY {ints}{direction}, {}", all(parts));
-        let which = self.chance.below(9);
-        // Which row comes when matters to what is no aggregate.
-        let depends = which < 3;
+        let ints = self.value(ValueKind::Int, operands, 1);
+        let direction = self.rng.choose(&["", " DESC", " NULLS FIRST", " DESC NULLS LAST"]);
+        let total_order = format!("{partition}ORDER BY {ints}{direction}, {}", operand_list(operands));
+        let which = self.rng.below(9);
+        // Non-aggregate window functions depend on the order of rows.
+        let order_sensitive = which < 3;
         let (kind, call) = match which {
-            0 => (Kind::Int, self.chance.of(&["row_number()", "ntile(3)"]).to_owned()),
+            0 => (ValueKind::Int, self.rng.choose(&["row_number()", "ntile(3)"]).to_owned()),
             1 => {
                 let kind = self.kind();
-                let (value, other) = (self.value(kind, parts, 0), self.value(kind, parts, 0));
-                let function = self.chance.of(&["lag", "lead"]);
-                (kind, format!("{function}({value}, {}, {other})", self.chance.below(3)))
+                let (value, other) = (self.value(kind, operands, 0), self.value(kind, operands, 0));
+                let function = self.rng.choose(&["lag", "lead"]);
+                (kind, format!("{function}({value}, {}, {other})", self.rng.below(3)))
             }
             2 => {
                 let kind = self.kind();
-                let value = self.value(kind, parts, 0);
-                // A literal alone has no type, which PostgreSQL refuses.
-                (kind, format!("{}(coalesce({value}, NULL))", self.chance.of(&["first_value", "last_value"])))
+                let value = self.value(kind, operands, 0);
+                // A bare literal has no type, which PostgreSQL rejects.
+                (
+                    kind,
+                    format!("{}(coalesce({value}, NULL))", self.rng.choose(&["first_value", "last_value"])),
+                )
             }
             3 => {
-                let function = self.chance.of(&["rank()", "dense_rank()"]);
+                let function = self.rng.choose(&["rank()", "dense_rank()"]);
                 let sql = format!("{function} OVER ({partition}ORDER BY {ints}{direction})");
-                return Part { sql, kind: Kind::Int, is_column: false };
+                return Operand { sql, kind: ValueKind::Int, is_column: false };
             }
-            _ => self.aggregate(parts),
+            _ => self.aggregate(operands),
         };
         let bounds = [
             "UNBOUNDED PRECEDING",
@@ -347,127 +372,130 @@ impl Maker {
             "3 FOLLOWING",
             "UNBOUNDED FOLLOWING",
         ];
-        let start = self.chance.below(5);
-        let end = start.max(2) + self.chance.below(7 - start.max(2));
-        let unit = self.chance.of(&["ROWS", "GROUPS", "RANGE"]);
+        let start = self.rng.below(5);
+        let end = start.max(2) + self.rng.below(7 - start.max(2));
+        let unit = self.rng.choose(&["ROWS", "GROUPS", "RANGE"]);
         let exclusion =
-            self.chance.of(&["", "", "", " EXCLUDE CURRENT ROW", " EXCLUDE GROUP", " EXCLUDE TIES"]);
+            self.rng.choose(&["", "", "", " EXCLUDE CURRENT ROW", " EXCLUDE GROUP", " EXCLUDE TIES"]);
         let frame = format!(" {unit} BETWEEN {} AND {}{exclusion}", bounds[start], bounds[end]);
-        let order =
-            if unit == "RANGE" { format!("{partition}ORDER BY {ints}{direction}") } else { whole.clone() };
-        let over = match self.chance.below(3) {
-            0 if !depends => partition,
-            1 => whole,
-            _ if depends && unit == "RANGE" => whole,
+        let order = if unit == "RANGE" {
+            format!("{partition}ORDER BY {ints}{direction}")
+        } else {
+            total_order.clone()
+        };
+        let over = match self.rng.below(3) {
+            0 if !order_sensitive => partition,
+            1 => total_order,
+            _ if order_sensitive && unit == "RANGE" => total_order,
             _ => order + &frame,
         };
-        Part { sql: format!("{call} OVER ({over})"), kind, is_column: false }
+        Operand { sql: format!("{call} OVER ({over})"), kind, is_column: false }
     }
 
-    /// An aggregate that does not depend on the order of rows.
-    fn aggregate(&mut self, parts: &[Part]) -> (Kind, String) {
-        match self.chance.below(8) {
-            0 => (Kind::Int, "count(*)".into()),
+    /// Generates an aggregate call that does not depend on the order of rows.
+    fn aggregate(&mut self, operands: &[Operand]) -> (ValueKind, String) {
+        match self.rng.below(8) {
+            0 => (ValueKind::Int, "count(*)".into()),
             1 => {
                 let kind = self.kind();
-                (Kind::Int, format!("count({})", self.value(kind, parts, 1)))
+                (ValueKind::Int, format!("count({})", self.value(kind, operands, 1)))
             }
-            2 => (Kind::Int, format!("sum(({})::int)", self.value(Kind::Int, parts, 1))),
+            2 => (ValueKind::Int, format!("sum(({})::int)", self.value(ValueKind::Int, operands, 1))),
             3 => {
-                let kind = self.chance.of(&[Kind::Numeric, Kind::Float]);
-                (kind, format!("sum({})", self.value(kind, parts, 1)))
+                let kind = self.rng.choose(&[ValueKind::Numeric, ValueKind::Float]);
+                (kind, format!("sum({})", self.value(kind, operands, 1)))
             }
             4 => {
-                let function = self.chance.of(&["bool_and", "bool_or"]);
-                (Kind::Bool, format!("{function}({})", self.value(Kind::Bool, parts, 1)))
+                let function = self.rng.choose(&["bool_and", "bool_or"]);
+                (ValueKind::Bool, format!("{function}({})", self.value(ValueKind::Bool, operands, 1)))
             }
             _ => {
-                let kind = self.chance.of(&ORDERED);
-                let function = self.chance.of(&["min", "max"]);
-                (kind, format!("{function}({})", self.value(kind, parts, 1)))
+                let kind = self.rng.choose(&ORDERED);
+                let function = self.rng.choose(&["min", "max"]);
+                (kind, format!("{function}({})", self.value(kind, operands, 1)))
             }
         }
     }
 
-    fn grouped(&mut self, parts: &[Part]) -> (String, Vec<Part>) {
-        let keys: Vec<Part> =
-            (0..1 + self.chance.below(3)).map(|_| parts[self.chance.below(parts.len())].clone()).collect();
-        let list = all(&keys);
-        let by = match self.chance.below(7) {
+    fn grouped(&mut self, operands: &[Operand]) -> (String, Vec<Operand>) {
+        let keys: Vec<Operand> =
+            (0..1 + self.rng.below(3)).map(|_| operands[self.rng.below(operands.len())].clone()).collect();
+        let list = operand_list(&keys);
+        let by = match self.rng.below(7) {
             0 => format!("ROLLUP ({list})"),
             1 => format!("CUBE ({list})"),
             2 => format!("GROUPING SETS (({list}), ({}), ())", keys[0].sql),
             _ => list,
         };
-        let mut over_groups: Vec<Part> = keys;
-        let part = |sql, kind| Part { sql, kind, is_column: false };
+        let mut over_groups: Vec<Operand> = keys;
+        let operand = |sql, kind| Operand { sql, kind, is_column: false };
         for _ in 0..3 {
-            let (kind, call) = self.aggregate(parts);
-            let sql = match self.chance.below(6) {
-                0 => format!("{call} FILTER (WHERE {})", self.value(Kind::Bool, parts, 1)),
+            let (kind, call) = self.aggregate(operands);
+            let sql = match self.rng.below(6) {
+                0 => format!("{call} FILTER (WHERE {})", self.value(ValueKind::Bool, operands, 1)),
                 1 if !call.contains('*') => call.replacen('(', "(DISTINCT ", 1),
                 _ => call,
             };
-            over_groups.push(part(sql, kind));
+            over_groups.push(operand(sql, kind));
         }
-        let text = self.value(Kind::Text, parts, 0);
-        over_groups.push(part(format!("string_agg({text}, ',' ORDER BY {text})"), Kind::Text));
-        let int = self.value(Kind::Int, parts, 0);
-        over_groups.push(part(format!("array_agg(({int})::int ORDER BY {int})"), Kind::List));
+        let text = self.value(ValueKind::Text, operands, 0);
+        over_groups.push(operand(format!("string_agg({text}, ',' ORDER BY {text})"), ValueKind::Text));
+        let int = self.value(ValueKind::Int, operands, 0);
+        over_groups.push(operand(format!("array_agg(({int})::int ORDER BY {int})"), ValueKind::IntArray));
         (by, over_groups)
     }
 
-    /// A SELECT of columns `c1`, `c2`, …
-    pub fn select(&mut self, kinds: &[Kind], outer: &[Part], depth: usize) -> String {
-        let outer: Vec<Part> = outer.iter().filter(|part| part.is_column).cloned().collect();
-        let (from, mut parts) = self.from(&outer, depth);
-        let own = parts.clone();
-        parts.extend(outer);
+    /// Generates a SELECT with the output columns `c1`, `c2` and so on.
+    pub fn select(&mut self, kinds: &[ValueKind], outer: &[Operand], depth: usize) -> String {
+        let outer: Vec<Operand> = outer.iter().filter(|operand| operand.is_column).cloned().collect();
+        let (from, mut operands) = self.join_tree(&outer, depth);
+        let own = operands.clone();
+        operands.extend(outer);
         let mut sql = format!(" FROM {from}");
-        if self.chance.one_in(2) {
-            sql += &format!(" WHERE {}", self.value(Kind::Bool, &parts, 2));
+        if self.rng.one_in(2) {
+            sql += &format!(" WHERE {}", self.value(ValueKind::Bool, &operands, 2));
         }
-        let mut deep = depth.min(1) + 1;
-        if !kinds.is_empty() && self.chance.one_in(3) {
+        let mut item_depth = depth.min(1) + 1;
+        if !kinds.is_empty() && self.rng.one_in(3) {
             let (by, over_groups) = self.grouped(&own);
             sql += &format!(" GROUP BY {by}");
-            parts = over_groups;
-            deep = 1;
-            if self.chance.one_in(4) {
-                sql += &format!(" HAVING {}", self.value(Kind::Bool, &parts, 1));
+            operands = over_groups;
+            item_depth = 1;
+            if self.rng.one_in(4) {
+                sql += &format!(" HAVING {}", self.value(ValueKind::Bool, &operands, 1));
             }
         }
-        if depth > 0 && self.chance.one_in(3) {
-            let windows = [self.window(&parts), self.window(&parts)];
-            parts.extend(windows);
-            deep = 1;
+        if depth > 0 && self.rng.one_in(3) {
+            let windows = [self.window(&operands), self.window(&operands)];
+            operands.extend(windows);
+            item_depth = 1;
         }
         let items: Vec<String> = kinds
             .iter()
             .enumerate()
-            .map(|(i, kind)| format!("{} AS c{}", self.value(*kind, &parts, deep), i + 1))
+            .map(|(i, kind)| format!("{} AS c{}", self.value(*kind, &operands, item_depth), i + 1))
             .collect();
-        let distinct = if !items.is_empty() && self.chance.one_in(6) { "DISTINCT " } else { "" };
+        let distinct = if !items.is_empty() && self.rng.one_in(6) { "DISTINCT " } else { "" };
         format!("SELECT {distinct}{}{sql}", items.join(", "))
     }
 
-    /// A query, whose rows come in any order.
-    pub fn query(&mut self, kinds: &[Kind], outer: &[Part], depth: usize) -> String {
+    /// Generates a query without a defined row order.
+    pub fn query(&mut self, kinds: &[ValueKind], outer: &[Operand], depth: usize) -> String {
         let first = self.select(kinds, outer, depth);
-        if !self.chance.one_in(5) {
+        if !self.rng.one_in(5) {
             return first;
         }
-        let operator = self.chance.of(&["UNION", "UNION ALL", "INTERSECT", "EXCEPT", "EXCEPT ALL"]);
+        let operator = self.rng.choose(&["UNION", "UNION ALL", "INTERSECT", "EXCEPT", "EXCEPT ALL"]);
         format!("{first} {operator} {}", self.select(kinds, outer, depth))
     }
 
     pub fn sorted_query(&mut self) -> String {
-        let kinds: Vec<Kind> = (0..1 + self.chance.below(4)).map(|_| self.kind()).collect();
+        let kinds: Vec<ValueKind> = (0..1 + self.rng.below(4)).map(|_| self.kind()).collect();
         let keys: Vec<String> = (1..=kinds.len())
-            .map(|n| format!("{n}{}", self.chance.of(&["", " DESC", " NULLS FIRST"])))
+            .map(|n| format!("{n}{}", self.rng.choose(&["", " DESC", " NULLS FIRST"])))
             .collect();
         let query = self.query(&kinds, &[], 2);
-        let mut sql = match self.chance.below(12) {
+        let mut sql = match self.rng.below(12) {
             0 => format!("SELECT * FROM (WITH w AS ({query}) SELECT * FROM w UNION ALL SELECT * FROM w) u"),
             1 => format!("SELECT DISTINCT ON (1) * FROM ({query}) q"),
             2 => self.recursive(),
@@ -475,20 +503,22 @@ impl Maker {
         };
         let keys = if sql.starts_with("WITH") { "1".to_owned() } else { keys.join(", ") };
         sql += &format!(" ORDER BY {keys}");
-        match self.chance.below(6) {
-            0 => sql += &format!(" LIMIT {}", self.chance.below(6)),
-            1 => sql += &format!(" OFFSET {} LIMIT 4", self.chance.below(3)),
-            2 => sql += &format!(" FETCH FIRST {} ROWS WITH TIES", self.chance.below(4)),
+        match self.rng.below(6) {
+            0 => sql += &format!(" LIMIT {}", self.rng.below(6)),
+            1 => sql += &format!(" OFFSET {} LIMIT 4", self.rng.below(3)),
+            2 => sql += &format!(" FETCH FIRST {} ROWS WITH TIES", self.rng.below(4)),
             _ => {}
         }
         sql
     }
 
-    /// Numbers that are reached from one another; UNION ends it.
+    /// Generates a recursive CTE that follows links between integers. UNION guarantees that it
+    /// terminates.
     fn recursive(&mut self) -> String {
-        let (from, parts) = self.from(&[], 0);
-        let (key, next) = (self.value(Kind::Int, &parts, 0), self.value(Kind::Int, &parts, 0));
-        let first = self.literal(Kind::Int);
+        let (from, operands) = self.join_tree(&[], 0);
+        let (key, next) =
+            (self.value(ValueKind::Int, &operands, 0), self.value(ValueKind::Int, &operands, 0));
+        let first = self.literal(ValueKind::Int);
         format!(
             "WITH RECURSIVE w (c1) AS (SELECT {first}::bigint UNION SELECT {next} FROM w, {from} WHERE w.c1 = {key}) SELECT c1 FROM w"
         )

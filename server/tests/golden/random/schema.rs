@@ -1,6 +1,6 @@
-//! What there is to ask about, as PostgreSQL's catalog says.
+//! Reads the current tables and columns from PostgreSQL's catalog for the statement generator.
 
-use super::query::{Kind, Part};
+use super::query::{Operand, ValueKind};
 use crate::session::Session;
 
 /// A table or view.
@@ -14,33 +14,33 @@ pub struct Table {
 #[derive(Clone, Debug)]
 pub struct Column {
     pub name: String,
-    pub kind: Kind,
-    /// Its values have trailing blanks, which some expressions keep.
+    pub kind: ValueKind,
+    /// Whether values have trailing blanks (`char(n)`), which some expressions preserve.
     is_padded: bool,
-    /// Values can be given.
-    pub is_plain: bool,
-    /// It belongs to a unique index.
+    /// Whether the column accepts explicit values, that is, it is not GENERATED ALWAYS.
+    pub is_writable: bool,
+    /// Whether the column is part of a unique index.
     pub is_key: bool,
 }
 
-const QUESTION: &str = "SELECT c.relname, c.relkind, a.attname, t.typname,
+const COLUMNS_QUERY: &str = "SELECT c.relname, c.relkind, a.attname, t.typname,
     a.attgenerated = '' AND a.attidentity <> 'a',
     EXISTS (SELECT 1 FROM pg_index i WHERE i.indrelid = c.oid AND i.indisunique AND a.attnum = ANY (i.indkey))
 FROM pg_class c JOIN pg_attribute a ON a.attrelid = c.oid JOIN pg_type t ON t.oid = a.atttypid
 WHERE c.relnamespace = 'public'::regnamespace AND c.relkind IN ('r', 'p', 'v', 'm') AND a.attnum > 0 AND NOT a.attisdropped
 ORDER BY c.relname, a.attnum";
 
-/// The tables; `None` in a transaction that has failed.
+/// Returns the tables and views, or `None` in an aborted transaction.
 pub fn read(session: &mut Session) -> Option<Vec<Table>> {
-    let answer = session.query(QUESTION);
-    if answer.starts_with("ERROR") {
+    let response = session.query(COLUMNS_QUERY);
+    if response.starts_with("ERROR") {
         return None;
     }
     let mut tables: Vec<Table> = Vec::new();
-    for line in answer.lines() {
+    for line in response.lines() {
         let fields: Vec<&str> = line.split(" | ").collect();
-        let [table, relkind, name, type_name, is_plain, is_key] = fields[..] else { continue };
-        let Some(kind) = Kind::of(type_name) else { continue };
+        let [table, relkind, name, type_name, is_writable, is_key] = fields[..] else { continue };
+        let Some(kind) = ValueKind::from_type_name(type_name) else { continue };
         if tables.last().is_none_or(|last| last.name != table) {
             tables.push(Table {
                 name: table.to_owned(),
@@ -52,7 +52,7 @@ pub fn read(session: &mut Session) -> Option<Vec<Table>> {
             name: name.to_owned(),
             kind,
             is_padded: type_name == "bpchar",
-            is_plain: is_plain == "t",
+            is_writable: is_writable == "t",
             is_key: is_key == "t",
         });
     }
@@ -60,23 +60,23 @@ pub fn read(session: &mut Session) -> Option<Vec<Table>> {
 }
 
 impl Table {
-    /// Its columns as parts of expressions.
-    pub fn parts(&self, alias: &str) -> Vec<Part> {
-        let part = |column: &Column| {
+    /// Returns the columns as operands qualified with `alias`.
+    pub fn operands(&self, alias: &str) -> Vec<Operand> {
+        let operand = |column: &Column| {
             let Column { name, kind, is_padded, .. } = column;
             let sql = if *is_padded { format!("{alias}.{name}::text") } else { format!("{alias}.{name}") };
-            Part { sql, kind: *kind, is_column: !is_padded }
+            Operand { sql, kind: *kind, is_column: !is_padded }
         };
-        self.columns.iter().map(part).collect()
+        self.columns.iter().map(operand).collect()
     }
 
-    /// Columns that can be changed without meeting others.
-    pub fn free(&self) -> Vec<&Column> {
-        self.columns.iter().filter(|column| column.is_plain && !column.is_key).collect()
+    /// Returns the writable columns that are not part of a unique index.
+    pub fn non_key_columns(&self) -> Vec<&Column> {
+        self.columns.iter().filter(|column| column.is_writable && !column.is_key).collect()
     }
 
-    /// A unique column of integers.
-    pub fn number(&self) -> Option<&Column> {
-        self.columns.iter().find(|column| column.is_key && column.kind == Kind::Int)
+    /// Returns an integer column that is part of a unique index.
+    pub fn integer_key(&self) -> Option<&Column> {
+        self.columns.iter().find(|column| column.is_key && column.kind == ValueKind::Int)
     }
 }

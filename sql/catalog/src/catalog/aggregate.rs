@@ -1,66 +1,71 @@
-//! Aggregates that users make.
+//! Descriptors of user-defined aggregates (CREATE AGGREGATE).
 //!
-//! One is a routine without a body ([`super::RoutineDesc::aggregate`]). A function leads from a state to the next one, row by
-//! row, and perhaps another one from the last state to the value.
+//! An aggregate is a routine without a body ([`super::RoutineDesc::aggregate`]). Its transition
+//! function computes the next state from the current state and an input row. An optional final
+//! function computes the result from the last state.
 
 use super::function_ref::FunctionRef;
 use crate::types::Type;
 
-/// What makes a routine an aggregate.
+/// The aggregate-specific part of a routine descriptor, like a row of `pg_aggregate`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct AggregateDesc {
-    /// Of one with WITHIN GROUP: how many arguments stand before that.
-    pub direct: Option<usize>,
+    /// For an ordered-set aggregate, the number of direct arguments (those before WITHIN GROUP).
+    pub direct_arg_count: Option<usize>,
     /// HYPOTHETICAL.
     pub is_hypothetical: bool,
-    /// How it is computed.
-    pub course: Transition,
-    /// Another way, for frames of windows whose beginning moves, with the function that takes a row out of a state.
+    /// The normal implementation.
+    pub transition: Transition,
+    /// The moving-aggregate implementation and its inverse transition function, for window frames
+    /// whose start moves.
     pub moving: Option<(Transition, FunctionRef)>,
-    /// COMBINEFUNC, which is only shown: rows are taken in one place.
+    /// COMBINEFUNC. It appears in the system catalogs but is never called, because there is no
+    /// partial aggregation for user-defined aggregates.
     pub combine: Option<FunctionRef>,
-    /// SORTOP, an operator, likewise. A built-in one goes by its function.
+    /// SORTOP. It only appears in the system catalogs. A built-in operator is identified by its
+    /// function.
     pub sort_operator: Option<FunctionRef>,
 }
 
-/// States, and what leads from one to the next.
+/// One implementation of an aggregate: its state type and its transition and final functions.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Transition {
     /// SFUNC.
     pub function: FunctionRef,
     /// STYPE.
     pub state: Type,
-    /// INITCOND; `None`: NULL.
-    pub first: Option<String>,
+    /// INITCOND. `None` means NULL.
+    pub initial_value: Option<String>,
     /// FINALFUNC.
-    pub last: Option<FunctionRef>,
-    /// FINALFUNC_EXTRA: it is also told the types of the arguments, by NULLs.
-    pub is_extra: bool,
-    /// FINALFUNC_MODIFY, as `pg_aggregate` has it: `r`, `s` or `w`.
-    pub modify: u8,
+    pub final_function: Option<FunctionRef>,
+    /// FINALFUNC_EXTRA: the final function receives an extra NULL of each argument's type.
+    pub final_extra: bool,
+    /// FINALFUNC_MODIFY, encoded as in `pg_aggregate`: `r`, `s` or `w`.
+    pub final_modify: u8,
     /// SSPACE.
     pub space: i32,
 }
 
 impl AggregateDesc {
-    /// What `pg_aggregate.aggkind` says.
+    /// Returns the value of `pg_aggregate.aggkind`.
     pub fn kind(&self) -> u8 {
-        match self.direct {
+        match self.direct_arg_count {
             _ if self.is_hypothetical => b'h',
             Some(_) => b'o',
             None => b'n',
         }
     }
 
-    /// The functions that it calls.
+    /// Returns all support functions of the aggregate.
     pub fn functions(&self) -> impl Iterator<Item = &FunctionRef> {
-        let moving = self.moving.iter().flat_map(|(course, back)| course.functions().chain([back]));
-        self.course.functions().chain(moving).chain(&self.combine)
+        let moving =
+            self.moving.iter().flat_map(|(transition, inverse)| transition.functions().chain([inverse]));
+        self.transition.functions().chain(moving).chain(&self.combine)
     }
 }
 
 impl Transition {
     fn functions(&self) -> impl Iterator<Item = &FunctionRef> {
-        std::iter::once(&self.function).chain(&self.last)
+        std::iter::once(&self.function).chain(&self.final_function)
     }
 }

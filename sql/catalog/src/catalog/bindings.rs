@@ -7,12 +7,12 @@
 use std::sync::Arc;
 
 use super::dependency::Part;
-use super::privilege::Rights;
+use super::privilege::Privileges;
 use super::{Catalog, TableDesc, ViewRelation, oids};
 use crate::settings::Settings;
 use crate::types::Oid;
 
-/// What the column, field and constraint names in stored statements refer to.
+/// The objects to which the column, field and constraint names in stored statements are bound.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Bindings {
     /// The relations in the statements, with the column names they had at creation.
@@ -79,17 +79,18 @@ impl Catalog {
                 .flat_map(|database| &database.settings)
                 .filter(move |setting| setting.0 == role)
         };
-        let of_role = owner.into_iter().flat_map(|owner| &owner.settings);
-        let defaults = in_database(0).chain(of_role).chain(in_database(object.owner));
+        let role_settings = owner.into_iter().flat_map(|owner| &owner.settings);
+        let defaults = in_database(0).chain(role_settings).chain(in_database(object.owner));
         let defaults = defaults.map(|setting| (&setting.1, &setting.2));
-        let own = object
+        let routine_settings = object
             .routine
             .iter()
             .flat_map(|routine| &routine.settings)
             .map(|setting| (&setting.0, &setting.1));
         let user = owner.map_or("", |owner| owner.name.as_str());
         let mut settings = Settings::new(user);
-        for (name, value) in defaults.chain(own).filter(|(name, _)| name.eq_ignore_ascii_case("search_path"))
+        for (name, value) in
+            defaults.chain(routine_settings).filter(|(name, _)| name.eq_ignore_ascii_case("search_path"))
         {
             // As at login, an invalid default is ignored.
             let _ = settings.set(name, Some(value.as_str()), false);
@@ -97,7 +98,7 @@ impl Catalog {
         let mut path = settings.search_path(user);
         path.push(self.schema_name(object.schema).to_owned());
         let may_use = |schema: &Arc<TableDesc>| {
-            !self.rights(object.owner, schema, Part::Whole).within(Rights::USAGE).is_none()
+            !self.privileges(object.owner, schema, Part::Whole).intersection(Privileges::USAGE).is_empty()
         };
         path.retain(|name| {
             self.schema_named(name)

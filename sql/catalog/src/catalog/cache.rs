@@ -1,4 +1,10 @@
-//! The catalog in memory: one immutable version of it, shared by all who use it.
+//! The in-memory catalog.
+//!
+//! A `Catalog` is an immutable version of all descriptors, with indexes for lookup by OID and by
+//! name. Sessions share it through an `Arc`. Its maps are persistent (`SharedMap`), so DDL can
+//! clone it cheaply, change the clone and publish that as the next version.
+//!
+//! A `CatalogView` adds a session's search path and resolves names for the binder.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -7,81 +13,81 @@ use std::sync::{Arc, OnceLock};
 use cairn_kv::Timestamp;
 use parking_lot::Mutex;
 
-use super::operator::with_operands;
-use super::routine::with_signature;
+use super::operator::find_by_operands;
+use super::routine::find_by_signature;
 use super::shared_map::SharedMap;
-use super::system::{KeptViews, SystemView};
+use super::system::{SystemView, SystemViewCache};
 use super::{CatalogReader, OperatorDesc, RelationKind, RoutineDesc, TableDesc, namespace, oids, system};
-use crate::catalog::family::Family;
+use crate::catalog::inheritance_tree::InheritanceTree;
 use crate::role::Roles;
 use crate::types::keyword::quote_identifier;
 use crate::types::{Oid, TypeKind};
 
-/// A name in a schema.
-type Name = (Oid, Arc<str>);
+/// A schema OID and an object name.
+type QualifiedName = (Oid, Arc<str>);
 
-/// Compares names with one.
-fn named(schema: Oid, name: &str) -> impl Fn(&Name) -> Ordering {
-    move |(other, known)| (*other, &**known).cmp(&(schema, name))
+/// Returns a comparator for looking up `(schema, name)` without allocating a key.
+fn compare_name(schema: Oid, name: &str) -> impl Fn(&QualifiedName) -> Ordering {
+    move |(other, existing)| (*other, &**existing).cmp(&(schema, name))
 }
 
-/// Every descriptor at one version. Copied to change, which costs next to nothing, then published whole.
+/// All descriptors at one version. To change it, clone it (which is cheap), modify the clone and
+/// publish the clone atomically.
 #[derive(Clone, Debug)]
 pub struct Catalog {
-    /// Rises with every change this node sees; not stored.
+    /// Incremented by every change that this node sees. Not stored.
     pub version: u64,
-    /// Roles.
     pub roles: Roles,
-    /// The database in which schemas are looked for.
+    /// The current database, in which schema names are resolved.
     pub database: Oid,
     tables: SharedMap<Oid, Arc<TableDesc>>,
-    names: SharedMap<Name, Oid>,
-    /// Tables by the names of their indexes.
-    index_names: SharedMap<Name, Oid>,
-    type_names: SharedMap<Name, Oid>,
-    /// Several routines may have one name.
-    routine_names: SharedMap<Name, Vec<Oid>>,
-    /// Likewise operators one symbol.
-    operator_names: SharedMap<Name, Vec<Oid>>,
-    /// Users' casts by the types that they are from and to.
+    names: SharedMap<QualifiedName, Oid>,
+    /// Maps an index name to the OID of its table.
+    index_names: SharedMap<QualifiedName, Oid>,
+    type_names: SharedMap<QualifiedName, Oid>,
+    /// Routines can be overloaded, so a name maps to several OIDs.
+    routine_names: SharedMap<QualifiedName, Vec<Oid>>,
+    /// Operators can be overloaded too.
+    operator_names: SharedMap<QualifiedName, Vec<Oid>>,
+    /// User-defined casts, keyed by source and target type.
     casts: SharedMap<(Oid, Oid), Oid>,
-    /// Users' types by their own OIDs and by those of their array types: few, for those who ask for each value.
+    /// User-defined types, keyed by both their own OID and their array type's OID. This map is
+    /// small, which speeds up callers that look up a type for every value.
     types: SharedMap<Oid, Arc<TableDesc>>,
-    /// Tables by those that they inherit from.
+    /// Maps a table to its direct children or partitions.
     children: SharedMap<Oid, Vec<Oid>>,
-    /// See [`Catalog::leaving`].
-    leaving: Vec<Oid>,
-    /// Objects by those that they need ([`TableDesc::needed`]): kept from when somebody has asked.
-    users: OnceLock<SharedMap<Oid, Vec<Oid>>>,
-    families: Families,
-    /// System views over it.
-    pub views: KeptViews,
+    /// See [`Catalog::detach_pending`].
+    detach_pending: Vec<Oid>,
+    /// Reverse dependency index: maps an object to the objects that depend on it
+    /// ([`TableDesc::referenced_objects`]). Built on first use and maintained from then on.
+    dependents: OnceLock<SharedMap<Oid, Vec<Oid>>>,
+    inheritance_cache: InheritanceCache,
+    /// Cached rows of system views for this version.
+    pub views: SystemViewCache,
 }
 
-/// Tables with those that inherit from them, as statements see them, made when they are first asked for. A copy of the catalog
-/// makes its own, as it is about to change.
+/// Cache of inheritance trees by root table, filled on demand. A clone starts empty, because the
+/// catalog is cloned only in order to change it.
 #[derive(Debug, Default)]
-pub struct Families(Mutex<BTreeMap<Oid, Arc<Family>>>);
+pub struct InheritanceCache(Mutex<BTreeMap<Oid, Arc<InheritanceTree>>>);
 
-impl Clone for Families {
-    fn clone(&self) -> Families {
-        Families::default()
+impl Clone for InheritanceCache {
+    fn clone(&self) -> InheritanceCache {
+        InheritanceCache::default()
     }
 }
 
-impl Families {
-    /// What is known of a table.
-    pub fn get(&self, table: Oid) -> Option<Arc<Family>> {
+impl InheritanceCache {
+    pub fn get(&self, table: Oid) -> Option<Arc<InheritanceTree>> {
         self.0.lock().get(&table).cloned()
     }
 
-    /// Keeps it.
-    pub fn put(&self, family: Arc<Family>) {
+    pub fn put(&self, family: Arc<InheritanceTree>) {
         self.0.lock().insert(family.table.id, family);
     }
 }
 
-/// What a new store has.
+/// The catalog of a newly bootstrapped cluster.
 impl Default for Catalog {
     fn default() -> Catalog {
         let mut catalog = Catalog::empty();
@@ -91,7 +97,7 @@ impl Default for Catalog {
 }
 
 impl Catalog {
-    /// A catalog with nothing in it.
+    /// Returns a catalog without even the initial databases and schemas.
     pub(super) fn empty() -> Catalog {
         Catalog {
             version: 0,
@@ -106,169 +112,176 @@ impl Catalog {
             casts: SharedMap::default(),
             types: SharedMap::default(),
             children: SharedMap::default(),
-            leaving: Vec::new(),
-            users: OnceLock::new(),
-            families: Families::default(),
-            views: KeptViews::default(),
+            detach_pending: Vec::new(),
+            dependents: OnceLock::new(),
+            inheritance_cache: InheritanceCache::default(),
+            views: SystemViewCache::default(),
         }
     }
 
-    /// A relation or type by OID.
+    /// Finds an object of any kind by OID.
     pub fn get(&self, id: Oid) -> Option<&Arc<TableDesc>> {
         self.tables.get(&id)
     }
 
-    /// A relation by schema and name.
+    /// Finds a relation by schema and name.
     pub fn find(&self, schema: Oid, name: &str) -> Option<&Arc<TableDesc>> {
-        self.tables.get(self.names.find(named(schema, name))?)
+        self.tables.get(self.names.find(compare_name(schema, name))?)
     }
 
-    /// A user's type by schema and name.
+    /// Finds a user-defined type by schema and name.
     pub fn find_type(&self, schema: Oid, name: &str) -> Option<&Arc<TableDesc>> {
-        self.types.get(self.type_names.find(named(schema, name))?)
+        self.types.get(self.type_names.find(compare_name(schema, name))?)
     }
 
-    /// All relations by OID.
+    /// Returns all relations in OID order.
     pub fn tables(&self) -> impl Iterator<Item = &Arc<TableDesc>> {
         self.all().filter(|table| table.kind.is_relation())
     }
 
-    /// All users' routines by OID.
+    /// Returns all user-defined routines in OID order.
     pub fn routines(&self) -> impl Iterator<Item = &Arc<TableDesc>> {
         let mut ids: Vec<Oid> = self.routine_names.values().flatten().copied().collect();
         ids.sort_unstable();
         ids.into_iter().filter_map(|id| self.tables.get(&id))
     }
 
-    /// The routines of a name in a schema.
+    /// Returns the routines with this name in a schema.
     pub fn find_routines(&self, schema: Oid, name: &str) -> impl Iterator<Item = &Arc<TableDesc>> {
-        let ids = self.routine_names.find(named(schema, name));
+        let ids = self.routine_names.find(compare_name(schema, name));
         ids.into_iter().flatten().filter_map(|id| self.tables.get(id))
     }
 
-    /// All users' operators by OID.
+    /// Returns all user-defined operators in OID order.
     pub fn operators(&self) -> impl Iterator<Item = &Arc<TableDesc>> {
         let mut ids: Vec<Oid> = self.operator_names.values().flatten().copied().collect();
         ids.sort_unstable();
         ids.into_iter().filter_map(|id| self.tables.get(&id))
     }
 
-    /// The users' operators of a symbol in a schema.
+    /// Returns the user-defined operators with this symbol in a schema.
     pub fn find_operators(&self, schema: Oid, symbol: &str) -> impl Iterator<Item = &Arc<TableDesc>> {
-        let ids = self.operator_names.find(named(schema, symbol));
+        let ids = self.operator_names.find(compare_name(schema, symbol));
         ids.into_iter().flatten().filter_map(|id| self.tables.get(id))
     }
 
-    /// Whether users have made any operator, which is asked for each one in a statement.
+    /// Returns whether any user-defined operator exists. This is a fast check, made for every
+    /// operator in a statement.
     pub fn has_operators(&self) -> bool {
         !self.operator_names.is_empty()
     }
 
-    /// All users' casts by the types that they are from and to.
+    /// Returns all user-defined casts, ordered by source and target type.
     pub fn casts(&self) -> impl Iterator<Item = &Arc<TableDesc>> {
         self.casts.values().filter_map(|id| self.tables.get(id))
     }
 
-    /// The user's cast from a type to another.
+    /// Finds the user-defined cast between two types.
     pub fn cast(&self, from: TypeKind, to: TypeKind) -> Option<&Arc<TableDesc>> {
         self.tables.get(self.casts.get(&(from.oid(), to.oid()))?)
     }
 
-    /// All users' types by OID.
+    /// Returns all user-defined types in OID order.
     pub fn types(&self) -> impl Iterator<Item = &Arc<TableDesc>> {
         self.types.iter().filter(|(oid, ty)| ty.id == **oid).map(|(_, ty)| ty)
     }
 
-    /// All objects.
+    /// Returns the objects of all kinds in OID order.
     pub fn all(&self) -> impl Iterator<Item = &Arc<TableDesc>> {
         self.tables.values()
     }
 
-    /// A user's type by its own OID or by that of its array type.
+    /// Finds a user-defined type by its own OID or by the OID of its array type.
     pub fn user_type(&self, oid: Oid) -> Option<&TableDesc> {
         self.types.get(&oid).map(|ty| &**ty)
     }
 
-    /// The type of an OID that is a user's type's or its array type's; the type below a domain.
+    /// Resolves the OID of a user-defined type or of its array type. For a domain, returns the base
+    /// type.
     pub fn type_of(&self, oid: Oid) -> Option<TypeKind> {
         let ty = self.user_type(oid)?;
         if ty.id == oid { ty.type_kind() } else { ty.type_kind()?.array() }
     }
 
-    /// The tables that inherit from one, or are its partitions, by OID.
+    /// Returns the direct children or partitions of a table, in OID order.
     pub fn children(&self, id: Oid) -> impl Iterator<Item = &Arc<TableDesc>> {
         self.children.get(&id).into_iter().flatten().filter_map(|child| self.tables.get(child))
     }
 
-    /// Partitions whose DETACH CONCURRENTLY has begun, by OID.
-    pub fn leaving(&self) -> &[Oid] {
-        &self.leaving
+    /// Returns the sorted OIDs of the partitions whose DETACH CONCURRENTLY has started but not
+    /// finished.
+    pub fn detach_pending(&self) -> &[Oid] {
+        &self.detach_pending
     }
 
-    /// All that a table inherits from, also by way of others: those first from which the others inherit.
+    /// Returns all direct and indirect parents of a table. Each one comes before its children.
     pub fn ancestors(&self, table: &TableDesc) -> Vec<Oid> {
         let mut found = Vec::new();
-        self.find_ancestors(table, &mut found);
+        self.collect_ancestors(table, &mut found);
         found
     }
 
-    fn find_ancestors(&self, table: &TableDesc, found: &mut Vec<Oid>) {
+    fn collect_ancestors(&self, table: &TableDesc, found: &mut Vec<Oid>) {
         for parent in table.parents.iter().filter_map(|parent| self.get(*parent)) {
-            // There may be many ways to one.
+            // With multiple inheritance, several paths can lead to the same ancestor.
             if !found.contains(&parent.id) {
-                self.find_ancestors(parent, found);
+                self.collect_ancestors(parent, found);
                 found.push(parent.id);
             }
         }
     }
 
-    /// All that inherits from a table, each behind what it inherits from.
+    /// Returns all direct and indirect children of a table. Each one comes after its parents.
     pub fn descendants(&self, id: Oid) -> Vec<Oid> {
-        let (mut found, mut at) = (vec![id], 0);
-        while let Some(next) = found.get(at).copied() {
+        let (mut found, mut index) = (vec![id], 0);
+        while let Some(next) = found.get(index).copied() {
             for child in self.children(next) {
-                // One with several parents comes behind the last of them.
+                // Move a child with several parents after the last of them.
                 found.retain(|other| *other != child.id);
                 found.push(child.id);
             }
-            at = found.iter().position(|other| *other == next).map_or(0, |place| place + 1);
+            index = found.iter().position(|other| *other == next).map_or(0, |position| position + 1);
         }
         found.remove(0);
         found
     }
 
-    /// The table that has an index of this name in a schema, and the index's position.
+    /// Finds an index by schema and name. Returns its table and its position in that table.
     pub fn find_index(&self, schema: Oid, name: &str) -> Option<(&Arc<TableDesc>, usize)> {
-        let table = self.tables.get(self.index_names.find(named(schema, name))?)?;
+        let table = self.tables.get(self.index_names.find(compare_name(schema, name))?)?;
         Some((table, table.indexes.iter().position(|index| index.name == name)?))
     }
 
-    /// Whether a relation (table, sequence or index) of this name exists.
+    /// Returns whether a relation or an index with this name exists in the schema.
     pub fn name_taken(&self, schema: Oid, name: &str) -> bool {
         self.find(schema, name).is_some() || self.find_index(schema, name).is_some()
     }
 
-    /// Objects of which some part may need some part of another one, by OID, those that lie in it left out.
-    pub fn known_users(&self, object: Oid) -> &[Oid] {
-        let users = self.users.get_or_init(|| {
-            let mut users = SharedMap::default();
-            self.all().for_each(|user| add_user(&mut users, user));
-            users
+    /// Returns, in OID order, the objects that may depend on `object` or on one of its parts.
+    /// Containment in a schema or database does not count.
+    pub fn possible_dependents(&self, object: Oid) -> &[Oid] {
+        let dependents = self.dependents.get_or_init(|| {
+            let mut dependents = SharedMap::default();
+            self.all().for_each(|dependent| add_dependent(&mut dependents, dependent));
+            dependents
         });
-        users.get(&object).map(Vec::as_slice).unwrap_or_default()
+        dependents.get(&object).map(Vec::as_slice).unwrap_or_default()
     }
 
-    /// OIDs of objects that may be others than in an earlier version.
+    /// Returns the OIDs of the objects that may differ from those in the earlier version `before`.
     pub fn changed_since(&self, before: &Catalog) -> Vec<Oid> {
         self.tables.changed_since(&before.tables)
     }
 
-    /// Puts the descriptor of an OID, or its absence, in the place of what is there.
-    pub fn renew(&mut self, id: Oid, now: Option<&Arc<TableDesc>>) {
-        let is_there = now.zip(self.get(id)).is_some_and(|(now, known)| Arc::ptr_eq(now, known));
-        match now {
-            Some(_) if is_there => {}
-            Some(now) => self.put(now.clone()),
+    /// Sets the descriptor of `id`, or removes it if given `None`. Does nothing if that descriptor
+    /// is already present.
+    pub fn update(&mut self, id: Oid, descriptor: Option<&Arc<TableDesc>>) {
+        let exists = descriptor
+            .zip(self.get(id))
+            .is_some_and(|(descriptor, existing)| Arc::ptr_eq(descriptor, existing));
+        match descriptor {
+            Some(_) if exists => {}
+            Some(descriptor) => self.put(descriptor.clone()),
             None => self.remove(id),
         }
     }
@@ -276,17 +289,18 @@ impl Catalog {
     /// Adds or replaces a descriptor.
     pub fn put(&mut self, table: Arc<TableDesc>) {
         self.remove(table.id);
-        let name: Name = (table.schema, table.name.as_str().into());
+        let name: QualifiedName = (table.schema, table.name.as_str().into());
         match (&table.definition, table.kind) {
-            // They are few, and may be called like relations.
+            // Extensions need no name index: there are few, and their names may equal those of
+            // relations.
             (None, RelationKind::Extension) => {}
             (None, RelationKind::Cast) => {
-                if let Some(types) = types_of_cast(&table) {
+                if let Some(types) = cast_key(&table) {
                     self.casts.insert(types, table.id);
                 }
             }
-            (None, kind) => match self.shared_names(kind) {
-                Some(names) => names.change(name, |ids| {
+            (None, kind) => match self.overloaded_names(kind) {
+                Some(names) => names.update(name, |ids| {
                     ids.push(table.id);
                     true
                 }),
@@ -306,43 +320,43 @@ impl Catalog {
         table
             .parents
             .iter()
-            .for_each(|parent| self.children.change(*parent, |children| add(children, table.id)));
-        if table.is_leaving {
-            add(&mut self.leaving, table.id);
+            .for_each(|parent| self.children.update(*parent, |children| insert_sorted(children, table.id)));
+        if table.detach_pending {
+            insert_sorted(&mut self.detach_pending, table.id);
         }
-        if let Some(users) = self.users.get_mut() {
-            add_user(users, &table);
+        if let Some(dependents) = self.dependents.get_mut() {
+            add_dependent(dependents, &table);
         }
         self.tables.insert(table.id, table);
     }
 
-    /// Removes a descriptor.
     pub fn remove(&mut self, id: Oid) {
         let Some(old) = self.tables.remove(&id) else { return };
-        let without = |ids: &mut Vec<Oid>| {
+        let remove_id = |ids: &mut Vec<Oid>| {
             ids.retain(|other| *other != id);
             !ids.is_empty()
         };
-        old.parents.iter().for_each(|parent| self.children.change(*parent, without));
-        self.leaving.retain(|other| *other != id);
-        if let Some(users) = self.users.get_mut() {
-            old.needed().into_iter().for_each(|needed| users.change(needed, without));
+        old.parents.iter().for_each(|parent| self.children.update(*parent, remove_id));
+        self.detach_pending.retain(|other| *other != id);
+        if let Some(dependents) = self.dependents.get_mut() {
+            old.referenced_objects().into_iter().for_each(|needed| dependents.update(needed, remove_id));
         }
-        // Where a transaction has renamed several, another one may have its name by now.
-        let forget = |names: &mut SharedMap<Name, Oid>, name: Name| {
+        // If a transaction renamed several objects, another object may already have taken this
+        // name.
+        let remove_name = |names: &mut SharedMap<QualifiedName, Oid>, name: QualifiedName| {
             if names.get(&name) == Some(&id) {
                 names.remove(&name);
             }
         };
         for index in old.indexes.iter().filter(|index| !index.name.is_empty()) {
-            forget(&mut self.index_names, (old.schema, index.name.as_str().into()));
+            remove_name(&mut self.index_names, (old.schema, index.name.as_str().into()));
         }
-        let name: Name = (old.schema, old.name.as_str().into());
-        if let Some(names) = self.shared_names(old.kind) {
-            return names.change(name, without);
+        let name: QualifiedName = (old.schema, old.name.as_str().into());
+        if let Some(names) = self.overloaded_names(old.kind) {
+            return names.update(name, remove_id);
         }
         if old.kind == RelationKind::Cast
-            && let Some(types) = types_of_cast(&old)
+            && let Some(types) = cast_key(&old)
             && self.casts.get(&types) == Some(&id)
         {
             self.casts.remove(&types);
@@ -351,17 +365,17 @@ impl Catalog {
             return;
         }
         match &old.definition {
-            None => forget(&mut self.names, name),
+            None => remove_name(&mut self.names, name),
             Some(definition) => {
                 self.types.remove(&definition.array);
                 self.types.remove(&id);
-                forget(&mut self.type_names, name);
+                remove_name(&mut self.type_names, name);
             }
         }
     }
 
-    /// Names of a kind of objects that several of them may have.
-    fn shared_names(&mut self, kind: RelationKind) -> Option<&mut SharedMap<Name, Vec<Oid>>> {
+    /// Returns the name index for `kind` if objects of that kind can be overloaded.
+    fn overloaded_names(&mut self, kind: RelationKind) -> Option<&mut SharedMap<QualifiedName, Vec<Oid>>> {
         match kind {
             RelationKind::Routine => Some(&mut self.routine_names),
             RelationKind::Operator => Some(&mut self.operator_names),
@@ -370,42 +384,47 @@ impl Catalog {
     }
 }
 
-/// Adds an OID to others in their order.
-fn add(ids: &mut Vec<Oid>, id: Oid) -> bool {
-    let place = ids.partition_point(|other| *other < id);
-    if ids.get(place) != Some(&id) {
-        ids.insert(place, id);
+/// Inserts an OID into a sorted list unless it is present. Always returns true, which tells
+/// `SharedMap::update` to keep the entry.
+fn insert_sorted(ids: &mut Vec<Oid>, id: Oid) -> bool {
+    let position = ids.partition_point(|other| *other < id);
+    if ids.get(position) != Some(&id) {
+        ids.insert(position, id);
     }
     true
 }
 
-fn add_user(users: &mut SharedMap<Oid, Vec<Oid>>, user: &TableDesc) {
-    user.needed().into_iter().for_each(|needed| users.change(needed, |users| add(users, user.id)));
+fn add_dependent(dependents: &mut SharedMap<Oid, Vec<Oid>>, dependent: &TableDesc) {
+    dependent
+        .referenced_objects()
+        .into_iter()
+        .for_each(|needed| dependents.update(needed, |dependents| insert_sorted(dependents, dependent.id)));
 }
 
-fn types_of_cast(object: &TableDesc) -> Option<(Oid, Oid)> {
+fn cast_key(object: &TableDesc) -> Option<(Oid, Oid)> {
     object.cast.as_ref().map(|cast| (cast.from.oid(), cast.to.oid()))
 }
 
-/// Where stored text finds relations by OID, as if it were their schema.
+/// A pseudo-schema by which stored SQL text refers to a relation by OID: the relation's name is the
+/// OID in decimal.
 pub const RELATIONS_BY_OID: &str = "pg_class";
 
-/// A catalog as one session sees it: through its search path.
+/// A catalog version combined with a session's search path.
 #[derive(Clone, Debug)]
 pub struct CatalogView {
-    /// The catalog.
     pub catalog: Arc<Catalog>,
-    /// Schemas searched, in order; `pg_catalog` comes first unless it is listed.
+    /// The schemas to search, in order. `pg_catalog` is searched first unless it is listed.
     pub search_path: Arc<[String]>,
 }
 
 impl CatalogView {
-    /// The schemas of the search path.
+    /// Returns the OIDs of the existing schemas in the search path.
     pub fn path(&self) -> impl Iterator<Item = Oid> {
         self.search_path.iter().filter_map(|schema| self.catalog.schema_named(schema))
     }
 
-    /// The first thing that is found in a schema, or in those of the search path.
+    /// Calls `find` for `schema`, or for each schema of the search path if it is `None`, and
+    /// returns the first match.
     pub fn search<T>(&self, schema: Option<&str>, mut find: impl FnMut(Oid) -> Option<T>) -> Option<T> {
         match schema {
             Some(schema) => find(self.catalog.schema_named(schema)?),
@@ -413,8 +432,9 @@ impl CatalogView {
         }
     }
 
-    /// Whether the search path finds a routine or an operator rather than another one with its name and arguments.
-    pub fn finds(&self, object: &TableDesc) -> bool {
+    /// Returns whether a routine or operator is visible in the search path, that is, not hidden by
+    /// another one with the same name and argument types.
+    pub fn is_overload_visible(&self, object: &TableDesc) -> bool {
         let (schema, name) = (None, object.name.as_str());
         let same = |found: &Arc<TableDesc>| found.id == object.id;
         match object.kind {
@@ -423,9 +443,10 @@ impl CatalogView {
         }
     }
 
-    /// Whether the search path comes to an object before any other one of its kind and name.
-    pub fn leads_to(&self, object: &TableDesc) -> bool {
-        let is_there = |schema: &Oid| match object.kind {
+    /// Returns whether the object's schema is the first in the search path that has an object of
+    /// this kind and name.
+    pub fn is_visible(&self, object: &TableDesc) -> bool {
+        let exists = |schema: &Oid| match object.kind {
             RelationKind::Type => self.catalog.find_type(*schema, &object.name).is_some(),
             RelationKind::Routine => {
                 *schema != oids::TEMPORARY
@@ -437,17 +458,18 @@ impl CatalogView {
             }
             _ => self.catalog.find(*schema, &object.name).is_some(),
         };
-        self.path().find(is_there) == Some(object.schema)
+        self.path().find(exists) == Some(object.schema)
     }
 
-    /// An object's name, qualified unless the search path finds it.
-    pub fn shown(&self, object: &TableDesc) -> String {
+    /// Returns the object's name for display, schema-qualified unless it is visible in the search
+    /// path.
+    pub fn display_name(&self, object: &TableDesc) -> String {
         if matches!(object.kind, RelationKind::Extension | RelationKind::Cast) {
             return object.name.clone();
         }
         if object.kind == RelationKind::Operator {
             let schema = quote_identifier(self.catalog.schema_name(object.schema));
-            return if self.leads_to(object) {
+            return if self.is_visible(object) {
                 object.name.clone()
             } else {
                 format!("{schema}.{}", object.name)
@@ -456,14 +478,15 @@ impl CatalogView {
         if matches!(object.kind, RelationKind::Schema | RelationKind::Database) {
             return quote_identifier(&object.name);
         }
-        match self.leads_to(object) {
+        match self.is_visible(object) {
             true => quote_identifier(&object.name),
             false => self.qualified(object.schema, &object.name),
         }
     }
 
-    /// The name of the type that an extension is named after, which lies where that was put. `None`: nobody created it.
-    pub fn shown_extension_type(&self, name: &str) -> Option<String> {
+    /// Returns the display name of the type that has the same name as its extension. The type is in
+    /// the extension's schema. Returns `None` if the extension is not installed.
+    pub fn display_extension_type(&self, name: &str) -> Option<String> {
         let schema = self.catalog.extensions().find(|extension| extension.name == name)?.schema;
         Some(match self.path().any(|own| own == schema) {
             true => quote_identifier(name),
@@ -471,8 +494,9 @@ impl CatalogView {
         })
     }
 
-    /// The name of an index, likewise.
-    pub fn shown_index(&self, schema: Oid, name: &str) -> String {
+    /// Returns an index's name for display, schema-qualified unless it is visible in the search
+    /// path.
+    pub fn display_index_name(&self, schema: Oid, name: &str) -> String {
         match self.path().find(|schema| self.catalog.name_taken(*schema, name)) == Some(schema) {
             true => quote_identifier(name),
             false => self.qualified(schema, name),
@@ -485,7 +509,7 @@ impl CatalogView {
 }
 
 impl CatalogReader for CatalogView {
-    fn whole(&self) -> Option<&Catalog> {
+    fn full_catalog(&self) -> Option<&Catalog> {
         Some(&self.catalog)
     }
 
@@ -504,8 +528,8 @@ impl CatalogReader for CatalogView {
         self.catalog.children(id).cloned().collect()
     }
 
-    fn families(&self) -> Option<&Families> {
-        Some(&self.catalog.families)
+    fn inheritance_cache(&self) -> Option<&InheritanceCache> {
+        Some(&self.catalog.inheritance_cache)
     }
 
     fn routines(&self, schema: Option<&str>, name: &str) -> Vec<Arc<TableDesc>> {
@@ -514,11 +538,11 @@ impl CatalogReader for CatalogView {
             return schema.into_iter().flat_map(|id| self.catalog.find_routines(id, name)).cloned().collect();
         }
         let mut found: Vec<Arc<TableDesc>> = Vec::new();
-        // As in PostgreSQL, nobody calls a temporary one without saying so.
+        // As in PostgreSQL, a temporary routine can be called only by its qualified name.
         for schema in self.path().filter(|schema| *schema != oids::TEMPORARY) {
             for routine in self.catalog.find_routines(schema, name) {
                 let signature = routine.routine.as_ref().map(RoutineDesc::signature).unwrap_or_default();
-                if with_signature(&found, &signature).is_none() {
+                if find_by_signature(&found, &signature).is_none() {
                     found.push(routine.clone());
                 }
             }
@@ -538,7 +562,7 @@ impl CatalogReader for CatalogView {
         let mut found: Vec<Arc<TableDesc>> = Vec::new();
         for operator in schemas.into_iter().flat_map(|schema| self.catalog.find_operators(schema, symbol)) {
             let operands = operator.operator.as_ref().map(OperatorDesc::operands).unwrap_or_default();
-            if with_operands(&found, &operands).is_none() {
+            if find_by_operands(&found, &operands).is_none() {
                 found.push(operator.clone());
             }
         }
@@ -549,8 +573,8 @@ impl CatalogReader for CatalogView {
         if let Some(schema) = schema {
             let own = system::lookup(Some(schema), name);
             return own.or_else(|| {
-                let is_there = self.catalog.has_extension_view(self.catalog.schema_named(schema)?, name);
-                if is_there { system::lookup(None, name) } else { None }
+                let exists = self.catalog.has_extension_view(self.catalog.schema_named(schema)?, name);
+                if exists { system::lookup(None, name) } else { None }
             });
         }
         let listed = self.search_path.iter().any(|s| s == "pg_catalog");
@@ -571,15 +595,15 @@ impl CatalogReader for CatalogView {
     }
 }
 
-/// A version for the catalog at `ts`, which neither a published catalog has nor that of a
-/// transaction that changes it.
-pub fn version_at(ts: Timestamp) -> u64 {
+/// Returns a version number for the catalog at `ts`. It differs from the versions of published
+/// catalogs and of catalogs with uncommitted changes.
+pub fn historical_version(ts: Timestamp) -> u64 {
     3 << 62 | ts.0 >> 12
 }
 
 impl Catalog {
     /// Returns whether this is the catalog of a historical read.
     pub fn is_historical(&self) -> bool {
-        self.version >= version_at(Timestamp::ZERO)
+        self.version >= historical_version(Timestamp::ZERO)
     }
 }

@@ -1,32 +1,33 @@
-//! Casts that users make. There is one at most from a type to another; they lie in no schema.
+//! Descriptors of user-defined casts (CREATE CAST). There is at most one cast per pair of types.
+//! Casts belong to a database, not to a schema.
 
 use super::function_ref::FunctionRef;
 use crate::ast::CastContext;
 use crate::types::TypeKind;
 
-/// What makes a descriptor one of a cast.
+/// The cast-specific part of a descriptor, like a row of `pg_cast`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct CastDesc {
-    /// The type that is converted.
+    /// The source type.
     pub from: TypeKind,
-    /// What it becomes.
+    /// The target type.
     pub to: TypeKind,
-    /// Where it applies without being written.
+    /// The contexts in which the cast is applied: implicit, assignment or explicit only.
     pub context: CastContext,
-    /// How it is done.
-    pub method: Conversion,
+    pub method: UserCastMethod,
 }
 
-/// How a user's cast is done.
+/// How a user-defined cast converts a value (`castmethod`).
 #[derive(Clone, Debug, PartialEq)]
-pub enum Conversion {
-    /// WITH FUNCTION, which may take the modifier of the type as well, and whether the cast was written.
+pub enum UserCastMethod {
+    /// WITH FUNCTION. The function may also take the target typmod and a flag that is true for an
+    /// explicit cast.
     Function(FunctionRef),
-    /// WITHOUT FUNCTION: the value stays as it is.
+    /// WITHOUT FUNCTION: the types are binary coercible.
     Relabel,
-    /// WITH INOUT: by way of its text.
-    ByText,
+    /// WITH INOUT: converts through the text representation.
+    InOut,
 }
 
-/// What the descriptors of casts are called, in the place of a name.
+/// The placeholder name of every cast descriptor, because casts have no names.
 pub const NAME: &str = "cast";

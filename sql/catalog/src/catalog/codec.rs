@@ -1,5 +1,10 @@
-//! Descriptors as stored bytes: protocol buffers, so that fields can be added, behind a format
-//! number that refuses what this binary does not know. A new field that holds an OID, or a text that names one, has to be known to
+//! The on-disk encoding of descriptors.
+//!
+//! Descriptors are stored as protocol buffers, so fields can be added. An older binary ignores
+//! unknown fields, which is unsafe for some features. Each descriptor therefore carries a format
+//! number, and a binary rejects formats newer than [`FORMAT`].
+//!
+//! A new field that holds an OID, or SQL text that contains one, must also be handled by
 //! [`Renumbering`].
 
 mod bindings;
@@ -15,29 +20,36 @@ pub use renumber::Renumbering;
 use prost::Message;
 
 use super::dependency::Part;
-use super::privilege::{FutureRights, Granted, Rights};
+use super::privilege::{AclItem, DefaultPrivileges, Privileges};
 use super::{
-    CheckDesc, ColumnDesc, ColumnStats, ColumnStorage, DatabaseDesc, DroppedColumn, ForeignKeyDesc, Identity,
-    IndexColumn, IndexDesc, IndexKey, IndexMethod, Inherited, LateKey, OnCommit, PartitionBound,
-    ReferentialAction, RelationKind, ReplicaIdentity, RowExpression, SequenceDesc, TableDesc, TableStats,
-    TypeDesc, TypeForm, ViewColumn, ViewDesc, ViewRelation, oids,
+    CheckDesc, ColumnDesc, ColumnStats, ColumnStorage, DatabaseDesc, DeferredKey, DroppedColumn,
+    ForeignKeyDesc, Identity, IndexColumn, IndexDesc, IndexKey, IndexMethod, Inherited, OnCommit,
+    PartitionBound, ReferentialAction, RelationKind, ReplicaIdentity, RowExpression, SequenceDesc, TableDesc,
+    TableStats, TypeDesc, TypeForm, ViewColumn, ViewDesc, ViewRelation, oids,
 };
-use crate::ast::{Conflict, TriggerState};
+use crate::ast::{ExclusionOp, TriggerState};
 use crate::storage::value;
-use crate::types::domain::{Domain, DomainCheck, split};
-use crate::types::{Datum, Field, Label, Labels, Type, TypeKind};
+use crate::types::domain::{Domain, DomainCheck, split_oid};
+use crate::types::{Datum, EnumLabel, EnumLabels, Field, Type, TypeKind};
 use crate::{Result, SqlError, SqlState};
 
 use define::{StoredCast, StoredOperator};
-use partition::{StoredBound, StoredKey, decode_key, encode_bound, encode_key};
+use partition::{StoredBound, StoredPartitionKey, decode_key, encode_bound, encode_key};
 use policy::StoredPolicy;
 use routine::{StoredEventTrigger, StoredRoutine, StoredTrigger};
 use rule::StoredRule;
 
-/// Newest descriptor format this binary reads. A descriptor has the oldest that says all there is to say: the first one,
-/// or that of binaries which know triggers, and that an index may leave rows out, and how it computes keys, or that of those
-/// which know inheritance and partitions, or policies and extensions, or rules, or aggregates, operators and casts, or event
-/// triggers, or exclusion by more operators than two and arrays of domains.
+/// The newest descriptor format that this binary reads. Each descriptor is written in the oldest
+/// format that can represent it:
+///
+/// - 1: the initial format
+/// - 2: triggers, generated columns, and partial, expression and other non-plain indexes
+/// - 3: inheritance and partitioning
+/// - 4: row-level security and extensions
+/// - 5: rules
+/// - 6: aggregates, operators and casts
+/// - 7: event triggers
+/// - 8: exclusion operators other than `=` and `&&`, and arrays of domains
 pub const FORMAT: u32 = 8;
 
 #[derive(Clone, PartialEq, Message)]
@@ -50,8 +62,8 @@ struct StoredTable {
     schema: u32,
     #[prost(string, tag = "4")]
     name: String,
-    /// 0: table, 1: sequence, 2: type, 3: view, 4: materialized view, 5: routine, 6: schema, 7: database, 8: extension, 9: operator,
-    /// 10: cast.
+    /// 0: table, 1: sequence, 2: type, 3: view, 4: materialized view, 5: routine, 6: schema, 7:
+    /// database, 8: extension, 9: operator, 10: cast.
     #[prost(uint32, tag = "5")]
     kind: u32,
     #[prost(uint64, tag = "6")]
@@ -76,68 +88,70 @@ struct StoredTable {
     referenced_by: Vec<u32>,
     #[prost(string, repeated, tag = "16")]
     options: Vec<String>,
-    /// 0: default, 1: full, 2: nothing, above: an index's OID.
+    /// 0: default, 1: full, 2: nothing. Any other value is the OID of an index.
     #[prost(uint32, tag = "17")]
     replica_identity: u32,
     #[prost(message, optional, tag = "20")]
     definition: Option<StoredType>,
     #[prost(message, optional, tag = "30")]
     database: Option<StoredDatabase>,
-    /// A role; zero: `postgres`.
+    /// OID of the owning role. 0 means `postgres`.
     #[prost(uint32, tag = "31")]
     owner: u32,
     #[prost(message, repeated, tag = "32")]
     comments: Vec<StoredComment>,
     #[prost(message, repeated, tag = "33")]
-    grants: Vec<StoredGrants>,
+    grants: Vec<StoredAcl>,
     #[prost(message, repeated, tag = "34")]
-    future_rights: Vec<StoredFuture>,
+    default_privileges: Vec<StoredDefaultPrivileges>,
     #[prost(message, optional, tag = "40")]
     view: Option<StoredView>,
     /// OID of a composite type, or 0.
     #[prost(uint32, tag = "41")]
-    of: u32,
+    of_type: u32,
     #[prost(message, optional, tag = "50")]
     routine: Option<StoredRoutine>,
-    /// Format 2: who does not know of them would not run them.
+    /// Requires format 2: an older binary would not fire the triggers.
     #[prost(message, repeated, tag = "51")]
     triggers: Vec<StoredTrigger>,
-    /// Format 3, as the next two: who does not know of them would miss rows, or lose them.
+    /// This and the next two fields require format 3: an older binary would miss or lose rows.
     #[prost(uint32, repeated, tag = "60")]
     parents: Vec<u32>,
     #[prost(message, optional, tag = "61")]
-    partitioned: Option<StoredKey>,
+    partition_key: Option<StoredPartitionKey>,
     #[prost(message, optional, tag = "62")]
     bound: Option<StoredBound>,
     #[prost(message, repeated, tag = "63")]
-    key_names: Vec<StoredKeyName>,
+    partition_fk_names: Vec<StoredPartitionFkName>,
     #[prost(bool, tag = "64")]
-    is_leaving: bool,
+    detach_pending: bool,
     #[prost(bool, tag = "137")]
     unlogged: bool,
-    /// Format 4, as the next two: who does not know of them would show what they hide.
+    /// This and the next two fields require format 4: an older binary would expose hidden rows.
     #[prost(message, repeated, tag = "70")]
     policies: Vec<StoredPolicy>,
     #[prost(bool, tag = "71")]
     row_security: bool,
     #[prost(bool, tag = "72")]
     forces_row_security: bool,
-    /// Format 5: who does not know of them would change what they protect.
+    /// Requires format 5: an older binary would ignore the rules and modify the rows that they
+    /// protect.
     #[prost(message, repeated, tag = "80")]
     rules: Vec<StoredRule>,
     #[prost(message, repeated, tag = "81")]
-    switched_keys: Vec<StoredSwitch>,
-    /// Format 6, as a routine that is an aggregate: who does not know of them would take them for tables.
+    fk_trigger_states: Vec<StoredFkTriggerState>,
+    /// Operators, casts and aggregates require format 6: an older binary would misinterpret their
+    /// descriptors.
     #[prost(message, optional, tag = "90")]
     operator: Option<StoredOperator>,
     #[prost(message, optional, tag = "91")]
     cast: Option<StoredCast>,
-    /// Format 7: who does not know of them would not run them.
+    /// Requires format 7: an older binary would not fire the event triggers.
     #[prost(message, repeated, tag = "100")]
     event_triggers: Vec<StoredEventTrigger>,
 }
 
-/// A part of an object by kind (its place in [`part_of`]) and number.
+/// An encoded `Part`. See [`decode_part`] for the values of `kind`.
 #[derive(Clone, Copy, PartialEq, Message)]
 struct StoredPart {
     #[prost(uint32, tag = "1")]
@@ -146,9 +160,9 @@ struct StoredPart {
     number: u32,
 }
 
-/// What a foreign key is called where it refers to a partition.
+/// The name of a foreign key's constraint for one referenced partition.
 #[derive(Clone, PartialEq, Message)]
-struct StoredKeyName {
+struct StoredPartitionFkName {
     #[prost(uint32, tag = "1")]
     key: u32,
     #[prost(uint32, tag = "2")]
@@ -157,9 +171,9 @@ struct StoredKeyName {
     name: String,
 }
 
-/// Whether a foreign key is enforced, by the letters of `pg_trigger.tgenabled`.
+/// The firing state of a foreign key, encoded like `pg_trigger.tgenabled`.
 #[derive(Clone, Copy, PartialEq, Message)]
-struct StoredSwitch {
+struct StoredFkTriggerState {
     #[prost(uint32, tag = "1")]
     key: u32,
     #[prost(uint32, tag = "2")]
@@ -174,37 +188,37 @@ struct StoredComment {
     text: String,
 }
 
-/// Who has rights on an object or a part of it: also nobody.
+/// The ACL of an object or of one of its parts. An empty list grants nothing, unlike a missing ACL.
 #[derive(Clone, PartialEq, Message)]
-struct StoredGrants {
+struct StoredAcl {
     #[prost(message, required, tag = "1")]
     part: StoredPart,
     #[prost(message, repeated, tag = "2")]
-    list: Vec<StoredGranted>,
+    list: Vec<StoredAclItem>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct StoredFuture {
+struct StoredDefaultPrivileges {
     #[prost(uint32, tag = "1")]
     id: u32,
     #[prost(uint32, tag = "2")]
     role: u32,
-    /// See [`FutureRights::KINDS`].
+    /// A letter from [`DefaultPrivileges::KINDS`].
     #[prost(uint32, tag = "3")]
     kind: u32,
     #[prost(message, repeated, tag = "4")]
-    list: Vec<StoredGranted>,
+    list: Vec<StoredAclItem>,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
-struct StoredGranted {
+struct StoredAclItem {
     #[prost(uint32, tag = "1")]
-    to: u32,
+    grantee: u32,
     #[prost(uint32, tag = "2")]
-    by: u32,
-    /// Bits of [`Rights`].
+    grantor: u32,
+    /// Bits of [`Privileges`].
     #[prost(uint32, tag = "3")]
-    rights: u32,
+    privileges: u32,
     #[prost(uint32, tag = "4")]
     grantable: u32,
 }
@@ -223,10 +237,10 @@ struct StoredDatabase {
     plpgsql_comment: Option<String>,
 }
 
-/// A setting with which sessions begin.
+/// A session default, set by ALTER DATABASE … SET or ALTER ROLE … IN DATABASE … SET.
 #[derive(Clone, PartialEq, Message)]
 struct StoredSetting {
-    /// Zero: of all roles.
+    /// 0 means all roles.
     #[prost(uint32, tag = "1")]
     role: u32,
     #[prost(string, tag = "2")]
@@ -251,16 +265,17 @@ struct StoredColumn {
     attnum: i32,
     #[prost(bool, tag = "7")]
     hidden: bool,
-    /// As in a row: `storage::value::datum_of` reads it.
+    /// Encoded like a value in a row. `storage::value::decode_datum` decodes it.
     #[prost(bytes = "vec", optional, tag = "8")]
     missing: Option<Vec<u8>>,
-    /// How values are stored, so that rows decode when the type is gone ([`TypeKind::restore`]).
+    /// The storage representation of the type, so that rows can be decoded after the type is
+    /// dropped ([`TypeKind::from_stored`]).
     #[prost(uint32, tag = "20")]
     representation: u32,
-    /// OID of the array type or, of an array type, of the element type.
+    /// OID of the type's array type or, for an array type, of its element type.
     #[prost(uint32, tag = "21")]
-    partner: u32,
-    /// OID, where there is one.
+    array_or_element: u32,
+    /// OID of the column's domain, or 0.
     #[prost(uint32, tag = "22")]
     domain: u32,
     #[prost(message, optional, tag = "30")]
@@ -270,14 +285,15 @@ struct StoredColumn {
     identity: u32,
     #[prost(int32, optional, tag = "32")]
     statistics: Option<i32>,
-    /// Letters of PostgreSQL's catalog; 0: none.
+    /// This and the next field use the letters of `attstorage` and `attcompression`. 0 means not
+    /// set.
     #[prost(uint32, tag = "33")]
     storage: u32,
     #[prost(uint32, tag = "34")]
     compression: u32,
     #[prost(string, repeated, tag = "35")]
     options: Vec<String>,
-    /// See [`stored_inherited`].
+    /// See [`encode_inherited`].
     #[prost(uint32, tag = "36")]
     inherited: u32,
     #[prost(string, optional, tag = "37")]
@@ -307,14 +323,15 @@ struct StoredIndex {
     included: Vec<i32>,
     #[prost(bool, tag = "12")]
     nulls_not_distinct: bool,
-    /// Empty: that of old.
+    /// Name of the access method. Empty means the default.
     #[prost(string, tag = "13")]
     method: String,
     #[prost(string, repeated, tag = "14")]
     options: Vec<String>,
-    /// [`LATE`] and others; 0: it is looked at when it is written.
+    /// [`FLAG_DEFERRED_KEY`] and the other `FLAG_` bits. 0 means that the key is checked
+    /// immediately on write.
     #[prost(uint32, tag = "15")]
-    late: u32,
+    deferred_key_flags: u32,
     #[prost(bool, tag = "18")]
     is_clustered: bool,
     #[prost(uint32, tag = "19")]
@@ -323,15 +340,15 @@ struct StoredIndex {
     is_incomplete: bool,
 }
 
-/// Of a constraint that is looked at late.
-const LATE: u32 = 1;
-const EXCLUSION: u32 = 2;
-const DEFERRABLE: u32 = 4;
-const DEFERRED: u32 = 8;
+/// Set for a deferrable unique constraint or an exclusion constraint.
+const FLAG_DEFERRED_KEY: u32 = 1;
+const FLAG_EXCLUSION: u32 = 2;
+const FLAG_DEFERRABLE: u32 = 4;
+const FLAG_INITIALLY_DEFERRED: u32 = 8;
 
 #[derive(Clone, PartialEq, Message)]
 struct StoredIndexColumn {
-    /// Attribute number; 0: an expression.
+    /// Attribute number, or 0 for an expression.
     #[prost(int32, tag = "1")]
     attnum: i32,
     #[prost(bool, tag = "2")]
@@ -340,7 +357,7 @@ struct StoredIndexColumn {
     nulls_first: bool,
     #[prost(message, optional, tag = "10")]
     expression: Option<StoredExpression>,
-    /// Of the expression.
+    /// The column name of an expression key.
     #[prost(string, tag = "11")]
     name: String,
     #[prost(string, optional, tag = "12")]
@@ -349,7 +366,7 @@ struct StoredIndexColumn {
     class: Option<String>,
     #[prost(bool, tag = "14")]
     overlaps: bool,
-    /// Of an exclusion constraint, unless it is `=` or `&&`.
+    /// The exclusion operator, unless it is `=` or `&&`.
     #[prost(string, optional, tag = "15")]
     operator: Option<String>,
 }
@@ -362,7 +379,7 @@ struct StoredExpression {
     /// Attribute numbers.
     #[prost(int32, repeated, tag = "2")]
     columns: Vec<i32>,
-    /// Its type, and the next three as [`StoredColumn`] has them.
+    /// This and the next three fields encode the result type, as in [`StoredColumn`].
     #[prost(uint32, tag = "3")]
     type_oid: u32,
     #[prost(int32, tag = "4")]
@@ -370,7 +387,7 @@ struct StoredExpression {
     #[prost(uint32, tag = "5")]
     representation: u32,
     #[prost(uint32, tag = "6")]
-    partner: u32,
+    array_or_element: u32,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -405,7 +422,7 @@ struct StoredForeignKey {
     referenced: Vec<i32>,
     #[prost(bool, tag = "6")]
     full: bool,
-    /// Positions in [`ACTIONS`].
+    /// This and the next field are indexes into [`ACTIONS`].
     #[prost(uint32, tag = "7")]
     on_update: u32,
     #[prost(uint32, tag = "8")]
@@ -422,7 +439,7 @@ struct StoredForeignKey {
     parent: u32,
 }
 
-/// Referential actions as they are stored.
+/// Referential actions, indexed by their stored number.
 const ACTIONS: [ReferentialAction; 5] = [
     ReferentialAction::NoAction,
     ReferentialAction::Restrict,
@@ -477,7 +494,7 @@ impl From<StoredStats> for TableStats {
                 .into_iter()
                 .map(|c| {
                     let common = c.common.into_iter().zip(c.fractions).collect();
-                    ColumnStats::stored(c.distinct, c.null_fraction, common, c.histogram)
+                    ColumnStats::from_stored(c.distinct, c.null_fraction, common, c.histogram)
                 })
                 .collect(),
             collected_at: s.collected_at,
@@ -496,7 +513,7 @@ struct StoredColumnStats {
     histogram: Vec<String>,
     #[prost(string, repeated, tag = "4")]
     common: Vec<String>,
-    /// Fractions of the rows, for each of `common`.
+    /// The frequency of each value in `common`.
     #[prost(double, repeated, tag = "5")]
     fractions: Vec<f64>,
 }
@@ -517,13 +534,14 @@ struct StoredSequence {
     owner_table: u32,
     #[prost(int32, tag = "7")]
     owner_attnum: i32,
-    /// Of this and the next two, zero stands for what a sequence is without: bigint, 1, its OID.
+    /// In this and the next two fields, 0 means the default: `bigint`, 1 and the sequence's OID
+    /// respectively.
     #[prost(uint32, tag = "8")]
     type_oid: u32,
     #[prost(int64, tag = "9")]
     cache: i64,
     #[prost(uint32, tag = "10")]
-    state: u32,
+    state_id: u32,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -532,8 +550,11 @@ struct StoredType {
     array: u32,
     #[prost(message, repeated, tag = "2")]
     labels: Vec<StoredLabel>,
-    /// 0: enum, 1: composite, 2: domain, whose only field has base type, default and NOT NULL, 3: range, with the types of
-    /// values and multiranges, 4: multirange, with that of ranges.
+    /// - 0: enum.
+    /// - 1: composite.
+    /// - 2: domain. The only entry of `fields` holds the base type, default and NOT NULL.
+    /// - 3: range. `fields` holds the subtype and the multirange type.
+    /// - 4: multirange. `fields` holds the range type.
     #[prost(uint32, tag = "3")]
     form: u32,
     #[prost(message, repeated, tag = "4")]
@@ -548,7 +569,7 @@ struct StoredView {
     query: String,
     #[prost(message, repeated, tag = "2")]
     relations: Vec<StoredViewRelation>,
-    /// Name and value in turn.
+    /// Alternating names and values.
     #[prost(string, repeated, tag = "3")]
     options: Vec<String>,
     #[prost(bool, tag = "4")]
@@ -592,16 +613,15 @@ struct StoredLabel {
     #[prost(uint32, tag = "1")]
     id: u32,
     #[prost(sint64, tag = "2")]
-    place: i64,
+    sort_order: i64,
     #[prost(string, tag = "3")]
     name: String,
 }
 
-/// Encodes a descriptor.
 pub fn encode(table: &TableDesc) -> Result<Vec<u8>> {
     let columns = table.columns.iter().map(encode_column).collect::<Result<_>>()?;
     let stored = StoredTable {
-        format: format_of(table),
+        format: required_format(table),
         id: table.id,
         schema: table.schema,
         name: table.name.clone(),
@@ -638,7 +658,7 @@ pub fn encode(table: &TableDesc) -> Result<Vec<u8>> {
             owner_attnum: s.owned_by.map_or(0, |(_, attnum)| attnum as i32),
             type_oid: s.ty.oid(),
             cache: s.cache,
-            state: s.state,
+            state_id: s.state_id,
         }),
         checks: table.checks.iter().map(StoredCheck::from).collect(),
         foreign_keys: table.foreign_keys.iter().map(StoredForeignKey::from).collect(),
@@ -654,23 +674,23 @@ pub fn encode(table: &TableDesc) -> Result<Vec<u8>> {
         database: table.database.as_ref().map(StoredDatabase::from),
         owner: table.owner,
         view: table.view.as_ref().map(StoredView::from),
-        of: table.of.unwrap_or(0),
+        of_type: table.of_type.unwrap_or(0),
         routine: table.routine.as_ref().map(StoredRoutine::from),
         triggers: table.triggers.iter().map(StoredTrigger::from).collect(),
-        switched_keys: table
-            .switched_keys
+        fk_trigger_states: table
+            .fk_trigger_states
             .iter()
-            .map(|(key, state)| StoredSwitch { key: *key, state: state.letter().into() })
+            .map(|(key, state)| StoredFkTriggerState { key: *key, state: state.letter().into() })
             .collect(),
-        key_names: table
-            .key_names
+        partition_fk_names: table
+            .partition_fk_names
             .iter()
-            .map(|(&(key, partition), name)| StoredKeyName { key, partition, name: name.clone() })
+            .map(|(&(key, partition), name)| StoredPartitionFkName { key, partition, name: name.clone() })
             .collect(),
-        is_leaving: table.is_leaving,
+        detach_pending: table.detach_pending,
         unlogged: table.unlogged,
         parents: table.parents.clone(),
-        partitioned: table.partitioned.as_ref().map(|key| encode_key(key, table)),
+        partition_key: table.partition_key.as_ref().map(|key| encode_key(key, table)),
         bound: table.bound.as_ref().map(encode_bound).transpose()?,
         policies: table.policies.iter().map(StoredPolicy::from).collect(),
         row_security: table.row_security,
@@ -682,31 +702,31 @@ pub fn encode(table: &TableDesc) -> Result<Vec<u8>> {
         comments: table
             .comments
             .iter()
-            .map(|(part, text)| StoredComment { part: stored_part(*part), text: text.clone() })
+            .map(|(part, text)| StoredComment { part: encode_part(*part), text: text.clone() })
             .collect(),
         grants: table
             .grants
             .iter()
-            .map(|(part, list)| StoredGrants {
-                part: stored_part(*part),
-                list: list.iter().map(StoredGranted::from).collect(),
+            .map(|(part, list)| StoredAcl {
+                part: encode_part(*part),
+                list: list.iter().map(StoredAclItem::from).collect(),
             })
             .collect(),
-        future_rights: table
-            .future_rights
+        default_privileges: table
+            .default_privileges
             .iter()
-            .map(|future| StoredFuture {
-                id: future.id,
-                role: future.role,
-                kind: future.shown_kind().0.into(),
-                list: future.list.iter().map(StoredGranted::from).collect(),
+            .map(|defaults| StoredDefaultPrivileges {
+                id: defaults.id,
+                role: defaults.role,
+                kind: defaults.kind_names().0.into(),
+                list: defaults.acl.iter().map(StoredAclItem::from).collect(),
             })
             .collect(),
     };
     Ok(stored.encode_to_vec())
 }
 
-fn stored_part(part: Part) -> StoredPart {
+fn encode_part(part: Part) -> StoredPart {
     let (kind, number) = match part {
         Part::Whole => (0, 0),
         Part::Column(attnum) => (1, attnum as u32),
@@ -721,7 +741,7 @@ fn stored_part(part: Part) -> StoredPart {
     StoredPart { kind, number }
 }
 
-fn part_of(stored: StoredPart) -> Result<Part> {
+fn decode_part(stored: StoredPart) -> Result<Part> {
     Ok(match stored.kind {
         0 => Part::Whole,
         1 => Part::Column(stored.number as i16),
@@ -736,28 +756,33 @@ fn part_of(stored: StoredPart) -> Result<Part> {
     })
 }
 
-impl TryFrom<StoredFuture> for FutureRights {
+impl TryFrom<StoredDefaultPrivileges> for DefaultPrivileges {
     type Error = SqlError;
 
-    fn try_from(stored: StoredFuture) -> Result<FutureRights> {
-        let kind = FutureRights::KINDS.iter().find(|(_, letter, _)| u32::from(*letter) == stored.kind);
-        let kind = kind.ok_or_else(|| corrupt("unknown kind of objects"))?.0;
-        let list = stored.list.into_iter().map(Granted::from).collect();
-        Ok(FutureRights { id: stored.id, role: stored.role, kind, list })
+    fn try_from(stored: StoredDefaultPrivileges) -> Result<DefaultPrivileges> {
+        let kind = DefaultPrivileges::KINDS.iter().find(|(_, letter, _)| u32::from(*letter) == stored.kind);
+        let kind = kind.ok_or_else(|| corrupt("unknown object kind in default privileges"))?.0;
+        let acl = stored.list.into_iter().map(AclItem::from).collect();
+        Ok(DefaultPrivileges { id: stored.id, role: stored.role, kind, acl })
     }
 }
 
-impl From<&Granted> for StoredGranted {
-    fn from(granted: &Granted) -> StoredGranted {
-        let Granted { to, by, rights, grantable } = *granted;
-        StoredGranted { to, by, rights: rights.0.into(), grantable: grantable.0.into() }
+impl From<&AclItem> for StoredAclItem {
+    fn from(item: &AclItem) -> StoredAclItem {
+        let AclItem { grantee, grantor, privileges, grantable } = *item;
+        StoredAclItem { grantee, grantor, privileges: privileges.0.into(), grantable: grantable.0.into() }
     }
 }
 
-impl From<StoredGranted> for Granted {
-    fn from(stored: StoredGranted) -> Granted {
-        let StoredGranted { to, by, rights, grantable } = stored;
-        Granted { to, by, rights: Rights(rights as u16), grantable: Rights(grantable as u16) }
+impl From<StoredAclItem> for AclItem {
+    fn from(stored: StoredAclItem) -> AclItem {
+        let StoredAclItem { grantee, grantor, privileges, grantable } = stored;
+        AclItem {
+            grantee,
+            grantor,
+            privileges: Privileges(privileges as u16),
+            grantable: Privileges(grantable as u16),
+        }
     }
 }
 
@@ -791,11 +816,11 @@ impl From<StoredDatabase> for DatabaseDesc {
     }
 }
 
-fn wide(numbers: &[i16]) -> Vec<i32> {
+fn widen_attnums(numbers: &[i16]) -> Vec<i32> {
     numbers.iter().map(|n| i32::from(*n)).collect()
 }
 
-fn narrow(numbers: Vec<i32>) -> Vec<i16> {
+fn narrow_attnums(numbers: Vec<i32>) -> Vec<i16> {
     numbers.into_iter().map(|n| n as i16).collect()
 }
 
@@ -805,10 +830,10 @@ impl From<&CheckDesc> for StoredCheck {
             id: check.id,
             name: check.name.clone(),
             condition: check.condition.clone(),
-            columns: wide(&check.columns),
+            columns: widen_attnums(&check.columns),
             no_inherit: check.no_inherit,
             not_valid: !check.validated,
-            inherited: stored_inherited(check.inherited),
+            inherited: encode_inherited(check.inherited),
         }
     }
 }
@@ -819,10 +844,10 @@ impl From<StoredCheck> for CheckDesc {
             id: stored.id,
             name: stored.name,
             condition: stored.condition,
-            columns: narrow(stored.columns),
+            columns: narrow_attnums(stored.columns),
             no_inherit: stored.no_inherit,
             validated: !stored.not_valid,
-            inherited: inherited(stored.inherited),
+            inherited: decode_inherited(stored.inherited),
         }
     }
 }
@@ -836,13 +861,13 @@ impl From<&ForeignKeyDesc> for StoredForeignKey {
         StoredForeignKey {
             id: key.id,
             name: key.name.clone(),
-            columns: wide(&key.columns),
+            columns: widen_attnums(&key.columns),
             table: key.table,
-            referenced: wide(&key.referenced),
+            referenced: widen_attnums(&key.referenced),
             full: key.full,
             on_update: number(key.on_update),
             on_delete: number(key.on_delete),
-            set_columns: wide(&key.set_columns),
+            set_columns: widen_attnums(&key.set_columns),
             deferrable: key.deferrable,
             deferred: key.deferred,
             not_valid: !key.validated,
@@ -862,13 +887,13 @@ impl TryFrom<StoredForeignKey> for ForeignKeyDesc {
         Ok(ForeignKeyDesc {
             id: stored.id,
             name: stored.name,
-            columns: narrow(stored.columns),
+            columns: narrow_attnums(stored.columns),
             table: stored.table,
-            referenced: narrow(stored.referenced),
+            referenced: narrow_attnums(stored.referenced),
             full: stored.full,
             on_update: action(stored.on_update)?,
             on_delete: action(stored.on_delete)?,
-            set_columns: narrow(stored.set_columns),
+            set_columns: narrow_attnums(stored.set_columns),
             deferrable: stored.deferrable,
             deferred: stored.deferred,
             validated: !stored.not_valid,
@@ -877,45 +902,49 @@ impl TryFrom<StoredForeignKey> for ForeignKeyDesc {
     }
 }
 
-/// How many parents have a column or constraint, and above that whether the table never defined it itself.
-fn stored_inherited(inherited: Inherited) -> u32 {
-    u32::from(inherited.parents) | u32::from(inherited.only) << 16
+/// Packs the number of parents into the low 16 bits. Bit 16 is set if the column or constraint has
+/// no local definition.
+fn encode_inherited(inherited: Inherited) -> u32 {
+    u32::from(inherited.parents) | u32::from(inherited.inherited_only) << 16
 }
 
-fn inherited(stored: u32) -> Inherited {
-    Inherited { parents: stored as u16, only: stored >> 16 != 0 }
+fn decode_inherited(stored: u32) -> Inherited {
+    Inherited { parents: stored as u16, inherited_only: stored >> 16 != 0 }
 }
 
-/// The oldest format that says all there is to say.
-fn format_of(table: &TableDesc) -> u32 {
+/// Returns the oldest format that can represent the descriptor.
+fn required_format(table: &TableDesc) -> u32 {
     let is_aggregate = table.routine.as_ref().is_some_and(|routine| routine.aggregate.is_some());
     match table {
         _ if table.indexes.iter().flat_map(|index| &index.columns).any(has_operator) => 8,
-        _ if table.columns.iter().filter_map(|column| column.domain).any(|domain| split(domain).1) => 8,
+        _ if table.columns.iter().filter_map(|column| column.domain).any(|domain| split_oid(domain).1) => 8,
         _ if !table.event_triggers.is_empty() => 7,
         _ if is_aggregate || table.operator.is_some() || table.cast.is_some() => 6,
         _ if !table.rules.is_empty() => 5,
         _ if table.kind == RelationKind::Extension => 4,
         _ if table.row_security || table.forces_row_security || !table.policies.is_empty() => 4,
         _ if !table.parents.is_empty() || table.is_partitioned() => 3,
-        _ if is_of_old(table) => 1,
+        _ if fits_format_1(table) => 1,
         _ => 2,
     }
 }
 
-/// Whether binaries that know the first format only would do right by a table.
-fn is_of_old(table: &TableDesc) -> bool {
+/// Returns whether a binary that reads only format 1 would handle the table correctly.
+fn fits_format_1(table: &TableDesc) -> bool {
     let is_plain = |index: &IndexDesc| {
-        index.is_plain() && index.included.is_empty() && !index.nulls_not_distinct && index.late.is_none()
+        index.is_plain()
+            && index.included.is_empty()
+            && !index.nulls_not_distinct
+            && index.deferred_key.is_none()
     };
     table.triggers.is_empty()
         && table.indexes.iter().all(is_plain)
         && table.columns.iter().all(|column| column.generated.is_none())
 }
 
-/// Whether a part of a key is stored with [`StoredIndexColumn::operator`].
+/// Returns whether an index column needs [`StoredIndexColumn::operator`].
 fn has_operator(column: &IndexColumn) -> bool {
-    !matches!(column.conflict, Conflict::Equal | Conflict::Overlapping)
+    !matches!(column.exclusion_op, ExclusionOp::Equal | ExclusionOp::Overlapping)
 }
 
 fn encode_index_column(column: &IndexColumn, table: &TableDesc) -> StoredIndexColumn {
@@ -923,9 +952,9 @@ fn encode_index_column(column: &IndexColumn, table: &TableDesc) -> StoredIndexCo
         descending: column.descending,
         nulls_first: column.nulls_first,
         collation: column.collation.clone(),
-        class: column.class.clone(),
-        overlaps: column.conflict == Conflict::Overlapping,
-        operator: has_operator(column).then(|| column.conflict.symbol().to_owned()),
+        class: column.opclass.clone(),
+        overlaps: column.exclusion_op == ExclusionOp::Overlapping,
+        operator: has_operator(column).then(|| column.exclusion_op.symbol().to_owned()),
         ..StoredIndexColumn::default()
     };
     match &column.key {
@@ -938,7 +967,7 @@ fn encode_index_column(column: &IndexColumn, table: &TableDesc) -> StoredIndexCo
     }
 }
 
-/// `position` finds a column by its attribute number.
+/// `position` maps an attribute number to the column's position.
 fn decode_index_column(
     column: StoredIndexColumn,
     position: &impl Fn(i32) -> Result<usize>,
@@ -947,15 +976,15 @@ fn decode_index_column(
         None => IndexKey::Column(position(column.attnum)?),
         Some(expression) => IndexKey::Expression(column.name, expression.try_into()?),
     };
-    let conflict = match &column.operator {
+    let exclusion_op = match &column.operator {
         Some(symbol) => {
-            Conflict::of_symbol(symbol).ok_or_else(|| corrupt("an unknown operator excludes rows"))?
+            ExclusionOp::from_symbol(symbol).ok_or_else(|| corrupt("unknown exclusion operator"))?
         }
-        None if column.overlaps => Conflict::Overlapping,
-        None => Conflict::Equal,
+        None if column.overlaps => ExclusionOp::Overlapping,
+        None => ExclusionOp::Equal,
     };
-    let StoredIndexColumn { descending, nulls_first, collation, class, .. } = column;
-    Ok(IndexColumn { key, descending, nulls_first, collation, class, conflict })
+    let StoredIndexColumn { descending, nulls_first, collation, class: opclass, .. } = column;
+    Ok(IndexColumn { key, descending, nulls_first, collation, opclass, exclusion_op })
 }
 
 fn encode_index(index: &IndexDesc, table: &TableDesc) -> StoredIndex {
@@ -977,11 +1006,12 @@ fn encode_index(index: &IndexDesc, table: &TableDesc) -> StoredIndex {
             index.method.name().into()
         },
         options: index.options.clone(),
-        late: index.late.map_or(0, |late| {
+        deferred_key_flags: index.deferred_key.map_or(0, |late| {
             let mark = |is_set: bool, mark: u32| if is_set { mark } else { 0 };
-            LATE | mark(late.exclusion, EXCLUSION)
-                | mark(late.deferrable, DEFERRABLE)
-                | mark(late.deferred, DEFERRED)
+            FLAG_DEFERRED_KEY
+                | mark(late.exclusion, FLAG_EXCLUSION)
+                | mark(late.deferrable, FLAG_DEFERRABLE)
+                | mark(late.deferred, FLAG_INITIALLY_DEFERRED)
         }),
         is_clustered: index.is_clustered,
         parent: index.parent.unwrap_or(0),
@@ -989,12 +1019,12 @@ fn encode_index(index: &IndexDesc, table: &TableDesc) -> StoredIndex {
     }
 }
 
-/// `position` finds a column by its attribute number.
+/// `position` maps an attribute number to the column's position.
 fn decode_index(index: StoredIndex, position: &impl Fn(i32) -> Result<usize>) -> Result<IndexDesc> {
     let column = |column: StoredIndexColumn| decode_index_column(column, position);
     let method = match index.method.as_str() {
         "" => IndexMethod::default(),
-        name => IndexMethod::named(name).ok_or_else(|| corrupt("unknown method of an index"))?,
+        name => IndexMethod::from_name(name).ok_or_else(|| corrupt("unknown index access method"))?,
     };
     Ok(IndexDesc {
         id: index.id,
@@ -1009,10 +1039,10 @@ fn decode_index(index: StoredIndex, position: &impl Fn(i32) -> Result<usize>) ->
         nulls_not_distinct: index.nulls_not_distinct,
         method,
         options: index.options,
-        late: (index.late & LATE != 0).then_some(LateKey {
-            exclusion: index.late & EXCLUSION != 0,
-            deferrable: index.late & DEFERRABLE != 0,
-            deferred: index.late & DEFERRED != 0,
+        deferred_key: (index.deferred_key_flags & FLAG_DEFERRED_KEY != 0).then_some(DeferredKey {
+            exclusion: index.deferred_key_flags & FLAG_EXCLUSION != 0,
+            deferrable: index.deferred_key_flags & FLAG_DEFERRABLE != 0,
+            deferred: index.deferred_key_flags & FLAG_INITIALLY_DEFERRED != 0,
         }),
         is_clustered: index.is_clustered,
         parent: (index.parent != 0).then_some(index.parent),
@@ -1022,9 +1052,10 @@ fn decode_index(index: StoredIndex, position: &impl Fn(i32) -> Result<usize>) ->
 
 impl From<&RowExpression> for StoredExpression {
     fn from(expression: &RowExpression) -> StoredExpression {
-        let StoredColumn { type_oid, modifier, representation, partner, .. } = encode_type(expression.ty);
-        let (text, columns) = (expression.text.clone(), wide(&expression.columns));
-        StoredExpression { text, columns, type_oid, modifier, representation, partner }
+        let StoredColumn { type_oid, modifier, representation, array_or_element, .. } =
+            encode_type(expression.ty);
+        let (text, columns) = (expression.text.clone(), widen_attnums(&expression.columns));
+        StoredExpression { text, columns, type_oid, modifier, representation, array_or_element }
     }
 }
 
@@ -1032,9 +1063,10 @@ impl TryFrom<StoredExpression> for RowExpression {
     type Error = SqlError;
 
     fn try_from(stored: StoredExpression) -> Result<RowExpression> {
-        let StoredExpression { text, columns, type_oid, modifier, representation, partner } = stored;
-        let ty = StoredColumn { type_oid, modifier, representation, partner, ..StoredColumn::default() };
-        Ok(RowExpression::new(text, decode_type(&ty)?, narrow(columns)))
+        let StoredExpression { text, columns, type_oid, modifier, representation, array_or_element } = stored;
+        let ty =
+            StoredColumn { type_oid, modifier, representation, array_or_element, ..StoredColumn::default() };
+        Ok(RowExpression::new(text, decode_type(&ty)?, narrow_attnums(columns)))
     }
 }
 
@@ -1049,7 +1081,7 @@ impl From<&ViewRelation> for StoredViewRelation {
             id: relation.id,
             name: relation.name.clone(),
             columns: relation.columns.iter().map(column).collect(),
-            by_key: relation.by_key,
+            by_key: relation.grouped_by_key,
         }
     }
 }
@@ -1060,7 +1092,7 @@ impl From<&ViewDesc> for StoredView {
             query: view.query.clone(),
             relations: view.relations.iter().map(Into::into).collect(),
             options: view.options.iter().flat_map(|(name, value)| [name.clone(), value.clone()]).collect(),
-            is_empty: view.is_empty,
+            is_empty: view.is_unpopulated,
         }
     }
 }
@@ -1076,7 +1108,7 @@ impl From<StoredViewRelation> for ViewRelation {
             id: relation.id,
             name: relation.name,
             columns: relation.columns.into_iter().map(column).collect(),
-            by_key: relation.by_key,
+            grouped_by_key: relation.by_key,
         }
     }
 }
@@ -1088,7 +1120,7 @@ impl From<StoredView> for ViewDesc {
             query: stored.query,
             relations: stored.relations.into_iter().map(Into::into).collect(),
             options: options.collect(),
-            is_empty: stored.is_empty,
+            is_unpopulated: stored.is_empty,
         }
     }
 }
@@ -1096,7 +1128,7 @@ impl From<StoredView> for ViewDesc {
 fn encode_column(column: &ColumnDesc) -> Result<StoredColumn> {
     let missing = match &column.missing {
         None | Some(Datum::Null) => None,
-        Some(datum) => Some(value::bytes_of(datum, column.ty.kind)?),
+        Some(datum) => Some(value::encode_datum(datum, column.ty.kind)?),
     };
     Ok(StoredColumn {
         name: column.name.clone(),
@@ -1117,18 +1149,18 @@ fn encode_column(column: &ColumnDesc) -> Result<StoredColumn> {
         compression: column.storage.compression.unwrap_or(0).into(),
         options: column.storage.options.clone(),
         collation: column.storage.collation.clone(),
-        inherited: stored_inherited(column.inherited),
+        inherited: encode_inherited(column.inherited),
         ..encode_type(column.ty)
     })
 }
 
-/// A column with nothing but its type.
+/// Returns a `StoredColumn` with only the type fields set.
 fn encode_type(ty: Type) -> StoredColumn {
-    let (partner, representation) = ty.kind.stored();
+    let (array_or_element, representation) = ty.kind.to_stored();
     StoredColumn {
         type_oid: ty.oid(),
         modifier: ty.modifier,
-        partner,
+        array_or_element,
         representation,
         ..StoredColumn::default()
     }
@@ -1142,10 +1174,11 @@ fn encode_definition(definition: &TypeDesc) -> StoredType {
         ..stored.clone()
     };
     match &definition.form {
-        TypeForm::Range { of, multirange } => ranges(3, &[*of, *multirange]),
+        TypeForm::Range { subtype, multirange } => ranges(3, &[*subtype, *multirange]),
         TypeForm::Multirange(range) => ranges(4, &[*range]),
         TypeForm::Enum(labels) => {
-            let label = |l: &Label| StoredLabel { id: l.id, place: l.place, name: l.name.clone() };
+            let label =
+                |l: &EnumLabel| StoredLabel { id: l.id, sort_order: l.position, name: l.name.clone() };
             StoredType { labels: labels.iter().map(label).collect(), ..stored }
         }
         TypeForm::Composite(fields) => {
@@ -1159,7 +1192,7 @@ fn encode_definition(definition: &TypeDesc) -> StoredType {
             let value = StoredColumn {
                 not_null: domain.not_null,
                 default_text: domain.default.clone(),
-                domain: domain.over.unwrap_or(0),
+                domain: domain.parent_domain.unwrap_or(0),
                 collation: domain.collation.clone(),
                 ..encode_type(domain.base)
             };
@@ -1181,8 +1214,12 @@ fn encode_definition(definition: &TypeDesc) -> StoredType {
 fn decode_definition(stored: StoredType) -> Result<TypeDesc> {
     let form = match stored.form {
         0 => {
-            let labels = stored.labels.into_iter().map(|l| Label { id: l.id, place: l.place, name: l.name });
-            TypeForm::Enum(Labels::new(labels.collect()))
+            let labels = stored.labels.into_iter().map(|l| EnumLabel {
+                id: l.id,
+                position: l.sort_order,
+                name: l.name,
+            });
+            TypeForm::Enum(EnumLabels::new(labels.collect()))
         }
         1 => {
             let field = |f: StoredColumn| {
@@ -1200,7 +1237,7 @@ fn decode_definition(stored: StoredType) -> Result<TypeDesc> {
             };
             TypeForm::Domain(Domain {
                 base: decode_type(&value)?,
-                over: (value.domain != 0).then_some(value.domain),
+                parent_domain: (value.domain != 0).then_some(value.domain),
                 collation: value.collation,
                 not_null: value.not_null,
                 default: value.default_text,
@@ -1210,9 +1247,9 @@ fn decode_definition(stored: StoredType) -> Result<TypeDesc> {
         3 | 4 => {
             let kinds = stored.fields.iter().map(|field| Ok(decode_type(field)?.kind));
             match kinds.collect::<Result<Vec<TypeKind>>>()?[..] {
-                [of, multirange] => TypeForm::Range { of, multirange },
+                [subtype, multirange] => TypeForm::Range { subtype, multirange },
                 [range] => TypeForm::Multirange(range),
-                _ => return Err(corrupt("a type of ranges has no type of values")),
+                _ => return Err(corrupt("a range type has no subtype")),
             }
         }
         _ => return Err(corrupt("unknown kind of type")),
@@ -1220,7 +1257,7 @@ fn decode_definition(stored: StoredType) -> Result<TypeDesc> {
     Ok(TypeDesc { array: stored.array, form })
 }
 
-/// Decodes a descriptor.
+/// Decodes a descriptor. Fails with `DATA_CORRUPTED` if it is malformed or its format is too new.
 pub fn decode(bytes: &[u8]) -> Result<TableDesc> {
     let stored = StoredTable::decode(bytes).map_err(|e| corrupt(&e.to_string()))?;
     if stored.format > FORMAT {
@@ -1241,7 +1278,7 @@ pub fn decode(bytes: &[u8]) -> Result<TableDesc> {
     };
     let indexes = stored.indexes.into_iter().map(|index| decode_index(index, &position));
     let indexes = indexes.collect::<Result<Vec<_>>>()?;
-    let partitioned = stored.partitioned.map(|key| decode_key(key, &position)).transpose()?;
+    let partition_key = stored.partition_key.map(|key| decode_key(key, &position)).transpose()?;
     let dropped = stored
         .dropped
         .into_iter()
@@ -1276,7 +1313,7 @@ pub fn decode(bytes: &[u8]) -> Result<TableDesc> {
         next_attnum: stored.next_attnum as i16,
         stats: stored.stats.map(|stats| TableStats::from(stats).into()),
         planner_stats: Default::default(),
-        seeming_rows: Default::default(),
+        estimated_rows: Default::default(),
         dropped,
         sequence: stored.sequence.map(|s| SequenceDesc {
             start: s.start,
@@ -1287,7 +1324,7 @@ pub fn decode(bytes: &[u8]) -> Result<TableDesc> {
             ty: TypeKind::from_oid(s.type_oid).unwrap_or(TypeKind::Int8),
             cache: s.cache.max(1),
             owned_by: (s.owner_table != 0).then_some((s.owner_table, s.owner_attnum as i16)),
-            state: if s.state == 0 { stored.id } else { s.state },
+            state_id: if s.state_id == 0 { stored.id } else { s.state_id },
         }),
         checks: stored.checks.into_iter().map(CheckDesc::from).collect(),
         foreign_keys: stored.foreign_keys.into_iter().map(ForeignKeyDesc::try_from).collect::<Result<_>>()?,
@@ -1303,24 +1340,28 @@ pub fn decode(bytes: &[u8]) -> Result<TableDesc> {
         database: stored.database.map(DatabaseDesc::from),
         owner: if stored.owner == 0 { oids::POSTGRES_ROLE } else { stored.owner },
         view: stored.view.map(ViewDesc::from),
-        of: (stored.of != 0).then_some(stored.of),
+        of_type: (stored.of_type != 0).then_some(stored.of_type),
         on_commit: OnCommit::default(),
         routine: stored.routine.map(TryInto::try_into).transpose()?,
         triggers: stored.triggers.into_iter().map(TryInto::try_into).collect::<Result<_>>()?,
-        switched_keys: stored
-            .switched_keys
+        fk_trigger_states: stored
+            .fk_trigger_states
             .into_iter()
             .map(|switch| {
-                let state = letter(switch.state).and_then(TriggerState::of_letter);
+                let state = decode_letter(switch.state).and_then(TriggerState::from_letter);
                 Ok((switch.key, state.ok_or_else(|| corrupt("unknown state of a foreign key"))?))
             })
             .collect::<Result<_>>()?,
-        key_names: stored.key_names.into_iter().map(|own| ((own.key, own.partition), own.name)).collect(),
-        is_leaving: stored.is_leaving,
+        partition_fk_names: stored
+            .partition_fk_names
+            .into_iter()
+            .map(|entry| ((entry.key, entry.partition), entry.name))
+            .collect(),
+        detach_pending: stored.detach_pending,
         unlogged: stored.unlogged,
-        takes_temporary: false,
+        uses_temp_objects: false,
         parents: stored.parents,
-        partitioned,
+        partition_key,
         bound: stored.bound.map(PartitionBound::try_from).transpose()?,
         policies: stored.policies.into_iter().map(TryInto::try_into).collect::<Result<_>>()?,
         row_security: stored.row_security,
@@ -1333,25 +1374,31 @@ pub fn decode(bytes: &[u8]) -> Result<TableDesc> {
         comments: stored
             .comments
             .into_iter()
-            .map(|comment| Ok((part_of(comment.part)?, comment.text)))
+            .map(|comment| Ok((decode_part(comment.part)?, comment.text)))
             .collect::<Result<_>>()?,
         grants: stored
             .grants
             .into_iter()
-            .map(|grants| Ok((part_of(grants.part)?, grants.list.into_iter().map(Granted::from).collect())))
+            .map(|grants| {
+                Ok((decode_part(grants.part)?, grants.list.into_iter().map(AclItem::from).collect()))
+            })
             .collect::<Result<_>>()?,
-        future_rights: stored.future_rights.into_iter().map(FutureRights::try_from).collect::<Result<_>>()?,
+        default_privileges: stored
+            .default_privileges
+            .into_iter()
+            .map(DefaultPrivileges::try_from)
+            .collect::<Result<_>>()?,
         changed_at: cairn_kv::Timestamp::ZERO,
-        laid_out_at: cairn_kv::Timestamp::ZERO,
+        layout_changed_at: cairn_kv::Timestamp::ZERO,
         indexes_after_snapshot: Vec::new(),
     };
-    desc.make_ranges_known();
+    desc.register_range_type();
     Ok(desc)
 }
 
 fn decode_column(column: StoredColumn) -> Result<ColumnDesc> {
     let ty = decode_type(&column)?;
-    let missing = column.missing.map(|bytes| value::datum_of(&bytes, ty.kind)).transpose()?;
+    let missing = column.missing.map(|bytes| value::decode_datum(&bytes, ty.kind)).transpose()?;
     Ok(ColumnDesc {
         name: column.name,
         ty,
@@ -1369,24 +1416,24 @@ fn decode_column(column: StoredColumn) -> Result<ColumnDesc> {
         },
         storage: ColumnStorage {
             statistics: column.statistics,
-            storage: letter(column.storage),
-            compression: letter(column.compression),
+            storage: decode_letter(column.storage),
+            compression: decode_letter(column.compression),
             options: column.options,
             collation: column.collation,
         },
-        inherited: inherited(column.inherited),
+        inherited: decode_inherited(column.inherited),
     })
 }
 
-fn letter(stored: u32) -> Option<u8> {
+fn decode_letter(stored: u32) -> Option<u8> {
     u8::try_from(stored).ok().filter(|letter| *letter != 0)
 }
 
 fn decode_type(column: &StoredColumn) -> Result<Type> {
-    let kind = TypeKind::restore(column.type_oid, column.partner, column.representation);
+    let kind = TypeKind::from_stored(column.type_oid, column.array_or_element, column.representation);
     Ok(Type { kind: kind.ok_or_else(|| corrupt("unknown column type"))?, modifier: column.modifier })
 }
 
-fn corrupt(why: &str) -> SqlError {
-    SqlError::new(SqlState::DATA_CORRUPTED, format!("stored descriptor is malformed: {why}"))
+fn corrupt(reason: &str) -> SqlError {
+    SqlError::new(SqlState::DATA_CORRUPTED, format!("stored descriptor is malformed: {reason}"))
 }

@@ -1,4 +1,5 @@
-//! Constraints that have no index.
+//! Descriptors of CHECK constraints and foreign keys. Primary key, unique and exclusion constraints
+//! are represented by their indexes (`IndexDesc`).
 
 use super::{Inherited, ReferentialAction, TableDesc};
 use crate::types::Oid;
@@ -6,35 +7,31 @@ use crate::types::Oid;
 /// A CHECK constraint.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CheckDesc {
-    /// OID.
     pub id: Oid,
-    /// Name.
     pub name: String,
-    /// The condition as SQL text, in which columns are called `"$n"` by their attribute numbers, so that it
-    /// survives new names.
+    /// The condition as SQL text. It refers to columns as `"$n"`, where `n` is the attribute
+    /// number, so that renaming a column does not affect it.
     pub condition: String,
-    /// Attribute numbers of the columns in it.
+    /// Attribute numbers of the columns that the condition uses.
     pub columns: Vec<i16>,
     /// NO INHERIT.
     pub no_inherit: bool,
-    /// Rows older than the constraint were looked at, too.
+    /// True if the rows that existed before the constraint have been checked. False for NOT VALID.
     pub validated: bool,
-    /// Whether it comes from parents.
+    /// Whether the constraint is inherited, defined locally, or both.
     pub inherited: Inherited,
 }
 
 /// A foreign key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ForeignKeyDesc {
-    /// OID.
     pub id: Oid,
-    /// Name.
     pub name: String,
-    /// Attribute numbers of its columns.
+    /// Attribute numbers of the referencing columns.
     pub columns: Vec<i16>,
-    /// The table that they refer to.
+    /// The referenced table.
     pub table: Oid,
-    /// Attribute numbers of that table's columns, which a unique index has.
+    /// Attribute numbers of the referenced columns. A unique index covers exactly these.
     pub referenced: Vec<i16>,
     /// MATCH FULL rather than SIMPLE.
     pub full: bool,
@@ -42,30 +39,33 @@ pub struct ForeignKeyDesc {
     pub on_update: ReferentialAction,
     /// ON DELETE.
     pub on_delete: ReferentialAction,
-    /// Columns that ON DELETE sets; empty: all.
+    /// The columns that ON DELETE SET NULL or SET DEFAULT sets. Empty means all.
     pub set_columns: Vec<i16>,
     /// DEFERRABLE.
     pub deferrable: bool,
     /// INITIALLY DEFERRED.
     pub deferred: bool,
-    /// Rows older than the constraint were looked at, too.
+    /// True if the rows that existed before the constraint have been checked. False for NOT VALID.
     pub validated: bool,
-    /// Of a partition: the constraint of the partitioned table that it is a copy of. The other table knows that one only.
+    /// For a partition, the constraint of the partitioned table from which this one was cloned. The
+    /// referenced table records only that constraint.
     pub parent: Option<Oid>,
 }
 
 impl CheckDesc {
-    /// The condition over a table whose columns have other numbers.
-    pub fn over(&self, number: &dyn Fn(i16) -> Option<i16>) -> String {
-        super::row_expression::with_columns(&self.condition, |attnum| {
+    /// Returns the condition with its attribute numbers mapped by `number`, for use on another
+    /// table.
+    pub fn remap_condition(&self, number: &dyn Fn(i16) -> Option<i16>) -> String {
+        super::row_expression::replace_columns(&self.condition, |attnum| {
             number(attnum).map(|number| format!("\"${number}\""))
         })
     }
 }
 
 impl ForeignKeyDesc {
-    /// The position of the unique index over just the referenced columns.
-    pub fn index_of(&self, parent: &TableDesc) -> Option<usize> {
-        parent.unique_index_over(&self.referenced)
+    /// Returns the position of the unique index on the referenced columns in the referenced table
+    /// `parent`.
+    pub fn referenced_index(&self, parent: &TableDesc) -> Option<usize> {
+        parent.find_unique_index(&self.referenced)
     }
 }

@@ -1,6 +1,8 @@
-//! Counters that hand out numbers in blocks, so that concurrent takers share neither a key nor a
-//! commit: OIDs and hidden row ids. A block is taken by a small transaction of its own;
-//! a crash loses what is left of it.
+//! Block allocation of OIDs and hidden row ids.
+//!
+//! A node reserves a block of numbers in a small, separate transaction and then hands them out from
+//! memory. User transactions therefore neither conflict on the counter's key nor wait for each
+//! other's commits. A crash loses the unused rest of the block.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -15,8 +17,10 @@ use super::store::system_key;
 use crate::storage::ids;
 use crate::{Result, SqlError, SqlState};
 
-/// Runs a read-modify-write of one key in a transaction of its own, with `options`, again after conflicts.
-/// `change` gets the present value and returns the new one with its result; it may run repeatedly.
+/// Performs a read-modify-write of one key in a separate transaction, and retries after conflicts.
+///
+/// `change` receives the current value and returns the new value and a result. It may be called
+/// more than once.
 #[allow(clippy::type_complexity)] // a name for a type used once would hide it
 pub async fn update_key<T: Send>(
     db: &Arc<Db>,
@@ -56,19 +60,20 @@ pub(super) async fn retry_after(db: &Db, error: SqlError, attempt: &mut u64) -> 
     Ok(())
 }
 
-/// A counter over a stored number.
+/// A persistent counter whose numbers are reserved in blocks.
 pub struct Counter {
     key: Bytes,
     first: u64,
     block: u64,
-    /// Numbers that are ours: from, up to but not including.
+    /// The reserved numbers that are still unused, as a half-open range.
     range: Mutex<(u64, u64)>,
     refill: tokio::sync::Mutex<()>,
     allocated_at: AtomicU64,
 }
 
 impl Counter {
-    /// A counter stored at `key` that begins at `first` and takes `block` numbers at a time.
+    /// Creates a counter that is stored at `key`, starts at `first` and reserves `block` numbers at
+    /// a time.
     pub fn new(key: Bytes, first: u64, block: u64) -> Counter {
         Counter {
             key,
@@ -85,7 +90,8 @@ impl Counter {
         Timestamp(self.allocated_at.load(Ordering::SeqCst))
     }
 
-    /// Takes `n` consecutive numbers if they are at hand.
+    /// Takes `n` consecutive numbers from the reserved block and returns the first. Returns `None`
+    /// if too few remain.
     pub fn try_take(&self, n: u64) -> Option<u64> {
         let mut range = self.range.lock();
         (range.1 - range.0 >= n).then(|| {
@@ -94,7 +100,7 @@ impl Counter {
         })
     }
 
-    /// Takes `n` consecutive numbers; returns the first.
+    /// Takes `n` consecutive numbers and returns the first. Reserves a new block if necessary.
     pub async fn take(&self, db: &Arc<Db>, n: u64) -> Result<u64> {
         loop {
             if let Some(first) = self.try_take(n) {
@@ -116,14 +122,14 @@ impl Counter {
                 Ok((Bytes::copy_from_slice(&end.to_le_bytes()), (next, end)))
             })
             .await?;
-            // This node's clock has passed the commit.
+            // This node's clock is now at or after the commit timestamp.
             self.allocated_at.store(db.store().hlc().last().0, Ordering::SeqCst);
             *self.range.lock() = (from, to);
         }
     }
 }
 
-/// Keys of the table of counters.
+/// Keys in the system table of counters.
 pub mod counters {
     pub const FORMAT: u64 = 0;
     pub const OIDS: u64 = 1;

@@ -1,4 +1,4 @@
-//! What messages call objects, as PostgreSQL's `pg_describe_object` does.
+//! Object descriptions for messages, like PostgreSQL's `pg_describe_object`.
 
 use super::cache::CatalogView;
 use super::dependency::{ObjectRef, Part};
@@ -6,37 +6,50 @@ use super::{RelationKind, TableDesc};
 use crate::types::{Oid, TypeKind, format_type};
 
 impl CatalogView {
-    /// An object or a part of it in words: `column c of table t`.
+    /// Describes an object or a part of it, for example `column c of table t`.
     pub fn describe(&self, object: &ObjectRef) -> String {
         let Some(table) = self.catalog.get(object.object) else {
             return format!("object with OID {}", object.object);
         };
-        let word = if table.fields().is_some() { "composite type" } else { table.kind.word() };
-        let whole = || format!("{word} {}", self.shown(table));
+        let noun = if table.fields().is_some() { "composite type" } else { table.kind.noun() };
+        let whole = || format!("{noun} {}", self.display_name(table));
         let column = |attnum: i16| match table.fields() {
             Some(fields) => fields.get(attnum as usize - 1).map_or("", |field| &field.name),
-            None => table.position_of(attnum).map_or("", |at| &table.columns[at].name),
+            None => table.position_of(attnum).map_or("", |position| &table.columns[position].name),
         };
         match object.part {
-            Part::Whole if table.kind == RelationKind::Type => format!("type {}", self.shown(table)),
+            Part::Whole if table.kind == RelationKind::Type => format!("type {}", self.display_name(table)),
             Part::Whole => match &table.routine {
                 Some(routine) => {
-                    // So are procedures and aggregates called here.
-                    format!("function {}({})", self.shown(table), self.types(&routine.signature()))
+                    // PostgreSQL also describes procedures and aggregates as functions here.
+                    format!(
+                        "function {}({})",
+                        self.display_name(table),
+                        self.format_types(&routine.signature())
+                    )
                 }
                 None => match (&table.operator, &table.cast) {
                     (Some(operator), _) => {
-                        let left =
-                            operator.left.map_or_else(|| "NONE".to_owned(), |left| self.types(&[left]));
-                        format!("operator {}({left},{})", self.shown(table), self.types(&[operator.right]))
+                        let left = operator
+                            .left
+                            .map_or_else(|| "NONE".to_owned(), |left| self.format_types(&[left]));
+                        format!(
+                            "operator {}({left},{})",
+                            self.display_name(table),
+                            self.format_types(&[operator.right])
+                        )
                     }
                     (_, Some(cast)) => {
-                        format!("cast from {} to {}", self.types(&[cast.from]), self.types(&[cast.to]))
+                        format!(
+                            "cast from {} to {}",
+                            self.format_types(&[cast.from]),
+                            self.format_types(&[cast.to])
+                        )
                     }
                     _ => whole(),
                 },
             },
-            Part::Array => format!("type {}[]", self.shown(table)),
+            Part::Array => format!("type {}[]", self.display_name(table)),
             Part::Column(attnum) => format!("column {} of {}", column(attnum), whole()),
             Part::Default(attnum) => format!("default value for column {} of {}", column(attnum), whole()),
             Part::Constraint(id) => match &table.definition {
@@ -45,7 +58,10 @@ impl CatalogView {
             },
             Part::Index(id) => {
                 let index = table.indexes.iter().find(|index| index.id == id);
-                format!("index {}", self.shown_index(table.schema, index.map_or("", |index| &index.name)))
+                format!(
+                    "index {}",
+                    self.display_index_name(table.schema, index.map_or("", |index| &index.name))
+                )
             }
             Part::Trigger(id) if table.kind == RelationKind::Database => {
                 let trigger = table.event_triggers.iter().find(|trigger| trigger.id == id);
@@ -68,13 +84,13 @@ impl CatalogView {
 }
 
 impl CatalogView {
-    /// `integer,text`
-    fn types(&self, kinds: &[TypeKind]) -> String {
+    /// Formats a list of types, for example `integer,text`.
+    fn format_types(&self, kinds: &[TypeKind]) -> String {
         let name = |kind: &TypeKind| {
             let scalar = kind.element().unwrap_or(*kind);
-            let users = self.catalog.get(scalar.oid()).map(|ty| self.shown(ty));
+            let user_type = self.catalog.get(scalar.oid()).map(|ty| self.display_name(ty));
             let brackets = if kind.is_array() { "[]" } else { "" };
-            users.map_or_else(|| format_type((*kind).into()), |name| name + brackets)
+            user_type.map_or_else(|| format_type((*kind).into()), |name| name + brackets)
         };
         kinds.iter().map(name).collect::<Vec<_>>().join(",")
     }

@@ -1,29 +1,24 @@
-//! Event triggers, which belong to their database and run with its schema changes.
+//! Descriptors of event triggers, and the command tags for which they fire. Event triggers are
+//! stored in the descriptor of their database.
 
 use crate::ast::{CommandEvent, TriggerState};
 use crate::types::Oid;
 
-/// An event trigger.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EventTriggerDesc {
-    /// OID.
     pub id: Oid,
-    /// Name; those of one event run in the order of their names.
+    /// Triggers for the same event fire in name order.
     pub name: String,
-    /// When it runs.
     pub event: CommandEvent,
-    /// For which statements, by their tags; empty: all.
+    /// The command tags for which the trigger fires. Empty means all.
     pub tags: Vec<String>,
-    /// The function that it runs.
     pub function: Oid,
-    /// Owner.
     pub owner: Oid,
-    /// Whether it runs.
     pub enabled: TriggerState,
 }
 
-/// What can be created, altered and dropped where event triggers are told.
-const OBJECTS: [&str; 36] = [
+/// Object types whose CREATE, ALTER and DROP commands fire event triggers.
+const SUPPORTED_OBJECTS: [&str; 36] = [
     "ACCESS METHOD",
     "AGGREGATE",
     "CAST",
@@ -62,8 +57,8 @@ const OBJECTS: [&str; 36] = [
     "VIEW",
 ];
 
-/// Other statements that they are told of.
-const OTHERS: [&str; 11] = [
+/// Other command tags that fire event triggers.
+const SUPPORTED_TAGS: [&str; 11] = [
     "ALTER DEFAULT PRIVILEGES",
     "ALTER LARGE OBJECT",
     "COMMENT",
@@ -77,20 +72,22 @@ const OTHERS: [&str; 11] = [
     "SELECT INTO",
 ];
 
-/// What all databases share, and event triggers themselves: nobody is told of that.
-const SHARED: [&str; 5] = ["DATABASE", "EVENT TRIGGER", "ROLE", "SYSTEM", "TABLESPACE"];
+/// Object types whose commands do not fire event triggers: shared objects and event triggers
+/// themselves.
+const UNSUPPORTED_OBJECTS: [&str; 5] = ["DATABASE", "EVENT TRIGGER", "ROLE", "SYSTEM", "TABLESPACE"];
 
-fn object(tag: &str) -> Option<&str> {
+fn object_type(tag: &str) -> Option<&str> {
     ["CREATE ", "ALTER ", "DROP "].iter().find_map(|verb| tag.strip_prefix(verb))
 }
 
-/// Whether event triggers run for statements of a tag.
-pub fn is_told(tag: &str) -> bool {
-    OTHERS.contains(&tag) || object(tag).is_some_and(|object| OBJECTS.contains(&object))
+/// Returns whether commands with this tag fire event triggers.
+pub fn is_supported_tag(tag: &str) -> bool {
+    SUPPORTED_TAGS.contains(&tag)
+        || object_type(tag).is_some_and(|object| SUPPORTED_OBJECTS.contains(&object))
 }
 
-/// Whether it is the tag of a statement that they do not run for.
-pub fn is_untold(tag: &str) -> bool {
-    object(tag).is_some_and(|object| SHARED.contains(&object))
+/// Returns whether this is a known command tag for which event triggers do not fire.
+pub fn is_unsupported_tag(tag: &str) -> bool {
+    object_type(tag).is_some_and(|object| UNSUPPORTED_OBJECTS.contains(&object))
         || ["SELECT", "INSERT", "UPDATE", "DELETE", "TRUNCATE TABLE", "REINDEX", "VACUUM"].contains(&tag)
 }

@@ -1,7 +1,8 @@
-//! Extensions: what PostgreSQL must be extended for, and is built in here.
+//! The PostgreSQL extensions that Cairn has built in.
 //!
-//! Their functions are there in every database, and found in every schema. What CREATE EXTENSION makes is an object like others, that
-//! says that one is wanted, and where: clients ask for that, and pg_dump brings it back.
+//! Their functions are always available, in every database and under every schema name. CREATE
+//! EXTENSION only creates a descriptor that records the extension and its schema, because clients
+//! query `pg_extension` and pg_dump restores from it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,22 +12,21 @@ use super::{Catalog, IndexColumn, IndexMethod, RelationKind, TableDesc};
 use crate::parse::lex;
 use crate::types::{Oid, Repr, TypeKind, type_by_name};
 
-/// An extension that there is.
+/// A built-in extension.
 #[derive(Debug)]
 pub struct Extension {
-    /// Name.
     pub name: &'static str,
-    /// Version, the only one.
+    /// The only available version.
     pub version: &'static str,
-    /// What it is for.
+    /// The description shown in `pg_available_extensions`.
     pub comment: &'static str,
-    /// Names of its functions; `uuid_ns_`: all that begin so.
+    /// Names of its functions. An entry that ends in `_`, such as `uuid_ns_`, is a prefix.
     functions: &'static [&'static str],
     /// Names of its views.
     views: &'static [&'static str],
 }
 
-/// The one that every database has from its beginning.
+/// The extension that is installed in every database from the start.
 pub static BUILT_IN: Extension = Extension {
     name: "plpgsql",
     version: "1.0",
@@ -35,7 +35,7 @@ pub static BUILT_IN: Extension = Extension {
     views: &[],
 };
 
-/// Those that can be created.
+/// The extensions that CREATE EXTENSION accepts.
 pub static AVAILABLE: [Extension; 10] = [
     Extension {
         name: "btree_gin",
@@ -129,8 +129,9 @@ pub static AVAILABLE: [Extension; 10] = [
     },
 ];
 
-/// Functions that they have there and not here, likewise.
-const MISSING: [&str; 12] = [
+/// Functions that these extensions have in PostgreSQL but not in Cairn. An entry that ends in `_`
+/// is a prefix.
+const UNSUPPORTED_FUNCTIONS: [&str; 12] = [
     "armor",
     "dearmor",
     "decrypt",
@@ -146,51 +147,58 @@ const MISSING: [&str; 12] = [
 ];
 
 impl Extension {
-    /// An extension by name.
+    /// Finds an available extension by name.
     pub fn named(name: &str) -> Option<&'static Extension> {
         AVAILABLE.iter().find(|extension| extension.name == name)
     }
 
-    /// The parts of an object that use it.
-    fn parts_using(&self, user: &TableDesc) -> BTreeSet<Part> {
+    /// Returns the parts of an object that use this extension.
+    fn parts_using(&self, dependent: &TableDesc) -> BTreeSet<Part> {
         let mut used: Vec<(Part, bool)> = Vec::new();
-        for column in &user.columns {
-            let part = if user.view.is_some() { Part::Whole } else { Part::Column(column.attnum) };
+        for column in &dependent.columns {
+            let part = if dependent.view.is_some() { Part::Whole } else { Part::Column(column.attnum) };
             used.push((part, column.domain.is_none() && self.has_type(column.ty.kind)));
-            used.extend(column.generated.iter().map(|generated| (part, self.is_named_in(&generated.text))));
+            used.extend(column.generated.iter().map(|generated| (part, self.is_used_in(&generated.text))));
             used.extend(
-                column.default.iter().map(|text| (Part::Default(column.attnum), self.is_named_in(text))),
+                column.default.iter().map(|text| (Part::Default(column.attnum), self.is_used_in(text))),
             );
         }
-        for index in &user.indexes {
+        for index in &dependent.indexes {
             let part = if index.constraint { Part::Constraint(index.id) } else { Part::Index(index.id) };
-            used.extend(index.expressions().map(|expression| (part, self.is_named_in(&expression.text))));
-            used.extend(index.columns.iter().map(|key| (part, self.has_class(index.method, key, user))));
+            used.extend(index.expressions().map(|expression| (part, self.is_used_in(&expression.text))));
+            used.extend(
+                index.columns.iter().map(|key| (part, self.has_opclass(index.method, key, dependent))),
+            );
         }
         used.extend(
-            user.checks.iter().map(|check| (Part::Constraint(check.id), self.is_named_in(&check.condition))),
+            dependent
+                .checks
+                .iter()
+                .map(|check| (Part::Constraint(check.id), self.is_used_in(&check.condition))),
         );
-        for trigger in &user.triggers {
+        for trigger in &dependent.triggers {
             used.extend(
-                trigger.condition.iter().map(|text| (Part::Trigger(trigger.id), self.is_named_in(text))),
+                trigger.condition.iter().map(|text| (Part::Trigger(trigger.id), self.is_used_in(text))),
             );
         }
-        for policy in &user.policies {
+        for policy in &dependent.policies {
             used.extend(
-                policy.conditions().map(|kept| (Part::Policy(policy.id), self.is_named_in(&kept.query))),
+                policy
+                    .conditions()
+                    .map(|condition| (Part::Policy(policy.id), self.is_used_in(&condition.query))),
             );
         }
-        used.extend(user.view.iter().map(|view| (Part::Whole, self.is_named_in(&view.query))));
-        used.extend(user.bound_texts().map(|(part, text)| (part, self.is_named_in(text))));
-        if let Some(routine) = &user.routine {
+        used.extend(dependent.view.iter().map(|view| (Part::Whole, self.is_used_in(&view.query))));
+        used.extend(dependent.bound_texts().map(|(part, text)| (part, self.is_used_in(text))));
+        if let Some(routine) = &dependent.routine {
             let types = routine.args.iter().map(|arg| arg.ty.kind).chain([routine.result.ty.kind]);
             used.extend(types.map(|kind| (Part::Whole, self.has_type(kind))));
         }
-        if let Some(domain) = user.domain() {
+        if let Some(domain) = dependent.domain() {
             used.push((Part::Whole, self.has_type(domain.base.kind)));
         }
-        let fields = (1..).zip(user.fields().unwrap_or_default());
-        used.extend(fields.map(|(place, field)| (Part::Column(place), self.has_type(field.ty.kind))));
+        let fields = (1..).zip(dependent.fields().unwrap_or_default());
+        used.extend(fields.map(|(position, field)| (Part::Column(position), self.has_type(field.ty.kind))));
         used.into_iter().filter_map(|(part, is_used)| is_used.then_some(part)).collect()
     }
 
@@ -198,13 +206,13 @@ impl Extension {
         kind.is_extension() && kind.element().unwrap_or(kind).name() == self.name
     }
 
-    /// Whether the operator class of a part of a key is one of its own.
-    fn has_class(&self, method: IndexMethod, key: &IndexColumn, table: &TableDesc) -> bool {
+    /// Returns whether an index column uses an operator class of this extension.
+    fn has_opclass(&self, method: IndexMethod, key: &IndexColumn, table: &TableDesc) -> bool {
         let kind = key.ty(table).kind;
         let is_scalar = !kind.is_array()
             && !matches!(kind.repr(), Repr::Range | Repr::Multirange)
             && !matches!(kind, TypeKind::Jsonb | TypeKind::TsVector | TypeKind::Hstore);
-        match (self.name, key.class.as_deref()) {
+        match (self.name, key.opclass.as_deref()) {
             ("pg_trgm", Some(class)) => class.ends_with("_trgm_ops"),
             ("btree_gist", None) => method == IndexMethod::Gist && is_scalar,
             ("btree_gin", None) => method == IndexMethod::Gin && is_scalar,
@@ -212,55 +220,57 @@ impl Extension {
         }
     }
 
-    /// Whether a stored text calls one of its functions, or has a value of its type.
-    fn is_named_in(&self, text: &str) -> bool {
+    /// Returns whether stored SQL text calls one of the extension's functions or casts to its type.
+    fn is_used_in(&self, text: &str) -> bool {
         let tokens = lex::tokens(text).unwrap_or_default();
         let words: Vec<&str> = tokens.iter().map(|token| &text[token.start..token.end]).collect();
         words.windows(2).any(|pair| match *pair {
-            // PostgreSQL has that one itself, too.
-            [name, "("] => name != "gen_random_uuid" && is_among(self.functions, name),
+            // `gen_random_uuid` is also a core function of PostgreSQL.
+            [name, "("] => name != "gen_random_uuid" && matches_function(self.functions, name),
             ["::", name] => type_by_name(name).is_some_and(|kind| self.has_type(kind)),
             _ => false,
         })
     }
 }
 
-fn is_among(functions: &[&str], name: &str) -> bool {
-    functions.iter().any(|own| *own == name || own.ends_with('_') && name.starts_with(own))
+fn matches_function(functions: &[&str], name: &str) -> bool {
+    functions.iter().any(|entry| *entry == name || entry.ends_with('_') && name.starts_with(entry))
 }
 
-/// Whether a function is one of an extension, which may lie in any schema.
+/// Returns whether a function belongs to an extension, in which case any schema may qualify its
+/// name.
 pub fn has_function(name: &str) -> bool {
-    AVAILABLE.iter().any(|extension| is_among(extension.functions, name))
+    AVAILABLE.iter().any(|extension| matches_function(extension.functions, name))
 }
 
 impl Catalog {
-    /// Whether a view is one of an extension that lies in a schema.
+    /// Returns whether `name` is a view of an extension that is installed in `schema`.
     pub fn has_extension_view(&self, schema: Oid, name: &str) -> bool {
         let mut extensions = self.extensions().filter(|extension| extension.schema == schema);
-        extensions.any(|own| Extension::named(&own.name).is_some_and(|found| found.views.contains(&name)))
+        extensions.any(|entry| Extension::named(&entry.name).is_some_and(|found| found.views.contains(&name)))
     }
 }
 
-/// Whether a function of an extension is missing.
-pub(super) fn lacks_function(name: &str) -> bool {
-    is_among(&MISSING, name)
+/// Returns whether `name` is an extension function that Cairn does not implement.
+pub(super) fn is_unsupported_function(name: &str) -> bool {
+    matches_function(&UNSUPPORTED_FUNCTIONS, name)
 }
 
 impl Catalog {
-    /// The extensions that were created, by OID.
+    /// Returns the installed extensions in OID order.
     pub fn extensions(&self) -> impl Iterator<Item = &Arc<TableDesc>> {
         self.all().filter(|found| found.kind == RelationKind::Extension)
     }
 
-    /// What uses the types, functions and operator classes of an extension. These have no descriptors, so none says that it does.
-    pub fn users_of_extension(&self, name: &str) -> Vec<ObjectRef> {
+    /// Returns the objects in the current database that use an extension's types, functions or
+    /// operator classes. Those have no descriptors, so ordinary dependencies do not cover them.
+    pub fn extension_dependents(&self, name: &str) -> Vec<ObjectRef> {
         let Some(extension) = Extension::named(name) else { return Vec::new() };
-        let here = self.all().filter(|object| self.database_of(object) == self.database);
-        let parts = |user: &Arc<TableDesc>| {
-            let object = user.id;
-            extension.parts_using(user).into_iter().map(move |part| ObjectRef { object, part })
+        let objects = self.all().filter(|object| self.database_of(object) == self.database);
+        let parts = |dependent: &Arc<TableDesc>| {
+            let object = dependent.id;
+            extension.parts_using(dependent).into_iter().map(move |part| ObjectRef { object, part })
         };
-        here.flat_map(parts).collect()
+        objects.flat_map(parts).collect()
     }
 }

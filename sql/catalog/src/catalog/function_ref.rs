@@ -1,15 +1,16 @@
-//! The functions that aggregates, operators and casts are made of.
+//! References to the functions that implement user-defined aggregates, operators and casts.
 
 use super::dependency::{Dependency, ObjectRef, Part};
-use crate::func::{Builtin, lookup_function, oid_of};
+use crate::func::{Builtin, function_oid, lookup_function};
 use crate::types::{Oid, TypeKind};
 
-/// A function that an object of the catalog calls.
+/// A function that a catalog object calls.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FunctionRef {
-    /// A built-in one, by its name and the types of its arguments: one that PostgreSQL lacks has no lasting OID.
+    /// A built-in function, identified by name and argument types. Built-ins that PostgreSQL lacks
+    /// have no stable OID.
     BuiltIn(String, Vec<TypeKind>),
-    /// A user's.
+    /// A user-defined function.
     Defined(Oid),
 }
 
@@ -20,22 +21,23 @@ impl From<&Builtin> for FunctionRef {
 }
 
 impl FunctionRef {
-    /// The built-in function that it is.
+    /// Resolves a reference to a built-in function. Returns `None` for a user-defined one, or if
+    /// this binary lacks the function.
     pub fn builtin(&self) -> Option<&'static Builtin> {
         let FunctionRef::BuiltIn(name, args) = self else { return None };
         lookup_function(name).iter().copied().find(|function| function.args == args.as_slice())
     }
 
-    /// Its OID in `pg_proc`; 0: this build has none such.
+    /// Returns the function's OID in `pg_proc`, or 0 if this binary lacks the function.
     pub fn oid(&self) -> Oid {
         match self {
             FunctionRef::Defined(oid) => *oid,
-            FunctionRef::BuiltIn(..) => self.builtin().and_then(oid_of).unwrap_or(0),
+            FunctionRef::BuiltIn(..) => self.builtin().and_then(function_oid).unwrap_or(0),
         }
     }
 
-    /// What an object that calls it needs.
-    pub(super) fn needed(&self) -> Option<Dependency> {
+    /// Returns the calling object's dependency on this function. Built-in functions need none.
+    pub(super) fn dependency(&self) -> Option<Dependency> {
         match self {
             FunctionRef::Defined(oid) => Some(Dependency::normal(Part::Whole, ObjectRef::whole(*oid))),
             FunctionRef::BuiltIn(..) => None,

@@ -1,51 +1,59 @@
-//! Indexes: what their entries are made of.
+//! Index descriptors: key columns, expressions, predicates and the constraints that an index
+//! enforces.
+//!
+//! All of PostgreSQL's access methods are accepted, but there are only two physical layouts. An
+//! ordered index has one entry per row. An inverted index has one entry per term that a value
+//! contains.
 
 use super::{RowExpression, TableDesc};
-use crate::ast::Conflict;
+use crate::ast::ExclusionOp;
 use crate::func::{Builtin, Comparison, comparison_operator, operator_between};
 use crate::types::{Oid, Type, TypeKind};
 
 /// An index. `indexes[0]` of a table is its primary index, whose entries are the rows.
 #[derive(Clone, Debug, Default)]
 pub struct IndexDesc {
-    /// OID; second part of the key prefix.
+    /// The index's OID, which is also the second part of its key prefix.
     pub id: Oid,
-    /// Name.
     pub name: String,
-    /// No two rows have the same key at any time.
+    /// Uniqueness is enforced on every write. False for a deferrable constraint: see
+    /// `deferred_key`.
     pub unique: bool,
-    /// Its key.
+    /// The key columns.
     pub columns: Vec<IndexColumn>,
-    /// It enforces PRIMARY KEY (false for the primary index over the hidden row id).
+    /// True if the index enforces PRIMARY KEY. False for the primary index on the hidden row id.
     pub primary_key: bool,
-    /// It was made by a constraint of this name rather than CREATE INDEX.
+    /// True if the index was created by a constraint of the same name, not by CREATE INDEX.
     pub constraint: bool,
-    /// Collation version the entries were written under ("C" is 0).
+    /// The collation version under which the entries were written. "C" is 0.
     pub collation_version: u32,
     /// INCLUDE: positions in `TableDesc::columns`.
     pub included: Vec<usize>,
-    /// WHERE: rows for which it is not true have no entry.
+    /// The WHERE clause of a partial index. Only rows for which it is true have entries.
     pub predicate: Option<RowExpression>,
     /// NULLS NOT DISTINCT.
     pub nulls_not_distinct: bool,
     /// USING.
     pub method: IndexMethod,
-    /// WITH, which is only shown: `fillfactor=70`.
+    /// Storage parameters, such as `fillfactor=70`. They appear in the system catalogs but have no
+    /// effect.
     pub options: Vec<String>,
-    /// CLUSTER ON, likewise.
+    /// CLUSTER ON. It only appears in the system catalogs.
     pub is_clustered: bool,
-    /// A constraint on its keys that is looked at late.
-    pub late: Option<LateKey>,
-    /// Of a partition: the index of the partitioned table that it is a part of.
+    /// The deferrable unique constraint or exclusion constraint that this index backs.
+    pub deferred_key: Option<DeferredKey>,
+    /// For an index of a partition, the partitioned index to which it is attached.
     pub parent: Option<Oid>,
-    /// Not all rows have their entries yet; of a partitioned table, not all partitions their part of it.
+    /// True if some rows have no entries yet or, for a partitioned index, if some partitions have
+    /// no attached index yet.
     pub is_incomplete: bool,
 }
 
-/// No two rows may have the same key in an index that is not unique, once a statement or its transaction is through:
-/// DEFERRABLE UNIQUE and PRIMARY KEY, and EXCLUDE. That may be about values that overlap instead of equal ones.
+/// A key constraint that is checked at the end of the statement or transaction instead of on each
+/// write: DEFERRABLE UNIQUE, DEFERRABLE PRIMARY KEY or EXCLUDE. Its index is physically non-unique,
+/// so it can hold conflicting keys until the check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LateKey {
+pub struct DeferredKey {
     /// EXCLUDE.
     pub exclusion: bool,
     /// DEFERRABLE.
@@ -54,43 +62,44 @@ pub struct LateKey {
     pub deferred: bool,
 }
 
-/// A part of an index's key.
+/// A key column of an index.
 #[derive(Clone, Debug, PartialEq)]
 pub struct IndexColumn {
-    /// What it is.
     pub key: IndexKey,
     /// DESC.
     pub descending: bool,
     /// NULLS FIRST.
     pub nulls_first: bool,
-    /// COLLATE and operator class, where they are not the column's own. All that there are have one order.
+    /// The COLLATE clause, if it differs from the column's. All supported collations sort alike.
     pub collation: Option<String>,
-    /// See `collation`; of inverted indexes it tells what is looked for.
-    pub class: Option<String>,
-    /// WITH of an exclusion constraint; equality in all other indexes.
-    pub conflict: Conflict,
+    /// The operator class, if it is not the default. It does not affect the sort order. In an
+    /// inverted index, it determines which terms are extracted.
+    pub opclass: Option<String>,
+    /// The WITH operator of an exclusion constraint. `Equal` in all other indexes.
+    pub exclusion_op: ExclusionOp,
 }
 
-/// The operator class that has no keys of documents.
+/// The `jsonb` operator class that does not index object keys on their own.
 pub const JSONB_PATH_OPS: &str = "jsonb_path_ops";
-/// The operator class of texts, for patterns.
+/// The trigram operator class, for pattern matching on text.
 pub const TRIGRAM_OPS: &str = "gin_trgm_ops";
-/// Operator classes of GiST for what values contain. An index of theirs has entries as one of GIN has, and always names
-/// them. The first two are the defaults of their types.
-pub const GIST_TERMS: [&str; 5] =
+/// GiST operator classes that Cairn implements as inverted indexes, like GIN. Such an index always
+/// records its operator class explicitly. The first two are the defaults for their types.
+pub const INVERTED_GIST_OPS: [&str; 5] =
     ["tsvector_ops", "gist_hstore_ops", "gist_trgm_ops", "gist__int_ops", "gist__intbig_ops"];
 
-/// What a part of an index's key is.
+/// The source of a key column's value.
 #[derive(Clone, Debug, PartialEq)]
 pub enum IndexKey {
     /// A column, by position in `TableDesc::columns`.
     Column(usize),
-    /// An expression, with the name that it has among the index's columns.
+    /// An expression, with its column name in the index.
     Expression(String, RowExpression),
 }
 
-/// How an index was asked to be made. GIN, and GiST by some operator classes, are inverted; all others are ordered, and answer
-/// what theirs would.
+/// The access method given in USING. GIN indexes, and GiST indexes with some operator classes, are
+/// inverted. All others are stored as ordered indexes, and return the same results as PostgreSQL's
+/// method would.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum IndexMethod {
@@ -104,7 +113,6 @@ pub enum IndexMethod {
 }
 
 impl IndexMethod {
-    /// All that are known.
     pub const ALL: [IndexMethod; 6] = [
         IndexMethod::BTree,
         IndexMethod::Hash,
@@ -114,7 +122,7 @@ impl IndexMethod {
         IndexMethod::Brin,
     ];
 
-    /// OID of the access method that clients know.
+    /// Returns the OID of the access method in `pg_am`.
     pub fn oid(self) -> Oid {
         match self {
             IndexMethod::BTree => 403,
@@ -126,7 +134,6 @@ impl IndexMethod {
         }
     }
 
-    /// Its name.
     pub fn name(self) -> &'static str {
         match self {
             IndexMethod::BTree => "btree",
@@ -138,33 +145,33 @@ impl IndexMethod {
         }
     }
 
-    /// The method of a name.
-    pub fn named(name: &str) -> Option<IndexMethod> {
+    pub fn from_name(name: &str) -> Option<IndexMethod> {
         IndexMethod::ALL.into_iter().find(|method| method.name() == name)
     }
 }
 
 impl IndexColumn {
-    /// A column by position, ascending.
+    /// Creates an ascending key column for the table column at this position.
     pub fn new(column: usize) -> IndexColumn {
         let key = IndexKey::Column(column);
-        let (collation, class) = (None, None);
+        let (collation, opclass) = (None, None);
         IndexColumn {
             key,
             descending: false,
             nulls_first: false,
             collation,
-            class,
-            conflict: Conflict::Equal,
+            opclass,
+            exclusion_op: ExclusionOp::Equal,
         }
     }
 
-    /// The operator class as definitions have it: not the one that the type has by default.
-    pub fn shown_class(&self) -> Option<&str> {
-        self.class.as_deref().filter(|class| !GIST_TERMS[..2].contains(class))
+    /// Returns the operator class to show in an index definition, or `None` if it is the type's
+    /// default.
+    pub fn explicit_opclass(&self) -> Option<&str> {
+        self.opclass.as_deref().filter(|class| !INVERTED_GIST_OPS[..2].contains(class))
     }
 
-    /// The column's position, where it is one.
+    /// Returns the position of the table column, or `None` for an expression.
     pub fn column(&self) -> Option<usize> {
         match self.key {
             IndexKey::Column(position) => Some(position),
@@ -172,7 +179,7 @@ impl IndexColumn {
         }
     }
 
-    /// The expression, where it is one.
+    /// Returns the expression, or `None` for a plain column.
     pub fn expression(&self) -> Option<&RowExpression> {
         match &self.key {
             IndexKey::Column(_) => None,
@@ -180,20 +187,20 @@ impl IndexColumn {
         }
     }
 
-    /// The same part of a key of another table, whose columns are found by name; `None`: it lacks one.
-    pub fn over(&self, own: &TableDesc, other: &TableDesc) -> Option<IndexColumn> {
-        let number = |attnum: i16| other.number_like(own, attnum);
+    /// Translates this key column of table `source` to table `other`, matching columns by name.
+    /// Returns `None` if `other` lacks a column.
+    pub fn remap(&self, source: &TableDesc, other: &TableDesc) -> Option<IndexColumn> {
+        let number = |attnum: i16| other.matching_attnum(source, attnum);
         let key = match &self.key {
-            IndexKey::Column(position) => IndexKey::Column(other.place_like(own, *position)?),
+            IndexKey::Column(position) => IndexKey::Column(other.matching_position(source, *position)?),
             IndexKey::Expression(name, expression) => {
                 expression.columns.iter().map(|attnum| number(*attnum)).collect::<Option<Vec<_>>>()?;
-                IndexKey::Expression(name.clone(), expression.renumbered(&number))
+                IndexKey::Expression(name.clone(), expression.remap(&number))
             }
         };
         Some(IndexColumn { key, ..self.clone() })
     }
 
-    /// Its type.
     pub fn ty(&self, table: &TableDesc) -> Type {
         match &self.key {
             IndexKey::Column(position) => table.columns[*position].ty,
@@ -203,48 +210,50 @@ impl IndexColumn {
 }
 
 impl IndexDesc {
-    /// Whether it has entries for what a value contains, not for the value.
+    /// Returns whether the index has entries for the terms in a value, instead of for the value
+    /// itself.
     pub fn is_inverted(&self) -> bool {
-        let mut classes = self.columns.iter().filter_map(|part| part.class.as_deref());
+        let mut classes = self.columns.iter().filter_map(|part| part.opclass.as_deref());
         match self.method {
             IndexMethod::Gin => true,
-            IndexMethod::Gist => classes.any(|class| GIST_TERMS.contains(&class)),
+            IndexMethod::Gist => classes.any(|class| INVERTED_GIST_OPS.contains(&class)),
             _ => false,
         }
     }
 
-    /// Positions of the columns in its key.
+    /// Returns the table positions of the key columns that are not expressions.
     pub fn positions(&self) -> impl Iterator<Item = usize> + '_ {
         self.columns.iter().filter_map(IndexColumn::column)
     }
 
-    /// Whether rows with other keys than equal ones may exclude each other.
-    pub fn excludes_others(&self) -> bool {
-        self.columns.iter().any(|part| part.conflict != Conflict::Equal)
+    /// Returns whether rows can conflict even though their keys are not equal.
+    pub fn has_non_equal_exclusion(&self) -> bool {
+        self.columns.iter().any(|part| part.exclusion_op != ExclusionOp::Equal)
     }
 
-    /// Whether its key is made of columns alone, and every row has one.
+    /// Returns whether the index has neither expressions nor a predicate.
     pub fn is_plain(&self) -> bool {
         self.expressions().next().is_none()
     }
 
-    /// The expressions in it.
+    /// Returns the key expressions and the predicate.
     pub fn expressions(&self) -> impl Iterator<Item = &RowExpression> {
         self.columns.iter().filter_map(IndexColumn::expression).chain(&self.predicate)
     }
 
-    /// Whether it is a unique one to those who ask the catalog, whenever its keys are looked at.
-    pub fn is_called_unique(&self) -> bool {
-        self.unique || self.late.is_some_and(|late| !late.exclusion)
+    /// Returns whether the system catalogs show the index as unique. This includes deferrable
+    /// unique constraints.
+    pub fn is_declared_unique(&self) -> bool {
+        self.unique || self.deferred_key.is_some_and(|late| !late.exclusion)
     }
 
-    /// Columns of INCLUDE whose values entries have behind the key. Where the key alone is unique there is no room for them,
-    /// and they are read from the row.
+    /// Returns the INCLUDE columns that are stored after the key columns in each entry's key. A
+    /// unique index cannot store them there, so they are read from the row.
     pub fn included_in_key(&self) -> &[usize] {
         if self.unique { &[] } else { &self.included }
     }
 
-    /// Whether entries depend on a column of the table, given by position.
+    /// Returns whether the entries depend on the table column at `position`.
     pub fn uses(&self, table: &TableDesc, position: usize) -> bool {
         let attnum = table.columns[position].attnum;
         self.positions().any(|other| other == position)
@@ -252,7 +261,7 @@ impl IndexDesc {
             || self.expressions().any(|expression| expression.columns.contains(&attnum))
     }
 
-    /// Gives columns other positions.
+    /// Maps the positions of the key and INCLUDE columns.
     pub fn map_columns(&mut self, map: impl Fn(usize) -> usize) {
         for column in &mut self.columns {
             if let IndexKey::Column(position) = &mut column.key {
@@ -262,25 +271,30 @@ impl IndexDesc {
         self.included.iter_mut().for_each(|position| *position = map(*position));
     }
 
-    /// The same index of another table, whose columns are found by name; `None`: it lacks one.
-    pub fn over(&self, own: &TableDesc, other: &TableDesc) -> Option<IndexDesc> {
-        let parts = self.columns.iter().map(|column| column.over(own, other));
+    /// Translates this index of table `source` to table `other`, matching columns by name. Returns
+    /// `None` if `other` lacks a column.
+    pub fn remap(&self, source: &TableDesc, other: &TableDesc) -> Option<IndexDesc> {
+        let parts = self.columns.iter().map(|column| column.remap(source, other));
         let columns = parts.collect::<Option<_>>()?;
-        let included = self.included.iter().map(|at| other.place_like(own, *at)).collect::<Option<_>>()?;
-        let number = |attnum: i16| other.number_like(own, attnum);
-        let predicate = self.predicate.as_ref().map(|predicate| predicate.renumbered(&number));
+        let included = self
+            .included
+            .iter()
+            .map(|position| other.matching_position(source, *position))
+            .collect::<Option<_>>()?;
+        let number = |attnum: i16| other.matching_attnum(source, attnum);
+        let predicate = self.predicate.as_ref().map(|predicate| predicate.remap(&number));
         Some(IndexDesc { columns, included, predicate, ..self.clone() })
     }
 
-    /// Names of its columns, those of INCLUDE too: each once.
+    /// Returns the names of the key and INCLUDE columns. Duplicates get a numeric suffix.
     pub fn column_names(&self, table: &TableDesc) -> Vec<String> {
-        let of_key = self.columns.iter().map(|column| match &column.key {
+        let key_names = self.columns.iter().map(|column| match &column.key {
             IndexKey::Column(position) => &table.columns[*position].name,
             IndexKey::Expression(name, _) => name,
         });
         let included = self.included.iter().map(|position| &table.columns[*position].name);
         let mut names: Vec<String> = Vec::new();
-        for name in of_key.chain(included) {
+        for name in key_names.chain(included) {
             let numbered = (0..).map(|n| if n == 0 { name.clone() } else { format!("{name}{n}") });
             names.extend(numbered.into_iter().find(|name| !names.contains(name)));
         }
@@ -288,11 +302,11 @@ impl IndexDesc {
     }
 }
 
-/// The operator for values of a type.
-pub fn conflict_operator(conflict: Conflict, kind: TypeKind) -> Option<&'static Builtin> {
+/// Returns the built-in implementation of the operator for a type, if there is one.
+pub fn conflict_operator(conflict: ExclusionOp, kind: TypeKind) -> Option<&'static Builtin> {
     match conflict {
-        Conflict::Equal => comparison_operator(Comparison::Eq, kind),
-        Conflict::Different => comparison_operator(Comparison::Ne, kind),
-        Conflict::Overlapping | Conflict::Adjacent => operator_between(conflict.symbol(), kind),
+        ExclusionOp::Equal => comparison_operator(Comparison::Eq, kind),
+        ExclusionOp::NotEqual => comparison_operator(Comparison::Ne, kind),
+        ExclusionOp::Overlapping | ExclusionOp::Adjacent => operator_between(conflict.symbol(), kind),
     }
 }

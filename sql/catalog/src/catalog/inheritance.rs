@@ -1,30 +1,33 @@
-//! Tables that are read together: those that inherit from others, and partitions.
+//! Descriptors for table inheritance and declarative partitioning.
 //!
-//! A table names its parents, and who asks for their children finds them by that ([`super::Catalog::children`]). Statements that
-//! name a parent hold its lock alone, so whoever changes a child has the locks of all above it, and stores those anew.
+//! A table records its parents, and the catalog derives the children from that
+//! ([`super::Catalog::children`]). A statement on a parent locks only the parent. DDL on a child
+//! must therefore lock all of the child's ancestors and write new versions of their descriptors.
 //!
-//! DETACH CONCURRENTLY first marks a partition as *leaving*, which waits for no statement, and then waits for all who use the parent.
-//! In between it is a partition with all that follows from it, but nothing new refers to its rows, and statements that name the parent
-//! neither read nor fill it: at READ COMMITTED at once, at REPEATABLE READ in transactions that begin later. For SERIALIZABLE it leaves at
-//! one moment, the end: else one that saw it might come behind one that did not.
+//! DETACH CONCURRENTLY has two phases. It first marks the partition as *detach pending*, without
+//! waiting for any statement, and then waits for all transactions that use the parent. In between,
+//! the table is still a partition, but no new foreign key references to its rows are allowed, and
+//! statements on the parent neither read it nor route rows to it. This applies at once under READ
+//! COMMITTED, and to transactions that start later under REPEATABLE READ. Under SERIALIZABLE, the
+//! partition disappears only when the detach completes. Otherwise a transaction that saw the
+//! partition could be serialized after one that did not.
 
 use super::{ForeignKeyDesc, IndexColumn, TableDesc};
 use crate::types::{Datum, Oid, Type};
 
-/// Whether a column or a constraint comes from parents.
+/// The inheritance status of a column or constraint (`attinhcount` and `attislocal`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Inherited {
-    /// How many parents have it, too.
+    /// The number of parents from which it is inherited.
     pub parents: u16,
-    /// The table never defined it by itself: it goes with the last of them.
-    pub only: bool,
+    /// True if it has no local definition, so that it is dropped once no parent has it.
+    pub inherited_only: bool,
 }
 
 impl Inherited {
-    /// What one parent has.
-    pub const ONCE: Inherited = Inherited { parents: 1, only: true };
+    /// Inherited from one parent, with no local definition.
+    pub const ONCE: Inherited = Inherited { parents: 1, inherited_only: true };
 
-    /// Whether a parent has it.
     pub fn is_inherited(self) -> bool {
         self.parents > 0
     }
@@ -33,59 +36,58 @@ impl Inherited {
 /// PARTITION BY.
 #[derive(Clone, Debug)]
 pub struct PartitionKey {
-    /// How values tell partitions apart.
-    pub strategy: Strategy,
-    /// What it is made of, like the key of an index.
+    pub strategy: PartitionStrategy,
+    /// The key's columns and expressions, represented like those of an index.
     pub columns: Vec<IndexColumn>,
 }
 
-/// How partitions are told apart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
-pub enum Strategy {
+pub enum PartitionStrategy {
     List,
     Range,
     Hash,
 }
 
-impl Strategy {
-    /// `partstrat`
+impl PartitionStrategy {
+    /// Returns the value of `pg_partitioned_table.partstrat`.
     pub fn letter(self) -> u8 {
         match self {
-            Strategy::List => b'l',
-            Strategy::Range => b'r',
-            Strategy::Hash => b'h',
+            PartitionStrategy::List => b'l',
+            PartitionStrategy::Range => b'r',
+            PartitionStrategy::Hash => b'h',
         }
     }
 
-    /// The strategy of a letter.
-    pub fn of_letter(letter: u8) -> Option<Strategy> {
-        [Strategy::List, Strategy::Range, Strategy::Hash].into_iter().find(|other| other.letter() == letter)
+    pub fn from_letter(letter: u8) -> Option<PartitionStrategy> {
+        [PartitionStrategy::List, PartitionStrategy::Range, PartitionStrategy::Hash]
+            .into_iter()
+            .find(|other| other.letter() == letter)
     }
 
-    /// As it is written.
-    pub fn word(self) -> &'static str {
+    /// Returns the SQL keyword.
+    pub fn keyword(self) -> &'static str {
         match self {
-            Strategy::List => "LIST",
-            Strategy::Range => "RANGE",
-            Strategy::Hash => "HASH",
+            PartitionStrategy::List => "LIST",
+            PartitionStrategy::Range => "RANGE",
+            PartitionStrategy::Hash => "HASH",
         }
     }
 }
 
-/// Which rows of its parent a partition has.
+/// A partition bound (FOR VALUES): the rows of the parent that belong to a partition.
 #[derive(Clone, Debug)]
 pub enum PartitionBound {
-    /// DEFAULT: those that no other has.
+    /// DEFAULT: the rows that belong to no other partition.
     Default,
     /// IN
     List(Vec<BoundValue>),
-    /// FROM … TO …: by part of the key.
+    /// FROM … TO …, with one entry per key column.
     Range {
-        /// With these.
-        from: Vec<Edge>,
-        /// Without these.
-        to: Vec<Edge>,
+        /// The inclusive lower bound.
+        from: Vec<RangeBoundDatum>,
+        /// The exclusive upper bound.
+        to: Vec<RangeBoundDatum>,
     },
     /// WITH
     Hash {
@@ -96,58 +98,57 @@ pub enum PartitionBound {
     },
 }
 
-/// A value in a bound, which reads without the parent.
+/// A value in a partition bound. It carries its type, so that it can be decoded without the
+/// parent's descriptor.
 #[derive(Clone, Debug)]
 pub struct BoundValue {
-    /// The value, which may be NULL in a list.
+    /// May be NULL in a list bound.
     pub value: Datum,
-    /// That of the part of the key.
+    /// The type of the key column.
     pub ty: Type,
 }
 
-/// A part of where a range begins or ends.
+/// One column of a range partition's lower or upper bound.
 #[derive(Clone, Debug)]
-pub enum Edge {
-    /// MINVALUE
-    Least,
-    /// A value.
+pub enum RangeBoundDatum {
+    MinValue,
     Value(BoundValue),
-    /// MAXVALUE
-    Greatest,
+    MaxValue,
 }
 
 impl TableDesc {
-    /// Whether its rows lie in partitions.
     pub fn is_partitioned(&self) -> bool {
-        self.partitioned.is_some()
+        self.partition_key.is_some()
     }
 
-    /// Whether it is a partition.
     pub fn is_partition(&self) -> bool {
         self.bound.is_some()
     }
 
-    /// The table whose partition it is.
+    /// Returns the partitioned table, if this table is a partition.
     pub fn partition_of(&self) -> Option<Oid> {
         self.parents.first().copied().filter(|_| self.is_partition())
     }
 
-    /// What a foreign key to it is called where it refers to the rows of `part`: itself, or a partition.
-    pub fn name_of_key<'a>(&'a self, key: &'a ForeignKeyDesc, part: Oid) -> &'a str {
-        self.key_names.get(&(key.id, part)).unwrap_or(&key.name)
+    /// Returns the constraint name of a foreign key that references this table, as it applies to
+    /// `part`: either this table or one of its partitions.
+    pub fn foreign_key_name<'a>(&'a self, key: &'a ForeignKeyDesc, part: Oid) -> &'a str {
+        self.partition_fk_names.get(&(key.id, part)).unwrap_or(&key.name)
     }
 
-    /// The position here of another table's column, given by its position there: found by name.
-    pub fn place_like(&self, other: &TableDesc, position: usize) -> Option<usize> {
-        let wanted = &other.columns[position];
-        self.columns.iter().position(|own| match wanted.hidden {
-            true => own.hidden,
-            false => own.name == wanted.name && !own.hidden,
+    /// Returns the position in this table of the column that has the same name as the column at
+    /// `position` in `other`.
+    pub fn matching_position(&self, other: &TableDesc, position: usize) -> Option<usize> {
+        let target = &other.columns[position];
+        self.columns.iter().position(|column| match target.hidden {
+            true => column.hidden,
+            false => column.name == target.name && !column.hidden,
         })
     }
 
-    /// The same by attribute numbers.
-    pub fn number_like(&self, other: &TableDesc, attnum: i16) -> Option<i16> {
-        self.place_like(other, other.position_of(attnum)?).map(|position| self.columns[position].attnum)
+    /// Like [`TableDesc::matching_position`], with attribute numbers instead of positions.
+    pub fn matching_attnum(&self, other: &TableDesc, attnum: i16) -> Option<i16> {
+        self.matching_position(other, other.position_of(attnum)?)
+            .map(|position| self.columns[position].attnum)
     }
 }

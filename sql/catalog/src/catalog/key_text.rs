@@ -3,12 +3,15 @@
 use super::{IndexColumn, TableDesc};
 use crate::types::keyword::quote_identifier;
 
-/// A part of an index's key in messages: a column's name, a call, or anything else in parentheses. `pretty`: as psql shows it.
-pub fn part_of_key(table: &TableDesc, part: &IndexColumn, pretty: bool) -> String {
+/// Formats a key column for messages: a column name, a function call, or any other expression in
+/// parentheses.
+pub fn format_key_column(table: &TableDesc, part: &IndexColumn, pretty: bool) -> String {
     let Some(expression) = part.expression() else {
-        return part.column().map_or_else(String::new, |at| quote_identifier(&table.columns[at].name));
+        return part
+            .column()
+            .map_or_else(String::new, |position| quote_identifier(&table.columns[position].name));
     };
-    let text = expression.shown(table);
+    let text = expression.deparse(table);
     let text = match pretty {
         true => pretty_text(&text),
         false => text,
@@ -16,19 +19,19 @@ pub fn part_of_key(table: &TableDesc, part: &IndexColumn, pretty: bool) -> Strin
     if is_call(&text) { text } else { format!("({text})") }
 }
 
-/// Whether a text is the call of a function and nothing else.
+/// Returns whether `text` is exactly one function call.
 fn is_call(text: &str) -> bool {
     let Some(open) = text.find('(').filter(|open| *open > 0) else { return false };
     let is_name = text[..open].bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'"' | b'.'));
     is_name && strip_parentheses(&text[open..]).is_some()
 }
 
-/// An expression as psql shows it.
+/// Removes the outer parentheses and those around the operands of simple casts.
 fn pretty_text(text: &str) -> String {
     pretty_casts(strip_parentheses(text).unwrap_or(text))
 }
 
-/// `(a)::text` as `a::text`.
+/// Rewrites `(a)::text` as `a::text`.
 fn pretty_casts(text: &str) -> String {
     let mut pretty = String::with_capacity(text.len());
     let mut rest = text;
@@ -38,9 +41,9 @@ fn pretty_casts(text: &str) -> String {
         let word = inner.find(|c: char| !c.is_alphanumeric() && !matches!(c, '_' | '"')).unwrap_or(0);
         let is_call = before.ends_with(|c: char| c.is_alphanumeric() || matches!(c, '_' | '"'));
         match inner[word..].strip_prefix(")::").filter(|_| word > 0 && !is_call) {
-            Some(behind) => {
+            Some(trailing) => {
                 pretty.extend([&inner[..word], "::"]);
-                rest = behind;
+                rest = trailing;
             }
             None => {
                 pretty.push('(');
@@ -51,7 +54,8 @@ fn pretty_casts(text: &str) -> String {
     pretty + rest
 }
 
-/// What stands between parentheses that belong together and enclose all.
+/// Removes a matching pair of parentheses that encloses the whole text. Returns `None` if there is
+/// no such pair.
 fn strip_parentheses(text: &str) -> Option<&str> {
     let inner = text.strip_prefix('(')?.strip_suffix(')')?;
     let (mut depth, mut quote) = (0_i32, None);

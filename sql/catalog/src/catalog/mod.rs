@@ -1,6 +1,14 @@
-//! The catalog: descriptors of tables and indexes, stored as rows, versioned like data.
+//! The catalog: descriptors of all database objects.
+//!
+//! Every object (table, view, sequence, type, routine, operator, cast, extension, schema, database)
+//! has one `TableDesc`. Indexes, constraints, triggers, rules and policies are part of their
+//! table's descriptor. Descriptors are stored as key-value pairs and are versioned like user data,
+//! so DDL is transactional.
+//!
+//! - `codec` and `store` encode descriptors and read and write them.
+//! - `cache` holds an immutable in-memory version of the whole catalog.
+//! - `system` presents that version as `pg_catalog` and `information_schema`.
 
-pub mod absent;
 pub mod activity;
 pub mod aggregate;
 mod bindings;
@@ -13,10 +21,10 @@ pub mod dependency;
 pub mod describe;
 pub mod event_trigger;
 pub mod extension;
-pub mod family;
 pub mod function_ref;
 mod index;
 pub mod inheritance;
+pub mod inheritance_tree;
 pub mod key_text;
 pub mod namespace;
 pub mod operator;
@@ -35,6 +43,7 @@ pub mod storage_option;
 pub mod store;
 pub mod system;
 pub mod trigger;
+pub mod unsupported;
 pub mod user_type;
 pub mod view;
 
@@ -46,28 +55,30 @@ use crate::ast::{IdentityDef, TriggerState};
 use crate::types::{Datum, Oid, Type, TypeKind};
 
 use dependency::Part;
-use privilege::{FutureRights, Granted};
+use privilege::{AclItem, DefaultPrivileges};
 
 pub use crate::ast::{OnCommit, ReferentialAction};
 pub use aggregate::AggregateDesc;
 pub use bindings::{Bindings, NamedMember};
-pub use cache::{Catalog, Families};
+pub use cache::{Catalog, InheritanceCache};
 pub use cast::CastDesc;
 pub use constraint::{CheckDesc, ForeignKeyDesc};
 pub use event_trigger::EventTriggerDesc;
 pub use function_ref::FunctionRef;
 pub use index::{
-    GIST_TERMS, IndexColumn, IndexDesc, IndexKey, IndexMethod, JSONB_PATH_OPS, LateKey, TRIGRAM_OPS,
-    conflict_operator,
+    DeferredKey, INVERTED_GIST_OPS, IndexColumn, IndexDesc, IndexKey, IndexMethod, JSONB_PATH_OPS,
+    TRIGRAM_OPS, conflict_operator,
 };
-pub use inheritance::{BoundValue, Edge, Inherited, PartitionBound, PartitionKey, Strategy};
+pub use inheritance::{
+    BoundValue, Inherited, PartitionBound, PartitionKey, PartitionStrategy, RangeBoundDatum,
+};
 pub use namespace::DatabaseDesc;
 pub use operator::OperatorDesc;
 pub use policy::PolicyDesc;
 pub use routine::RoutineDesc;
 pub use row_expression::RowExpression;
 pub use rule::RuleDesc;
-pub use statistics::{ColumnStats, PlannerStats, SeemingRows, TableStats};
+pub use statistics::{ColumnStats, EstimatedRows, PlannerStats, TableStats};
 pub use trigger::TriggerDesc;
 pub use user_type::{TypeDesc, TypeForm};
 pub use view::{CheckOption, ViewColumn, ViewDesc, ViewRelation};
@@ -75,13 +86,13 @@ pub use view::{CheckOption, ViewColumn, ViewDesc, ViewRelation};
 /// First OID of user objects, as in PostgreSQL.
 pub const FIRST_USER_OID: Oid = 16384;
 
-/// OIDs that PostgreSQL fixes.
+/// OIDs of built-in schemas, roles and databases. They match PostgreSQL's where those are fixed.
 pub mod oids {
     /// Schema `pg_catalog`.
     pub const PG_CATALOG: u32 = 11;
     /// Schema `public`.
     pub const PUBLIC: u32 = 2200;
-    /// Schema `pg_temp`: each session has its own.
+    /// Schema `pg_temp`. All sessions use this OID, but each sees only its own objects.
     pub const TEMPORARY: u32 = 12999;
     /// Schema `information_schema`.
     pub const INFORMATION_SCHEMA: u32 = 13000;
@@ -115,44 +126,44 @@ pub mod oids {
     pub const TEMPLATE1: u32 = 1;
     /// Database `template0`.
     pub const TEMPLATE0: u32 = 4;
-    /// Schema `public` of `template1`, which with PostgreSQL has the number of the other one.
-    pub const PUBLIC_OF_TEMPLATE1: u32 = 2201;
+    /// Schema `public` of `template1`. PostgreSQL uses the same OID in every database, but Cairn's
+    /// OIDs are unique across databases.
+    pub const TEMPLATE1_PUBLIC: u32 = 2201;
 }
 
 /// A column of a table.
 #[derive(Clone, Debug)]
 pub struct ColumnDesc {
-    /// Name.
     pub name: String,
-    /// Type.
     pub ty: Type,
-    /// Domain to which its values belong; `ty` is the type below.
+    /// The column's domain, if any. `ty` is then the domain's base type.
     pub domain: Option<Oid>,
-    /// NOT NULL (primary key columns too).
+    /// NOT NULL. Also set for primary key columns.
     pub not_null: bool,
-    /// DEFAULT, as SQL text, bound anew when planned.
+    /// The DEFAULT expression as SQL text. It is bound again whenever a statement is planned.
     pub default: Option<String>,
     /// Attribute number, from 1; never reused. It identifies the column in stored rows.
     pub attnum: i16,
-    /// The hidden row id of a table without primary key: not shown by `*`. Its value is assigned
-    /// by the executor when an INSERT leaves it NULL.
+    /// True for the hidden row id of a table without a primary key. `*` does not expand to it. The
+    /// executor assigns its value when an INSERT leaves it NULL.
     pub hidden: bool,
-    /// What rows written before the column was added hold in it (`None`: NULL).
+    /// The value of this column in rows written before it was added (`attmissingval`). `None` means
+    /// NULL.
     pub missing: Option<Datum>,
     /// GENERATED ALWAYS AS (…) STORED.
     pub generated: Option<RowExpression>,
-    /// GENERATED … AS IDENTITY: its default draws from a sequence that it owns.
+    /// GENERATED … AS IDENTITY. `default` then calls a sequence that the column owns.
     pub identity: Option<Identity>,
-    /// How it is to be stored and analyzed, which is only shown.
+    /// Storage, statistics and collation settings.
     pub storage: ColumnStorage,
-    /// Whether it comes from parents.
+    /// Whether the column is inherited, defined locally, or both.
     pub inherited: Inherited,
 }
 
 impl ColumnDesc {
-    /// What clients know as its default, as it is stored: also what it is generated from, but not the sequence of an identity
-    /// column.
-    pub fn shown_default(&self) -> Option<&str> {
+    /// Returns the stored text of the default that clients see. This is the generation expression
+    /// for a generated column, and `None` for an identity column.
+    pub fn visible_default(&self) -> Option<&str> {
         match &self.generated {
             Some(expression) => Some(&expression.text),
             None => self.default.as_deref().filter(|_| self.identity.is_none()),
@@ -160,12 +171,12 @@ impl ColumnDesc {
     }
 }
 
-/// When an identity column takes the values of its sequence.
+/// When an identity column takes its value from its sequence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Identity {
-    /// Unless OVERRIDING SYSTEM VALUE is said.
+    /// Always, unless the statement specifies OVERRIDING SYSTEM VALUE.
     Always,
-    /// Where none is given.
+    /// Only if the statement gives no value.
     ByDefault,
 }
 
@@ -175,7 +186,8 @@ impl From<&IdentityDef> for Identity {
     }
 }
 
-/// What COLLATE and ALTER COLUMN … SET STATISTICS, STORAGE, COMPRESSION and (…) have said; `None`: nothing.
+/// Column settings from COLLATE and from ALTER COLUMN … SET STATISTICS, STORAGE, COMPRESSION and
+/// (…). `None` means not set.
 #[derive(Clone, Debug, Default, PartialEq)]
 #[allow(missing_docs)]
 pub struct ColumnStorage {
@@ -184,7 +196,7 @@ pub struct ColumnStorage {
     pub storage: Option<u8>,
     /// `attcompression`
     pub compression: Option<u8>,
-    /// `n_distinct=5`
+    /// Attribute options, such as `n_distinct=5`.
     pub options: Vec<String>,
     pub collation: Option<String>,
 }
@@ -208,37 +220,33 @@ impl Default for ColumnDesc {
     }
 }
 
-/// Kind of a relation.
+/// The kind of object that a descriptor describes. Not all kinds are relations in PostgreSQL's
+/// sense: see `is_relation`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum RelationKind {
-    /// Table.
     #[default]
     Table,
-    /// Sequence.
     Sequence,
-    /// A type, which has no rows.
+    /// A user-defined type.
     Type,
-    /// A view.
     View,
-    /// A view whose rows are kept like a table's.
+    /// A view whose rows are stored like a table's.
     MaterializedView,
-    /// A function or procedure, likewise.
+    /// A function, procedure or aggregate.
     Routine,
-    /// A schema. What it lies in is its database.
+    /// A schema. The descriptor's `schema` field holds the OID of its database.
     Schema,
-    /// A database, which lies in nothing.
+    /// A database. It has no containing object.
     Database,
-    /// An extension.
     Extension,
-    /// An operator.
     Operator,
-    /// A cast. What it lies in is its database.
+    /// A cast. The descriptor's `schema` field holds the OID of its database.
     Cast,
 }
 
 impl RelationKind {
-    /// As messages call it.
-    pub fn word(self) -> &'static str {
+    /// Returns the name of the kind as used in messages.
+    pub fn noun(self) -> &'static str {
         match self {
             RelationKind::Table => "table",
             RelationKind::Sequence => "sequence",
@@ -254,149 +262,150 @@ impl RelationKind {
         }
     }
 
-    /// Whether `pg_class` has it, for the sake of itself.
+    /// Returns whether objects of this kind are relations, which have their own row in `pg_class`.
     pub fn is_relation(self) -> bool {
         use RelationKind::{Cast, Database, Extension, Operator, Routine, Schema, Type};
         !matches!(self, Type | Routine | Schema | Database | Extension | Operator | Cast)
     }
 }
 
-/// A table at one version of the catalog. Immutable; shared.
+/// The descriptor of a table, or of any other object (see `RelationKind`), at one catalog version.
+/// It is immutable once shared.
 #[derive(Clone, Debug, Default)]
 pub struct TableDesc {
-    /// OID; first part of the key prefix (until TRUNCATE gives new index ids).
+    /// The object's OID. For a table, also the first part of its key prefix.
     pub id: Oid,
-    /// Schema's OID.
+    /// OID of the containing schema.
     pub schema: Oid,
-    /// Name.
     pub name: String,
-    /// Kind.
     pub kind: RelationKind,
-    /// Rises with every change.
+    /// Incremented by every change.
     pub version: u64,
     /// Live columns in order.
     pub columns: Vec<ColumnDesc>,
-    /// Indexes; the first is the primary one.
+    /// The first index is the primary index.
     pub indexes: Vec<IndexDesc>,
-    /// Number of the next column added.
+    /// Attribute number for the next column that is added.
     pub next_attnum: i16,
     /// Result of the last manual ANALYZE.
     pub stats: Option<std::sync::Arc<TableStats>>,
-    /// How large it seems without.
-    pub seeming_rows: SeemingRows,
+    /// Row count estimated from the table's size, used if there are no statistics.
+    pub estimated_rows: EstimatedRows,
     /// See [`TableDesc::statistics`].
     pub planner_stats: PlannerStats,
-    /// Storage parameters, which are only shown: `fillfactor=70`.
+    /// Storage parameters, such as `fillfactor=70`. They appear in the system catalogs but have no
+    /// effect.
     pub options: Vec<String>,
     /// UNLOGGED. It shows in the catalog and restricts foreign keys; the data stays durable.
     pub unlogged: bool,
-    /// REPLICA IDENTITY, which is only shown.
+    /// REPLICA IDENTITY. It appears in the system catalogs but has no effect.
     pub replica_identity: ReplicaIdentity,
-    /// Columns dropped: stored rows still hold them, so decoding must know their types.
+    /// Dropped columns. Stored rows still contain their values, so the decoder needs their types.
     pub dropped: Vec<DroppedColumn>,
-    /// CHECK constraints.
     pub checks: Vec<CheckDesc>,
-    /// Foreign keys.
     pub foreign_keys: Vec<ForeignKeyDesc>,
     /// Tables whose foreign keys refer to this one.
     pub referenced_by: Vec<Oid>,
-    /// Tables that it inherits from, in order; the one that it is a partition of.
+    /// The tables that this one inherits from, in order. For a partition, its partitioned table.
     pub parents: Vec<Oid>,
-    /// PARTITION BY: its rows lie in partitions.
-    pub partitioned: Option<PartitionKey>,
-    /// FOR VALUES: which of its parent's rows it has, as a partition.
+    /// PARTITION BY. A partitioned table stores its rows in its partitions.
+    pub partition_key: Option<PartitionKey>,
+    /// FOR VALUES: the partition bound, if this table is a partition.
     pub bound: Option<PartitionBound>,
-    /// It is a partition whose DETACH CONCURRENTLY has begun.
-    pub is_leaving: bool,
+    /// True for a partition whose DETACH CONCURRENTLY has started but not finished
+    /// (`inhdetachpending`).
+    pub detach_pending: bool,
     /// True for a routine whose arguments or bound body use a temporary object. It is temporary in
     /// any schema, because no other session could call it.
-    pub takes_temporary: bool,
-    /// Parameters, where this is a sequence.
+    pub uses_temp_objects: bool,
+    /// Set if the object is a sequence.
     pub sequence: Option<SequenceDesc>,
-    /// Likewise of a type.
+    /// Set if the object is a type.
     pub definition: Option<TypeDesc>,
-    /// Likewise of a view.
+    /// Set if the object is a view or materialized view.
     pub view: Option<ViewDesc>,
-    /// Composite type whose fields a typed table has as columns.
-    pub of: Option<Oid>,
-    /// ON COMMIT of a temporary table. Not stored, as those are not.
+    /// For a typed table (CREATE TABLE … OF), the composite type that defines its columns.
+    pub of_type: Option<Oid>,
+    /// ON COMMIT action of a temporary table. Not stored, because descriptors of temporary tables
+    /// are never stored.
     pub on_commit: OnCommit,
-    /// Likewise of a database.
+    /// Set if the object is a database.
     pub database: Option<DatabaseDesc>,
-    /// The role that owns it.
+    /// OID of the owning role.
     pub owner: Oid,
-    /// Likewise of a routine.
+    /// Set if the object is a routine.
     pub routine: Option<RoutineDesc>,
-    /// Likewise of an operator.
+    /// Set if the object is an operator.
     pub operator: Option<OperatorDesc>,
-    /// Likewise of a cast.
+    /// Set if the object is a cast.
     pub cast: Option<CastDesc>,
-    /// Triggers, by name.
+    /// Triggers, sorted by name.
     pub triggers: Vec<TriggerDesc>,
-    /// Foreign keys from and to it that are not enforced here as others are: PostgreSQL does that by triggers, which can be
-    /// switched off.
-    pub switched_keys: BTreeMap<Oid, TriggerState>,
-    /// Of a partitioned table: what foreign keys to it are called where they refer to a partition, by the key and that.
-    pub key_names: BTreeMap<(Oid, Oid), String>,
-    /// Of a database: its event triggers, by name.
+    /// The firing state of foreign keys from or to this table, if it is not the default. PostgreSQL
+    /// enforces foreign keys with triggers, which ALTER TABLE can disable.
+    pub fk_trigger_states: BTreeMap<Oid, TriggerState>,
+    /// For a partitioned table: the names of the per-partition constraints of the foreign keys that
+    /// reference it, keyed by the OIDs of the foreign key and the partition.
+    pub partition_fk_names: BTreeMap<(Oid, Oid), String>,
+    /// For a database: its event triggers, sorted by name.
     pub event_triggers: Vec<EventTriggerDesc>,
-    /// Rules, by name.
+    /// Rules, sorted by name.
     pub rules: Vec<RuleDesc>,
-    /// ENABLE ROW LEVEL SECURITY: what is no policy's is hidden.
+    /// ENABLE ROW LEVEL SECURITY: rows that no policy permits are hidden.
     pub row_security: bool,
-    /// FORCE ROW LEVEL SECURITY: its owner is held, too.
+    /// FORCE ROW LEVEL SECURITY: the policies also apply to the owner.
     pub forces_row_security: bool,
-    /// Policies, by name.
+    /// Policies, sorted by name.
     pub policies: Vec<PolicyDesc>,
     /// See [`TableDesc::row_fields`].
     pub row_fields: row_type::RowFields,
-    /// Who may do what with it or with a column of it, where that is not as it is by default.
-    pub grants: BTreeMap<Part, Vec<Granted>>,
-    /// Of a schema or database: likewise for what will be made in it.
-    pub future_rights: Vec<FutureRights>,
-    /// COMMENT on it and on its parts.
+    /// The ACLs of the object and of its columns. A missing entry means the default privileges.
+    pub grants: BTreeMap<Part, Vec<AclItem>>,
+    /// For a schema or database: ALTER DEFAULT PRIVILEGES for objects that will be created in it.
+    pub default_privileges: Vec<DefaultPrivileges>,
+    /// Comments on the object and on its parts (COMMENT ON).
     pub comments: BTreeMap<Part, String>,
-    /// Commit timestamp of this version as far as this node has seen it committed (zero: before
-    /// the node started): a transaction that changes it must have refreshed past it. Not stored.
+    /// Commit timestamp of this version, as observed by this node. Zero if it committed before the
+    /// node started. A transaction that changes the descriptor must have refreshed past this
+    /// timestamp. Not stored.
     pub changed_at: Timestamp,
-    /// The same of the newest version whose rows are not read like those of the one before, which transactions that read
-    /// them must have refreshed past (R16).
-    pub laid_out_at: Timestamp,
+    /// Like `changed_at`, for the latest version that changed how rows are read. A transaction that
+    /// reads the table's rows must have refreshed past this timestamp (invariant
+    /// `catalog-freshness`).
+    pub layout_changed_at: Timestamp,
     /// Indexes that queries must not scan, because the REPEATABLE READ transaction that wrote this
     /// version built them from rows newer than its snapshot. Not stored; cleared at commit.
     pub indexes_after_snapshot: Vec<Oid>,
 }
 
-/// What old rows are told by to those who follow changes.
+/// REPLICA IDENTITY: how logical replication would identify the old version of a row.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ReplicaIdentity {
-    /// Their primary key.
+    /// By the primary key.
     #[default]
     Default,
-    /// All of them.
+    /// By all columns.
     Full,
-    /// Nothing.
+    /// The old row is not identified.
     Nothing,
-    /// Their key in the index of this OID.
+    /// By the key of the index with this OID.
     Index(Oid),
 }
 
-/// A column that was dropped.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DroppedColumn {
-    /// Attribute number.
     pub attnum: i16,
-    /// Type it was stored as.
+    /// The type in which its values were stored.
     pub ty: Type,
 }
 
 impl TableDesc {
-    /// Whether only its session knows of it.
+    /// Returns whether the object is visible only to the session that created it.
     pub fn is_temporary(&self) -> bool {
-        self.schema == oids::TEMPORARY || self.takes_temporary
+        self.schema == oids::TEMPORARY || self.uses_temp_objects
     }
 
-    /// A column's position by its attribute number.
+    /// Returns the position in `columns` of the column with this attribute number.
     pub fn position_of(&self, attnum: i16) -> Option<usize> {
         self.columns.iter().position(|column| column.attnum == attnum)
     }
@@ -418,53 +427,57 @@ impl TableDesc {
         self.columns.iter().find(|column| !column.hidden && self.client_attnum(column.attnum) == number)
     }
 
-    /// The position of the unique index over just these columns, given by attribute number in any order.
-    pub fn unique_index_over(&self, columns: &[i16]) -> Option<usize> {
-        let is_over = |index: &IndexDesc| {
+    /// Returns the position of a complete, plain unique index on exactly these columns. `columns`
+    /// holds attribute numbers in any order.
+    pub fn find_unique_index(&self, columns: &[i16]) -> Option<usize> {
+        let covers_columns = |index: &IndexDesc| {
             index.unique
                 && !index.is_incomplete
                 && index.is_plain()
                 && index.columns.len() == columns.len()
                 && index.positions().all(|position| columns.contains(&self.columns[position].attnum))
         };
-        self.indexes.iter().position(is_over)
+        self.indexes.iter().position(covers_columns)
     }
 
-    /// The expressions over its rows that it holds.
+    /// Returns the table's index expressions and predicates, generation expressions and partition
+    /// key expressions.
     pub fn row_expressions(&self) -> impl Iterator<Item = &RowExpression> {
         let generated = self.columns.iter().filter_map(|column| column.generated.as_ref());
-        let partitions = self.partitioned.iter().flat_map(|key| &key.columns);
-        let of_partitions = partitions.filter_map(IndexColumn::expression);
-        self.indexes.iter().flat_map(IndexDesc::expressions).chain(generated).chain(of_partitions)
+        let partitions = self.partition_key.iter().flat_map(|key| &key.columns);
+        let partition_exprs = partitions.filter_map(IndexColumn::expression);
+        self.indexes.iter().flat_map(IndexDesc::expressions).chain(generated).chain(partition_exprs)
     }
 
-    /// Whether a foreign key from or to it is enforced here, in sessions that take over what others have done or do not.
-    pub fn enforces(&self, key: Oid, is_replica: bool) -> bool {
-        self.switched_keys.get(&key).copied().unwrap_or(TriggerState::Enabled).runs(is_replica)
+    /// Returns whether this table enforces its side of the foreign key `key`. `is_replica` is true
+    /// if `session_replication_role` is `replica`.
+    pub fn enforces_foreign_key(&self, key: Oid, is_replica: bool) -> bool {
+        self.fk_trigger_states.get(&key).copied().unwrap_or(TriggerState::Enabled).fires(is_replica)
     }
 
-    /// Its indexes with keys that are looked at late, by position.
-    pub fn late_keys(&self) -> impl Iterator<Item = (usize, LateKey)> {
-        self.indexes.iter().enumerate().filter_map(|(position, index)| Some((position, index.late?)))
+    /// Returns the position and definition of each index that backs a deferrable unique constraint
+    /// or an exclusion constraint.
+    pub fn deferred_keys(&self) -> impl Iterator<Item = (usize, DeferredKey)> {
+        self.indexes.iter().enumerate().filter_map(|(position, index)| Some((position, index.deferred_key?)))
     }
 
-    /// Whether it has a constraint of this name.
     pub fn has_constraint(&self, name: &str) -> bool {
-        self.constraint_named(name).is_some()
+        self.find_constraint(name).is_some()
     }
 
-    /// A constraint as [`Part::Constraint`] has it.
-    pub fn constraint_named(&self, name: &str) -> Option<Oid> {
+    /// Returns the id by which [`Part::Constraint`] refers to the constraint with this name.
+    pub fn find_constraint(&self, name: &str) -> Option<Oid> {
         let keys = self.indexes.iter().filter(|index| index.constraint).map(|index| (index.id, &index.name));
         let checks = self.checks.iter().map(|check| (check.id, &check.name));
         let foreign_keys = self.foreign_keys.iter().map(|key| (key.id, &key.name));
-        let of_domain = self.domain().into_iter().flat_map(|domain| &domain.checks);
-        let of_domain = (1..).zip(of_domain).map(|(place, check)| (place, &check.name));
-        let mut all = keys.chain(checks).chain(foreign_keys).chain(of_domain);
+        let domain_checks = self.domain().into_iter().flat_map(|domain| &domain.checks);
+        let domain_checks = (1..).zip(domain_checks).map(|(number, check)| (number, &check.name));
+        let mut all = keys.chain(checks).chain(foreign_keys).chain(domain_checks);
         all.find(|(_, other)| *other == name).map(|(id, _)| id)
     }
 
-    /// Gives an index another OID, under which its entries will be.
+    /// Assigns a new OID to an index, and with it a new key prefix. Comments and the replica
+    /// identity follow the index.
     pub fn renumber_index(&mut self, position: usize, id: Oid) {
         let old = std::mem::replace(&mut self.indexes[position].id, id);
         if self.replica_identity == ReplicaIdentity::Index(old) {
@@ -494,59 +507,63 @@ pub struct SequenceDesc {
     pub cycle: bool,
     /// AS: `smallint`, `integer` or `bigint`.
     pub ty: TypeKind,
-    /// CACHE, which is only shown: a node takes values in blocks whatever it says.
+    /// CACHE. It appears in the system catalogs but has no effect: a node always reserves values in
+    /// blocks.
     pub cache: i64,
-    /// Column (table's OID and attribute number) with which it is dropped.
+    /// OWNED BY: the table OID and attribute number of the column with which the sequence is
+    /// dropped.
     pub owned_by: Option<(Oid, i16)>,
-    /// Under which its state is stored. A change that makes it start anew gives it another, so that a
-    /// rollback takes the change back.
-    pub state: Oid,
+    /// The id under which the sequence's counter is stored. DDL that restarts the sequence assigns
+    /// a new id, so that a rollback restores the old counter.
+    pub state_id: Oid,
 }
 
-/// What the binder asks of the catalog, at one version of it.
+/// The binder's interface to one version of the catalog.
 pub trait CatalogReader: Send + Sync {
-    /// All of the catalog, with its roles.
-    fn whole(&self) -> Option<&Catalog> {
+    /// Returns the underlying catalog, including its roles, if there is one.
+    fn full_catalog(&self) -> Option<&Catalog> {
         None
     }
     /// Finds a relation by name: in `schema`, or along the search path.
     fn table(&self, schema: Option<&str>, name: &str) -> Option<std::sync::Arc<TableDesc>>;
-    /// A relation by OID.
+    /// Finds a relation by OID.
     fn relation(&self, id: Oid) -> Option<std::sync::Arc<TableDesc>> {
         let _ = id;
         None
     }
-    /// Tables that inherit from another one, or are its partitions, by OID.
+    /// Returns the direct children or partitions of a table, in OID order.
     fn children(&self, id: Oid) -> Vec<std::sync::Arc<TableDesc>> {
         let _ = id;
         Vec::new()
     }
-    /// What is known of tables with those that inherit from them, at this version.
-    fn families(&self) -> Option<&Families> {
+    /// Returns the cache of inheritance trees for this catalog version.
+    fn inheritance_cache(&self) -> Option<&InheritanceCache> {
         None
     }
-    /// All routines of a name, likewise; those that an earlier schema of the search path hides are left out.
+    /// Finds all routines with this name, in `schema` or along the search path. Omits those hidden
+    /// by a routine with the same signature earlier in the path.
     fn routines(&self, schema: Option<&str>, name: &str) -> Vec<std::sync::Arc<TableDesc>> {
         let _ = (schema, name);
         Vec::new()
     }
-    /// The users' operators of a symbol, likewise.
+    /// Finds the user-defined operators with this symbol, in the same way as `routines`.
     fn operators(&self, schema: Option<&str>, symbol: &str) -> Vec<std::sync::Arc<TableDesc>> {
         let _ = (schema, symbol);
         Vec::new()
     }
-    /// Finds a system view likewise (`pg_catalog` is searched first, as in PostgreSQL).
+    /// Finds a system view, in `schema` or along the search path. As in PostgreSQL, `pg_catalog` is
+    /// searched first unless the path lists it.
     fn system_view(&self, schema: Option<&str>, name: &str) -> Option<&'static system::SystemView>;
-    /// The OID of a schema, where somebody may lack the right to use it.
+    /// Returns the OID of a schema, so that the caller can check the USAGE privilege on it.
     fn schema_oid(&self, schema: &str) -> Option<Oid> {
         let _ = schema;
         None
     }
-    /// The name of a schema that exists.
+    /// Returns the name of a schema, which must exist.
     fn schema_name(&self, schema: Oid) -> String {
         let _ = schema;
         "public".into()
     }
-    /// The catalog's version, part of the plan cache's key.
+    /// Returns the catalog version, which is part of the plan cache key.
     fn version(&self) -> u64;
 }

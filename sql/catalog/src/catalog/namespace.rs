@@ -1,26 +1,27 @@
 //! Schemas and databases.
 //!
-//! Both are descriptors like those of tables: a schema lies in its database as a table lies in its schema, so that
-//! whatever is in a database is found through the schemas. Those that every store has from its beginning are there
-//! without a row, until somebody changes them; one that was dropped has a row without a name.
+//! Both use the same descriptor type as tables. A schema's `schema` field holds its database, so
+//! the objects of a database are found through its schemas.
+//!
+//! The initial databases and schemas have no stored descriptor until they are first altered.
+//! Dropping one stores a descriptor with an empty name as a tombstone.
 
 use std::sync::Arc;
 
 use super::dependency::Part;
-use super::privilege::{Granted, Rights, default_list};
+use super::privilege::{AclItem, Privileges, default_acl};
 use super::{Catalog, RelationKind, TableDesc, oids};
 use crate::types::Oid;
 
-/// What makes a descriptor one of a database.
+/// The database-specific part of a descriptor, like a row of `pg_database`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DatabaseDesc {
-    /// Who may create databases may copy it.
+    /// Any role with CREATEDB may copy the database.
     pub is_template: bool,
-    /// Sessions may be in it.
     pub allows_connections: bool,
-    /// Sessions that may be in it on a node; negative: any number.
+    /// Maximum number of sessions per node. Negative means unlimited.
     pub connection_limit: i32,
-    /// Settings with which sessions begin, for one role or all (0): role, name, value.
+    /// Session defaults as (role, name, value). Role 0 means all roles.
     pub settings: Vec<(Oid, String, String)>,
     /// The comment on extension `plpgsql`, which has no descriptor. `None` means the default
     /// comment; an empty string means no comment.
@@ -39,35 +40,41 @@ impl Default for DatabaseDesc {
     }
 }
 
-/// Schemas that are there in every database.
+/// The system schemas, which exist in every database.
 const BUILT_IN: [(Oid, &str); 2] =
     [(oids::PG_CATALOG, "pg_catalog"), (oids::INFORMATION_SCHEMA, "information_schema")];
 
-/// Whether users have no say in a schema.
+/// Returns whether `schema` is a system schema, which users cannot modify.
 pub fn is_built_in(schema: Oid) -> bool {
     BUILT_IN.iter().any(|(id, _)| *id == schema)
 }
 
-/// Their descriptors.
+/// Returns descriptors for the system schemas.
 pub fn built_in() -> impl Iterator<Item = TableDesc> {
     BUILT_IN.iter().map(|(id, name)| TableDesc {
         id: *id,
         name: (*name).to_owned(),
         kind: RelationKind::Schema,
         owner: oids::POSTGRES_ROLE,
-        grants: [(Part::Whole, used_by_all(oids::POSTGRES_ROLE))].into(),
+        grants: [(Part::Whole, acl_with_public_usage(oids::POSTGRES_ROLE))].into(),
         ..TableDesc::default()
     })
 }
 
-/// The rights on a schema in which everybody finds things.
-fn used_by_all(owner: Oid) -> Vec<Granted> {
-    let mut grants = default_list(RelationKind::Schema, owner);
-    grants.push(Granted { to: 0, by: owner, rights: Rights::USAGE, grantable: Rights::NONE });
+/// Returns a schema ACL that grants USAGE to PUBLIC.
+fn acl_with_public_usage(owner: Oid) -> Vec<AclItem> {
+    let mut grants = default_acl(RelationKind::Schema, owner);
+    grants.push(AclItem {
+        grantee: 0,
+        grantor: owner,
+        privileges: Privileges::USAGE,
+        grantable: Privileges::NONE,
+    });
     grants
 }
 
-/// The schema in which everybody finds things and the owner of the database makes some.
+/// Builds the `public` schema of a database. All roles have USAGE on it, and the database owner
+/// also has CREATE.
 pub fn public(id: Oid, database: Oid) -> TableDesc {
     let owner = oids::DATABASE_OWNER;
     TableDesc {
@@ -76,24 +83,24 @@ pub fn public(id: Oid, database: Oid) -> TableDesc {
         name: "public".into(),
         kind: RelationKind::Schema,
         owner,
-        grants: [(Part::Whole, used_by_all(owner))].into(),
+        grants: [(Part::Whole, acl_with_public_usage(owner))].into(),
         comments: [(Part::Whole, "standard public schema".into())].into(),
         ..TableDesc::default()
     }
 }
 
-/// What every store has from its beginning.
+/// Returns the databases and schemas of a newly bootstrapped cluster.
 pub(super) fn initial() -> impl Iterator<Item = TableDesc> {
-    // Nobody else makes anything in what new databases are copies of.
-    let mut of_templates = default_list(RelationKind::Database, oids::POSTGRES_ROLE);
-    of_templates[0].rights = Rights::CONNECT;
+    // PUBLIC may connect to a template database, but not create temporary objects in it.
+    let mut template_acl = default_acl(RelationKind::Database, oids::POSTGRES_ROLE);
+    template_acl[0].privileges = Privileges::CONNECT;
     let database = |id, name: &str, is_template, allows_connections| TableDesc {
         id,
         name: name.to_owned(),
         kind: RelationKind::Database,
         owner: oids::POSTGRES_ROLE,
         database: Some(DatabaseDesc { is_template, allows_connections, ..DatabaseDesc::default() }),
-        grants: if is_template { [(Part::Whole, of_templates.clone())].into() } else { Default::default() },
+        grants: if is_template { [(Part::Whole, template_acl.clone())].into() } else { Default::default() },
         ..TableDesc::default()
     };
     [
@@ -101,40 +108,39 @@ pub(super) fn initial() -> impl Iterator<Item = TableDesc> {
         database(oids::TEMPLATE1, "template1", true, true),
         database(oids::TEMPLATE0, "template0", true, false),
         public(oids::PUBLIC, oids::POSTGRES_DATABASE),
-        public(oids::PUBLIC_OF_TEMPLATE1, oids::TEMPLATE1),
+        public(oids::TEMPLATE1_PUBLIC, oids::TEMPLATE1),
     ]
     .into_iter()
 }
 
 impl Catalog {
-    /// The OID of a schema.
+    /// Finds a schema of the current database by name.
     pub fn schema_named(&self, name: &str) -> Option<Oid> {
         let built_in = BUILT_IN.iter().find(|(_, other)| *other == name).map(|(id, _)| *id);
         built_in.or_else(|| self.find(self.database, name).map(|schema| schema.id))
     }
 
-    /// The name of a schema; empty: it is gone.
+    /// Returns the name of a schema, or an empty string if it no longer exists.
     pub fn schema_name(&self, id: Oid) -> &str {
         let built_in = BUILT_IN.iter().find(|(other, _)| *other == id).map(|(_, name)| *name);
         built_in.unwrap_or_else(|| self.get(id).map_or("", |schema| &schema.name))
     }
 
-    /// The schemas of the database by OID, without those that every database has.
+    /// Returns the schemas of the current database in OID order, excluding the system schemas.
     pub fn schemas(&self) -> impl Iterator<Item = &Arc<TableDesc>> {
         self.all().filter(|found| found.kind == RelationKind::Schema && found.schema == self.database)
     }
 
-    /// All databases by OID.
+    /// Returns all databases in OID order.
     pub fn databases(&self) -> impl Iterator<Item = &Arc<TableDesc>> {
         self.all().filter(|found| found.kind == RelationKind::Database)
     }
 
-    /// A database by name.
     pub fn database_named(&self, name: &str) -> Option<&Arc<TableDesc>> {
         self.find(0, name)
     }
 
-    /// The database in which an object is.
+    /// Returns the OID of the database that contains an object.
     pub fn database_of(&self, object: &TableDesc) -> Oid {
         match object.kind {
             RelationKind::Database => object.id,
@@ -143,48 +149,54 @@ impl Catalog {
         }
     }
 
-    /// Whether an object is one of a database, or of all.
-    fn is_seen(&self, found: &TableDesc, database: Oid) -> bool {
+    /// Returns whether an object belongs to `database` or is shared by all databases.
+    fn is_visible_in(&self, found: &TableDesc, database: Oid) -> bool {
         found.kind == RelationKind::Database || self.database_of(found) == database
     }
 
-    /// Whether nobody in a database notices an object. Schemas of others are found by their database.
-    fn is_harmless(&self, found: &TableDesc, database: Oid) -> bool {
-        found.kind == RelationKind::Schema || self.is_seen(found, database)
+    /// Returns whether an object can stay in the catalog of `database` without affecting it.
+    /// Schemas of other databases can, because schemas are looked up by database.
+    fn can_remain_in(&self, found: &TableDesc, database: Oid) -> bool {
+        found.kind == RelationKind::Schema || self.is_visible_in(found, database)
     }
 
-    /// The catalog as it is seen in a database: without what others hold. `None`: there is nothing else in this one.
-    pub fn within(&self, database: Oid) -> Option<Catalog> {
-        if self.database == database && self.all().all(|found| self.is_harmless(found, database)) {
+    /// Returns the catalog restricted to one database. Returns `None` if this catalog can be used
+    /// as it is.
+    pub fn for_database(&self, database: Oid) -> Option<Catalog> {
+        if self.database == database && self.all().all(|found| self.can_remain_in(found, database)) {
             return None;
         }
-        let mut seen = Catalog::empty();
-        (seen.version, seen.roles, seen.database) = (self.version, self.roles.clone(), database);
-        self.all().filter(|found| self.is_seen(found, database)).for_each(|found| seen.put(found.clone()));
-        Some(seen)
+        let mut restricted = Catalog::empty();
+        (restricted.version, restricted.roles, restricted.database) =
+            (self.version, self.roles.clone(), database);
+        self.all()
+            .filter(|found| self.is_visible_in(found, database))
+            .for_each(|found| restricted.put(found.clone()));
+        Some(restricted)
     }
 
-    /// The same where it is known as what an earlier version was seen: that is changed where this one differs.
-    pub fn within_since(
+    /// Incremental form of [`Catalog::for_database`]. Given an earlier version and its restriction
+    /// to `database`, applies only the changes made since.
+    pub fn for_database_since(
         self: &Arc<Catalog>,
         database: Oid,
         before: &Arc<Catalog>,
-        seen: &Arc<Catalog>,
+        restricted: &Arc<Catalog>,
     ) -> Arc<Catalog> {
         let changed = self.changed_since(before);
-        if Arc::ptr_eq(before, seen) {
-            let mut now = changed.iter().filter_map(|id| self.get(*id));
-            return match now.all(|found| self.is_harmless(found, database)) {
+        if Arc::ptr_eq(before, restricted) {
+            let mut current = changed.iter().filter_map(|id| self.get(*id));
+            return match current.all(|found| self.can_remain_in(found, database)) {
                 true => self.clone(),
-                false => self.within(database).map_or_else(|| self.clone(), Arc::new),
+                false => self.for_database(database).map_or_else(|| self.clone(), Arc::new),
             };
         }
-        let mut seen = (**seen).clone();
+        let mut restricted = (**restricted).clone();
         for id in changed {
-            seen.renew(id, self.get(id).filter(|found| self.is_seen(found, database)));
+            restricted.update(id, self.get(id).filter(|found| self.is_visible_in(found, database)));
         }
-        (seen.version, seen.roles) = (self.version, self.roles.clone());
-        Arc::new(seen)
+        (restricted.version, restricted.roles) = (self.version, self.roles.clone());
+        Arc::new(restricted)
     }
 }
 
@@ -193,7 +205,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn databases_do_not_see_what_others_hold() {
+    fn databases_are_isolated() {
         let mut catalog = Catalog::default();
         let object = |id, schema, name: &str, kind| {
             Arc::new(TableDesc { id, schema, name: name.into(), kind, ..TableDesc::default() })
@@ -205,27 +217,27 @@ mod tests {
         for (database, public, table) in
             [(oids::POSTGRES_DATABASE, oids::PUBLIC, 20_003), (20_000, 20_001, 20_002)]
         {
-            let seen = catalog.within(database).expect("there is another one");
-            assert_eq!(seen.schema_named("public"), Some(public));
-            assert_eq!(seen.tables().map(|table| table.id).collect::<Vec<_>>(), [table]);
-            assert_eq!((seen.schema_name(public), seen.databases().count()), ("public", 4));
-            // The same comes of following the changes from when there was nothing.
-            let (before, whole) = (Arc::new(Catalog::default()), Arc::new(catalog.clone()));
-            let first = before.within(database).map_or_else(|| before.clone(), Arc::new);
-            let followed = whole.within_since(database, &before, &first);
-            let ids = |seen: &Catalog| seen.all().map(|found| found.id).collect::<Vec<_>>();
-            assert_eq!(ids(&followed), ids(&seen));
+            let restricted = catalog.for_database(database).expect("the catalog has several databases");
+            assert_eq!(restricted.schema_named("public"), Some(public));
+            assert_eq!(restricted.tables().map(|table| table.id).collect::<Vec<_>>(), [table]);
+            assert_eq!((restricted.schema_name(public), restricted.databases().count()), ("public", 4));
+            // Applying the changes incrementally to the initial catalog gives the same result.
+            let (before, full) = (Arc::new(Catalog::default()), Arc::new(catalog.clone()));
+            let first = before.for_database(database).map_or_else(|| before.clone(), Arc::new);
+            let incremental = full.for_database_since(database, &before, &first);
+            let ids = |restricted: &Catalog| restricted.all().map(|found| found.id).collect::<Vec<_>>();
+            assert_eq!(ids(&incremental), ids(&restricted));
         }
         assert_eq!(catalog.schema_named("pg_catalog"), Some(oids::PG_CATALOG));
     }
 
     #[test]
-    fn a_name_passes_to_an_older_object() {
+    fn older_object_takes_over_a_name() {
         let table = |id, name: &str| {
             Arc::new(TableDesc { id, schema: oids::PUBLIC, name: name.into(), ..TableDesc::default() })
         };
         let mut catalog = Catalog::default();
-        // Renamed by one transaction, whose changes come by OID.
+        // One transaction renames both tables. Its changes are applied in OID order.
         for object in [(20_001, "old"), (20_002, "t"), (20_001, "t"), (20_002, "new")] {
             catalog.put(table(object.0, object.1));
         }

@@ -1,7 +1,7 @@
-//! Operators that users make.
+//! Descriptors of user-defined operators (CREATE OPERATOR).
 //!
-//! An operator has the descriptor of a relation without rows, like a routine. Several may have one symbol: what tells them apart
-//! is the types of their operands.
+//! Like a routine, an operator is a `TableDesc` without rows. Several operators can share a symbol
+//! if their operand types differ.
 
 use std::sync::Arc;
 
@@ -9,24 +9,24 @@ use super::TableDesc;
 use super::function_ref::FunctionRef;
 use crate::types::{Oid, TypeKind};
 
-/// What makes a descriptor one of an operator.
+/// The operator-specific part of a descriptor, like a row of `pg_operator`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct OperatorDesc {
-    /// Type of the left operand; `None`: it stands before its only one.
+    /// Type of the left operand. `None` for a prefix operator.
     pub left: Option<TypeKind>,
     /// Type of the right operand.
     pub right: TypeKind,
-    /// Type of the value.
     pub result: TypeKind,
-    /// What computes it.
+    /// The function that implements the operator.
     pub function: FunctionRef,
-    /// COMMUTATOR: schema and symbol of an operator that there may not be yet. This and what follows is only shown.
+    /// COMMUTATOR: the schema and symbol of an operator, which need not exist yet. This and the
+    /// following fields appear in the system catalogs but have no effect.
     pub commutator: Option<(Oid, String)>,
-    /// NEGATOR, likewise.
+    /// NEGATOR, in the same form as `commutator`.
     pub negator: Option<(Oid, String)>,
     /// RESTRICT: the name of a built-in function.
     pub restrict: Option<String>,
-    /// JOIN, likewise.
+    /// JOIN: the name of a built-in function.
     pub join: Option<String>,
     /// HASHES.
     pub hashes: bool,
@@ -34,37 +34,37 @@ pub struct OperatorDesc {
     pub merges: bool,
 }
 
-/// How an operator stands to another one.
+/// A declared link from one operator to another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Relationship {
-    /// It is the same with its operands exchanged.
+pub enum OperatorLink {
+    /// The other operator gives the same result with the operands swapped.
     Commutator,
-    /// It is true where the other one is false.
+    /// The other operator gives the opposite result.
     Negator,
 }
 
 impl OperatorDesc {
-    /// Types of the operands, in their order.
+    /// Returns the operand types from left to right.
     pub fn operands(&self) -> Vec<TypeKind> {
         self.left.into_iter().chain([self.right]).collect()
     }
 
-    /// The operator that it names as one of its kind, with the operands of that one.
-    pub fn named(&self, relationship: Relationship) -> Option<(&(Oid, String), Vec<TypeKind>)> {
+    /// Returns the name and operand types of the declared commutator or negator.
+    pub fn linked_signature(&self, link: OperatorLink) -> Option<(&(Oid, String), Vec<TypeKind>)> {
         let mut operands = self.operands();
-        let named = match relationship {
-            Relationship::Commutator => {
+        let named = match link {
+            OperatorLink::Commutator => {
                 operands.reverse();
                 &self.commutator
             }
-            Relationship::Negator => &self.negator,
+            OperatorLink::Negator => &self.negator,
         };
         Some((named.as_ref()?, operands))
     }
 }
 
-/// Finds the operator of a symbol that takes just these operands.
-pub fn with_operands<'a>(
+/// Finds the operator with exactly these operand types.
+pub fn find_by_operands<'a>(
     operators: impl IntoIterator<Item = &'a Arc<TableDesc>>,
     operands: &[TypeKind],
 ) -> Option<&'a Arc<TableDesc>> {
@@ -72,18 +72,19 @@ pub fn with_operands<'a>(
     operators.find(|desc| desc.operator.as_ref().is_some_and(|operator| operator.operands() == operands))
 }
 
-/// The users' operator that stands so to another one: each of two may name the other.
-pub fn partner<'a>(
+/// Finds an operator's commutator or negator among the user-defined operators. Either of the two
+/// may declare the link.
+pub fn find_linked<'a>(
     all: &'a [Arc<TableDesc>],
-    own: &TableDesc,
-    relationship: Relationship,
+    desc: &TableDesc,
+    link: OperatorLink,
 ) -> Option<&'a Arc<TableDesc>> {
-    let names = |one: &TableDesc, other: &TableDesc| {
-        let named = one.operator.as_ref().and_then(|operator| operator.named(relationship));
+    let links_to = |one: &TableDesc, other: &TableDesc| {
+        let named = one.operator.as_ref().and_then(|operator| operator.linked_signature(link));
         named.is_some_and(|((schema, symbol), operands)| {
             (*schema, symbol) == (other.schema, &other.name)
                 && other.operator.as_ref().is_some_and(|other| other.operands() == operands)
         })
     };
-    all.iter().find(|other| names(own, other)).or_else(|| all.iter().find(|other| names(other, own)))
+    all.iter().find(|other| links_to(desc, other)).or_else(|| all.iter().find(|other| links_to(other, desc)))
 }

@@ -1,7 +1,7 @@
-//! Policies: which rows of a table a role sees, and which it may write.
+//! Row-level security policies, which determine the rows that a role may read and write.
 //!
-//! A condition is kept as views keep theirs, as the query `SELECT FROM table WHERE condition`: it means the same whatever is
-//! renamed or added later ([`super::view`]).
+//! A condition is stored like a view, as the query `SELECT FROM table WHERE condition`. Its meaning
+//! is therefore unaffected by objects that are renamed or added later ([`super::view`]).
 
 use std::sync::Arc;
 
@@ -10,83 +10,89 @@ use crate::ast::PolicyCommand;
 use crate::role::Role;
 use crate::types::Oid;
 
-/// A policy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PolicyDesc {
-    /// OID.
     pub id: Oid,
-    /// Name.
     pub name: String,
-    /// PERMISSIVE: one of those that hold must let a row pass; else all must.
+    /// True for PERMISSIVE, false for RESTRICTIVE. A row must pass at least one applicable
+    /// permissive policy and all restrictive ones.
     pub is_permissive: bool,
     /// FOR.
     pub command: PolicyCommand,
-    /// TO; 0: everybody.
+    /// TO. Role 0 means PUBLIC.
     pub roles: Vec<Oid>,
-    /// USING: for rows that are there.
+    /// USING: the condition for existing rows.
     pub using: Option<ViewDesc>,
-    /// WITH CHECK: for rows that are written; `None`: as USING.
+    /// WITH CHECK: the condition for new rows. If `None`, USING applies.
     pub check: Option<ViewDesc>,
 }
 
 impl PolicyDesc {
-    /// Its conditions.
+    /// Returns the USING and WITH CHECK conditions.
     pub fn conditions(&self) -> impl Iterator<Item = &ViewDesc> {
         self.using.iter().chain(&self.check)
     }
 }
 
-/// How a table's policies concern a role.
+/// Whether row-level security applies to a role on a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Hold {
-    /// Not at all.
-    Free,
-    /// They hold.
-    Held,
-    /// They hold, though it owns the table: that forces them on it.
-    HeldAsOwner,
+pub enum RlsStatus {
+    /// Row-level security is disabled, or the role is exempt.
+    Bypassed,
+    /// The policies apply.
+    Enforced,
+    /// The policies apply although the role owns the table, because of FORCE ROW LEVEL SECURITY.
+    ForcedOnOwner,
 }
 
 impl Catalog {
-    /// How a table's policies concern a role.
-    pub fn hold_of_policies(&self, role: Oid, table: &TableDesc) -> Hold {
+    /// Returns whether a table's policies apply to a role, like PostgreSQL's `check_enable_rls`.
+    pub fn rls_status(&self, role: Oid, table: &TableDesc) -> RlsStatus {
         if !table.row_security {
-            return Hold::Free;
+            return RlsStatus::Bypassed;
         }
-        let is_exempt = |role: &Arc<Role>| role.is_superuser || role.bypasses_policies;
+        let is_exempt = |role: &Arc<Role>| role.is_superuser || role.bypasses_rls;
         if self.roles.get(role).is_some_and(is_exempt) {
-            return Hold::Free;
+            return RlsStatus::Bypassed;
         }
-        match (self.acts_for(role, table.owner), table.forces_row_security) {
-            (true, false) => Hold::Free,
-            (true, true) => Hold::HeldAsOwner,
-            (false, _) => Hold::Held,
+        match (self.has_privs_of_role(role, table.owner), table.forces_row_security) {
+            (true, false) => RlsStatus::Bypassed,
+            (true, true) => RlsStatus::ForcedOnOwner,
+            (false, _) => RlsStatus::Enforced,
         }
     }
 
-    /// The policies of a table for a command of a role, by name.
+    /// Returns the policies of a table that apply to a role and a command, in name order.
     pub fn policies_for<'t>(
         &'t self,
         role: Oid,
         table: &'t TableDesc,
         command: PolicyCommand,
     ) -> impl Iterator<Item = &'t PolicyDesc> {
-        let is_for = move |policy: &&PolicyDesc| {
+        let matches_command = move |policy: &&PolicyDesc| {
             matches!(policy.command, PolicyCommand::All) || policy.command == command
         };
-        let is_on = move |policy: &&PolicyDesc| {
-            policy.roles.iter().any(|named| *named == 0 || self.acts_for(role, *named))
+        let matches_role = move |policy: &&PolicyDesc| {
+            policy.roles.iter().any(|named| *named == 0 || self.has_privs_of_role(role, *named))
         };
-        table.policies.iter().filter(is_for).filter(is_on)
+        table.policies.iter().filter(matches_command).filter(matches_role)
     }
 
-    /// Whether policies leave a role no more of a table, as it was in the past, than they do now.
-    pub fn has_held_in(&self, past: &Catalog, role: Oid, table: &TableDesc, then: &TableDesc) -> bool {
-        let mut commands = PolicyCommand::NAMED.iter().map(|(command, ..)| *command);
-        self.hold_of_policies(role, table) == Hold::Free
-            || past.hold_of_policies(role, then) != Hold::Free
+    /// Returns whether a historical read is no less restricted by row-level security than a current
+    /// one. This is true if the role is exempt now, or if the same policies applied to it in the
+    /// catalog `past`.
+    pub fn same_policies_applied_in(
+        &self,
+        past: &Catalog,
+        role: Oid,
+        table: &TableDesc,
+        past_table: &TableDesc,
+    ) -> bool {
+        let mut commands = PolicyCommand::NAMES.iter().map(|(command, ..)| *command);
+        self.rls_status(role, table) == RlsStatus::Bypassed
+            || past.rls_status(role, past_table) != RlsStatus::Bypassed
                 && commands.all(|command| {
-                    self.policies_for(role, table, command).eq(past.policies_for(role, then, command))
+                    self.policies_for(role, table, command).eq(past.policies_for(role, past_table, command))
                 })
     }
 }

@@ -1,7 +1,8 @@
-//! Who may do what with an object: PostgreSQL's access control lists.
+//! Privileges and access control lists (ACLs), as in PostgreSQL's `acl.c`.
 //!
-//! An object without a list has the one that its kind has by default. Owners have all rights by it, and grant them; who is
-//! a member of a role that inherits has the rights of the role.
+//! An object without an ACL has the default ACL for its kind. The owner has all privileges by
+//! default and may always grant them. A role with INHERIT also has the privileges of the roles of
+//! which it is a member.
 
 use std::fmt::Write as _;
 
@@ -11,106 +12,110 @@ use crate::role::Roles;
 use crate::types::Oid;
 use crate::types::keyword::quote_identifier;
 
-/// Some rights.
+/// A set of privileges, as a bit mask.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Rights(pub u16);
+pub struct Privileges(pub u16);
 
-/// All rights, in the order in which lists show them: letter and name.
-const NAMED: [(char, &str, Rights); 12] = [
-    ('a', "INSERT", Rights::INSERT),
-    ('r', "SELECT", Rights::SELECT),
-    ('w', "UPDATE", Rights::UPDATE),
-    ('d', "DELETE", Rights::DELETE),
-    ('D', "TRUNCATE", Rights::TRUNCATE),
-    ('x', "REFERENCES", Rights::REFERENCES),
-    ('t', "TRIGGER", Rights::TRIGGER),
-    ('X', "EXECUTE", Rights::EXECUTE),
-    ('U', "USAGE", Rights::USAGE),
-    ('C', "CREATE", Rights::CREATE),
-    ('T', "TEMPORARY", Rights::TEMPORARY),
-    ('c', "CONNECT", Rights::CONNECT),
+/// All privileges with their `aclitem` letter and keyword, in display order.
+const PRIVILEGE_NAMES: [(char, &str, Privileges); 12] = [
+    ('a', "INSERT", Privileges::INSERT),
+    ('r', "SELECT", Privileges::SELECT),
+    ('w', "UPDATE", Privileges::UPDATE),
+    ('d', "DELETE", Privileges::DELETE),
+    ('D', "TRUNCATE", Privileges::TRUNCATE),
+    ('x', "REFERENCES", Privileges::REFERENCES),
+    ('t', "TRIGGER", Privileges::TRIGGER),
+    ('X', "EXECUTE", Privileges::EXECUTE),
+    ('U', "USAGE", Privileges::USAGE),
+    ('C', "CREATE", Privileges::CREATE),
+    ('T', "TEMPORARY", Privileges::TEMPORARY),
+    ('c', "CONNECT", Privileges::CONNECT),
 ];
 
 #[allow(missing_docs)]
-impl Rights {
-    pub const NONE: Rights = Rights(0);
-    pub const INSERT: Rights = Rights(1);
-    pub const SELECT: Rights = Rights(1 << 1);
-    pub const UPDATE: Rights = Rights(1 << 2);
-    pub const DELETE: Rights = Rights(1 << 3);
-    pub const TRUNCATE: Rights = Rights(1 << 4);
-    pub const REFERENCES: Rights = Rights(1 << 5);
-    pub const TRIGGER: Rights = Rights(1 << 6);
-    pub const EXECUTE: Rights = Rights(1 << 7);
-    pub const USAGE: Rights = Rights(1 << 8);
-    pub const CREATE: Rights = Rights(1 << 9);
-    pub const TEMPORARY: Rights = Rights(1 << 10);
-    pub const CONNECT: Rights = Rights(1 << 11);
+impl Privileges {
+    pub const NONE: Privileges = Privileges(0);
+    pub const INSERT: Privileges = Privileges(1);
+    pub const SELECT: Privileges = Privileges(1 << 1);
+    pub const UPDATE: Privileges = Privileges(1 << 2);
+    pub const DELETE: Privileges = Privileges(1 << 3);
+    pub const TRUNCATE: Privileges = Privileges(1 << 4);
+    pub const REFERENCES: Privileges = Privileges(1 << 5);
+    pub const TRIGGER: Privileges = Privileges(1 << 6);
+    pub const EXECUTE: Privileges = Privileges(1 << 7);
+    pub const USAGE: Privileges = Privileges(1 << 8);
+    pub const CREATE: Privileges = Privileges(1 << 9);
+    pub const TEMPORARY: Privileges = Privileges(1 << 10);
+    pub const CONNECT: Privileges = Privileges(1 << 11);
 
-    /// Those of a column.
-    pub const OF_COLUMN: Rights =
-        Rights::INSERT.and(Rights::SELECT).and(Rights::UPDATE).and(Rights::REFERENCES);
+    /// The privileges that can be granted on a column.
+    pub const ALL_ON_COLUMN: Privileges =
+        Privileges::INSERT.union(Privileges::SELECT).union(Privileges::UPDATE).union(Privileges::REFERENCES);
 
-    /// These and others.
     #[must_use]
-    pub const fn and(self, other: Rights) -> Rights {
-        Rights(self.0 | other.0)
+    pub const fn union(self, other: Privileges) -> Privileges {
+        Privileges(self.0 | other.0)
     }
 
-    /// Those that others are, too.
     #[must_use]
-    pub const fn within(self, other: Rights) -> Rights {
-        Rights(self.0 & other.0)
+    pub const fn intersection(self, other: Privileges) -> Privileges {
+        Privileges(self.0 & other.0)
     }
 
-    /// These but not others.
     #[must_use]
-    pub const fn without(self, other: Rights) -> Rights {
-        Rights(self.0 & !other.0)
+    pub const fn without(self, other: Privileges) -> Privileges {
+        Privileges(self.0 & !other.0)
     }
 
-    /// One after the other.
-    pub fn each(self) -> impl Iterator<Item = Rights> {
-        self.each_named().map(|(_, right)| right)
+    /// Iterates over the individual privileges in the set.
+    pub fn iter(self) -> impl Iterator<Item = Privileges> {
+        self.iter_named().map(|(_, privilege)| privilege)
     }
 
-    /// The same with their names.
-    pub fn each_named(self) -> impl Iterator<Item = (&'static str, Rights)> {
-        let all = NAMED.iter().map(|(_, name, right)| (*name, *right));
-        all.filter(move |(_, right)| !self.within(*right).is_none())
+    /// Iterates over the individual privileges with their keywords.
+    pub fn iter_named(self) -> impl Iterator<Item = (&'static str, Privileges)> {
+        let all = PRIVILEGE_NAMES.iter().map(|(_, name, privilege)| (*name, *privilege));
+        all.filter(move |(_, privilege)| !self.intersection(*privilege).is_empty())
     }
 
-    /// Whether there are none.
-    pub const fn is_none(self) -> bool {
+    pub const fn is_empty(self) -> bool {
         self.0 == 0
     }
 
-    /// A right by its name.
-    pub fn named(name: &str) -> Option<Rights> {
+    /// Parses a privilege keyword.
+    pub fn from_name(name: &str) -> Option<Privileges> {
         let name = if name.eq_ignore_ascii_case("temp") { "TEMPORARY" } else { name };
-        NAMED.iter().find(|(_, other, _)| other.eq_ignore_ascii_case(name)).map(|(.., right)| *right)
+        PRIVILEGE_NAMES
+            .iter()
+            .find(|(_, other, _)| other.eq_ignore_ascii_case(name))
+            .map(|(.., privilege)| *privilege)
     }
 
-    /// All that there are on objects of a kind.
-    pub fn of(kind: RelationKind) -> Rights {
-        let of_table = Rights::OF_COLUMN.and(Rights::DELETE).and(Rights::TRUNCATE).and(Rights::TRIGGER);
+    /// Returns all privileges that apply to objects of this kind.
+    pub fn all_for(kind: RelationKind) -> Privileges {
+        let table_privileges = Privileges::ALL_ON_COLUMN
+            .union(Privileges::DELETE)
+            .union(Privileges::TRUNCATE)
+            .union(Privileges::TRIGGER);
         match kind {
-            RelationKind::Table | RelationKind::View | RelationKind::MaterializedView => of_table,
-            RelationKind::Sequence => Rights::SELECT.and(Rights::UPDATE).and(Rights::USAGE),
-            RelationKind::Type => Rights::USAGE,
-            RelationKind::Routine => Rights::EXECUTE,
-            RelationKind::Schema => Rights::USAGE.and(Rights::CREATE),
-            RelationKind::Database => Rights::CREATE.and(Rights::TEMPORARY).and(Rights::CONNECT),
-            RelationKind::Extension | RelationKind::Operator | RelationKind::Cast => Rights::NONE,
+            RelationKind::Table | RelationKind::View | RelationKind::MaterializedView => table_privileges,
+            RelationKind::Sequence => Privileges::SELECT.union(Privileges::UPDATE).union(Privileges::USAGE),
+            RelationKind::Type => Privileges::USAGE,
+            RelationKind::Routine => Privileges::EXECUTE,
+            RelationKind::Schema => Privileges::USAGE.union(Privileges::CREATE),
+            RelationKind::Database => {
+                Privileges::CREATE.union(Privileges::TEMPORARY).union(Privileges::CONNECT)
+            }
+            RelationKind::Extension | RelationKind::Operator | RelationKind::Cast => Privileges::NONE,
         }
     }
 
-    /// Those that everybody has on such objects unless somebody has changed that.
-    fn of_public(kind: RelationKind) -> Rights {
+    /// Returns the privileges that PUBLIC has by default on objects of this kind.
+    fn public_default(kind: RelationKind) -> Privileges {
         match kind {
-            RelationKind::Type => Rights::USAGE,
-            RelationKind::Routine => Rights::EXECUTE,
-            RelationKind::Database => Rights::TEMPORARY.and(Rights::CONNECT),
+            RelationKind::Type => Privileges::USAGE,
+            RelationKind::Routine => Privileges::EXECUTE,
+            RelationKind::Database => Privileges::TEMPORARY.union(Privileges::CONNECT),
             RelationKind::Table
             | RelationKind::View
             | RelationKind::MaterializedView
@@ -118,66 +123,65 @@ impl Rights {
             | RelationKind::Schema
             | RelationKind::Extension
             | RelationKind::Operator
-            | RelationKind::Cast => Rights::NONE,
+            | RelationKind::Cast => Privileges::NONE,
         }
     }
 }
 
-/// What somebody has been granted by somebody.
+/// An ACL entry: the privileges that one grantor has given to one grantee (PostgreSQL's `aclitem`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Granted {
-    /// A role; 0: everybody.
-    pub to: Oid,
-    /// A role.
-    pub by: Oid,
-    /// What.
-    pub rights: Rights,
-    /// What of that may be granted to others.
-    pub grantable: Rights,
+pub struct AclItem {
+    /// A role, or 0 for PUBLIC.
+    pub grantee: Oid,
+    pub grantor: Oid,
+    pub privileges: Privileges,
+    /// The subset that was granted WITH GRANT OPTION.
+    pub grantable: Privileges,
 }
 
-impl Granted {
-    /// `ann=r*w/postgres`
-    pub fn show(&self, roles: &Roles) -> String {
+impl AclItem {
+    /// Formats the entry like `aclitemout`, for example `ann=r*w/postgres`.
+    pub fn format(&self, roles: &Roles) -> String {
         let name =
             |role: Oid| roles.get(role).map_or_else(|| role.to_string(), |role| quote_identifier(&role.name));
-        let mut out = if self.to == 0 { String::new() } else { name(self.to) };
+        let mut out = if self.grantee == 0 { String::new() } else { name(self.grantee) };
         out.push('=');
-        for (letter, _, right) in NAMED {
-            if !self.rights.within(right).is_none() {
+        for (letter, _, privilege) in PRIVILEGE_NAMES {
+            if !self.privileges.intersection(privilege).is_empty() {
                 out.push(letter);
-                if !self.grantable.within(right).is_none() {
+                if !self.grantable.intersection(privilege).is_empty() {
                     out.push('*');
                 }
             }
         }
-        let _ = write!(out, "/{}", name(self.by));
+        let _ = write!(out, "/{}", name(self.grantor));
         out
     }
 }
 
-impl Granted {
-    /// Reads what [`Granted::show`] has written.
-    pub fn read(text: &str, roles: &Roles) -> Option<Granted> {
-        let (to, rest) = role_in(text, roles)?;
-        let (rights, by) = rest.strip_prefix('=')?.split_once('/')?;
-        let (by, end) = role_in(by, roles)?;
-        let mut granted = Granted { to, by, ..Granted::default() };
-        let mut last = Rights::NONE;
-        for letter in rights.chars() {
+impl AclItem {
+    /// Parses the output of [`AclItem::format`]. Returns `None` if the text is invalid.
+    pub fn parse(text: &str, roles: &Roles) -> Option<AclItem> {
+        let (grantee, rest) = parse_role(text, roles)?;
+        let (privileges, grantor) = rest.strip_prefix('=')?.split_once('/')?;
+        let (grantor, end) = parse_role(grantor, roles)?;
+        let mut granted = AclItem { grantee, grantor, ..AclItem::default() };
+        let mut last = Privileges::NONE;
+        for letter in privileges.chars() {
             if letter == '*' {
-                granted.grantable = granted.grantable.and(last);
+                granted.grantable = granted.grantable.union(last);
                 continue;
             }
-            last = NAMED.iter().find(|(own, ..)| *own == letter)?.2;
-            granted.rights = granted.rights.and(last);
+            last = PRIVILEGE_NAMES.iter().find(|(matching, ..)| *matching == letter)?.2;
+            granted.privileges = granted.privileges.union(last);
         }
         end.is_empty().then_some(granted)
     }
 }
 
-/// The role that a text begins with, and what is behind it. No name means everybody.
-fn role_in<'t>(text: &'t str, roles: &Roles) -> Option<(Oid, &'t str)> {
+/// Parses the role name at the start of `text`, and returns the role and the remaining text. An
+/// empty name means PUBLIC.
+fn parse_role<'t>(text: &'t str, roles: &Roles) -> Option<(Oid, &'t str)> {
     let (name, rest) = match text.strip_prefix('"') {
         None => {
             let (name, rest) = text.split_at(text.find(['=', '/']).unwrap_or(text.len()));
@@ -201,28 +205,29 @@ fn role_in<'t>(text: &'t str, roles: &Roles) -> Option<(Oid, &'t str)> {
     let role = match roles.find(&name) {
         _ if name.is_empty() => 0,
         Some(role) => role.id,
-        // One that is gone goes by its number.
+        // A dropped role is written as its OID.
         None => name.parse().ok()?,
     };
     Some((role, rest))
 }
 
-/// Who will have which rights on what a role makes from now on (ALTER DEFAULT PRIVILEGES). That of a schema comes on top of
-/// that of its database.
+/// The privileges for objects that a role creates in the future (ALTER DEFAULT PRIVILEGES). A
+/// schema's entry adds to its database's entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FutureRights {
-    /// OID.
+pub struct DefaultPrivileges {
     pub id: Oid,
-    /// The role that makes objects.
+    /// The role that creates the objects.
     pub role: Oid,
-    /// Their kind, as GRANT tells them apart: views are tables.
+    /// The kind of object. As in GRANT, views count as tables.
     pub kind: RelationKind,
-    /// Of a database, the whole list of such an object; of a schema, what is added.
-    pub list: Vec<Granted>,
+    /// In a database's entry, the complete ACL for new objects. In a schema's entry, the items to
+    /// add.
+    pub acl: Vec<AclItem>,
 }
 
-impl FutureRights {
-    /// The kinds that there are, as `pg_default_acl` calls them.
+impl DefaultPrivileges {
+    /// The object kinds, each with its `pg_default_acl.defaclobjtype` letter and its name in
+    /// messages.
     pub const KINDS: [(RelationKind, u8, &str); 5] = [
         (RelationKind::Table, b'r', "relations"),
         (RelationKind::Sequence, b'S', "sequences"),
@@ -231,96 +236,104 @@ impl FutureRights {
         (RelationKind::Schema, b'n', "schemas"),
     ];
 
-    /// Letter and word of its kind.
-    pub fn shown_kind(&self) -> (u8, &'static str) {
-        let found = FutureRights::KINDS.iter().find(|(kind, ..)| *kind == self.kind);
+    /// Returns the letter and name of this entry's kind, from [`DefaultPrivileges::KINDS`].
+    pub fn kind_names(&self) -> (u8, &'static str) {
+        let found = DefaultPrivileges::KINDS.iter().find(|(kind, ..)| *kind == self.kind);
         found.map_or((0, ""), |(_, letter, word)| (*letter, word))
     }
 }
 
-/// The list of an object without one.
-pub fn default_list(kind: RelationKind, owner: Oid) -> Vec<Granted> {
-    let granted = |to, rights| Granted { to, by: owner, rights, grantable: Rights::NONE };
-    let of_public = Rights::of_public(kind);
-    let public = (!of_public.is_none()).then(|| granted(0, of_public));
-    public.into_iter().chain([granted(owner, Rights::of(kind))]).collect()
+/// Returns the ACL of an object that has no explicit one, like PostgreSQL's `acldefault`.
+pub fn default_acl(kind: RelationKind, owner: Oid) -> Vec<AclItem> {
+    let granted =
+        |grantee, privileges| AclItem { grantee, grantor: owner, privileges, grantable: Privileges::NONE };
+    let public_privileges = Privileges::public_default(kind);
+    let public = (!public_privileges.is_empty()).then(|| granted(0, public_privileges));
+    public.into_iter().chain([granted(owner, Privileges::all_for(kind))]).collect()
 }
 
-/// Brings a list into the order of [`default_list`], as PostgreSQL does where it compares some.
-pub fn sort(list: &mut [Granted]) {
-    list.sort_by_key(|granted| (granted.to, granted.by));
+/// Sorts an ACL into the order of [`default_acl`], as PostgreSQL does before it compares ACLs.
+pub fn sort(acl: &mut [AclItem]) {
+    acl.sort_by_key(|granted| (granted.grantee, granted.grantor));
 }
 
-/// Grants rights.
-pub fn grant(list: &mut Vec<Granted>, new: Granted) {
-    match list.iter_mut().find(|old| (old.to, old.by) == (new.to, new.by)) {
+/// Merges an item into an ACL.
+pub fn grant(acl: &mut Vec<AclItem>, new: AclItem) {
+    match acl.iter_mut().find(|old| (old.grantee, old.grantor) == (new.grantee, new.grantor)) {
         Some(old) => {
-            old.rights = old.rights.and(new.rights);
-            old.grantable = old.grantable.and(new.grantable);
+            old.privileges = old.privileges.union(new.privileges);
+            old.grantable = old.grantable.union(new.grantable);
         }
-        None => list.push(new),
+        None => acl.push(new),
     }
 }
 
-/// Whether somebody is about to pass the right to grant something on to a role from which it has that right: then the two
-/// would keep it, whoever revokes it.
-pub fn is_circular(list: &[Granted], new: Granted, owner: Oid) -> bool {
-    if new.by == owner || new.grantable.is_none() {
+/// Returns whether `new` would give a grant option back to a role from which the grantor received
+/// it. The two roles would then keep the privilege even after it was revoked.
+pub fn is_circular(acl: &[AclItem], new: AclItem, owner: Oid) -> bool {
+    if new.grantor == owner || new.grantable.is_empty() {
         return false;
     }
-    let options = |list: &[Granted]| {
-        let own = list.iter().filter(|granted| granted.to == new.by);
-        own.fold(Rights::NONE, |all, granted| all.and(granted.grantable))
+    let options = |acl: &[AclItem]| {
+        let matching = acl.iter().filter(|granted| granted.grantee == new.grantor);
+        matching.fold(Privileges::NONE, |all, granted| all.union(granted.grantable))
     };
-    // What is left when the other one has nothing to grant.
-    let mut left = list.to_vec();
-    while let Some(given) = left.iter().find(|given| given.to == new.to && !given.grantable.is_none()) {
-        let what = Granted { rights: given.rights.and(given.grantable), ..*given };
-        if revoke(&mut left, what, false, owner, true).is_err() {
+    // Compute the ACL that would remain if the grantee lost all its grant options.
+    let mut remaining = acl.to_vec();
+    while let Some(item) =
+        remaining.iter().find(|item| item.grantee == new.grantee && !item.grantable.is_empty())
+    {
+        let revoked = AclItem { privileges: item.privileges.union(item.grantable), ..*item };
+        if revoke(&mut remaining, revoked, false, owner, true).is_err() {
             break;
         }
     }
-    !options(list).without(options(&left)).within(new.grantable).is_none()
+    !options(acl).without(options(&remaining)).intersection(new.grantable).is_empty()
 }
 
-/// Why rights were not revoked: others depend on them.
+/// REVOKE failed because other grants depend on the privileges.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Dependent;
+pub struct DependentGrantsExist;
 
-/// Revokes rights, or with `only_option` the right to grant them. What others were granted by virtue of them goes, too, if
-/// `cascade`; else there may be nothing.
+/// Revokes privileges or, if `only_option` is set, only the grant option for them. Grants that were
+/// made through a lost grant option are revoked too if `cascade` is set, and are an error
+/// otherwise.
 pub fn revoke(
-    list: &mut Vec<Granted>,
-    what: Granted,
+    acl: &mut Vec<AclItem>,
+    revoked: AclItem,
     only_option: bool,
     owner: Oid,
     cascade: bool,
-) -> Result<(), Dependent> {
-    let mut open = vec![(what, only_option)];
-    while let Some((what, only_option)) = open.pop() {
-        let Some(at) = list.iter().position(|old| (old.to, old.by) == (what.to, what.by)) else { continue };
-        let lost = list[at].grantable.within(what.rights);
-        list[at].grantable = list[at].grantable.without(what.rights);
+) -> Result<(), DependentGrantsExist> {
+    let mut pending = vec![(revoked, only_option)];
+    while let Some((revoked, only_option)) = pending.pop() {
+        let Some(index) =
+            acl.iter().position(|old| (old.grantee, old.grantor) == (revoked.grantee, revoked.grantor))
+        else {
+            continue;
+        };
+        let lost = acl[index].grantable.intersection(revoked.privileges);
+        acl[index].grantable = acl[index].grantable.without(revoked.privileges);
         if !only_option {
-            list[at].rights = list[at].rights.without(what.rights);
+            acl[index].privileges = acl[index].privileges.without(revoked.privileges);
         }
-        if list[at].rights.is_none() {
-            list.remove(at);
+        if acl[index].privileges.is_empty() {
+            acl.remove(index);
         }
-        // Somebody else may have given the same option.
-        let kept = list.iter().filter(|other| other.to == what.to);
-        let kept = kept.fold(Rights::NONE, |all, other| all.and(other.grantable));
-        let lost = lost.without(kept);
-        if what.to == owner || lost.is_none() {
+        // The grantee may still hold the same grant option from another grantor.
+        let retained = acl.iter().filter(|other| other.grantee == revoked.grantee);
+        let retained = retained.fold(Privileges::NONE, |all, other| all.union(other.grantable));
+        let lost = lost.without(retained);
+        if revoked.grantee == owner || lost.is_empty() {
             continue;
         }
-        for given in list.iter().filter(|given| given.by == what.to) {
-            let rights = given.rights.within(lost);
-            if !rights.is_none() {
+        for item in acl.iter().filter(|item| item.grantor == revoked.grantee) {
+            let privileges = item.privileges.intersection(lost);
+            if !privileges.is_empty() {
                 if !cascade {
-                    return Err(Dependent);
+                    return Err(DependentGrantsExist);
                 }
-                open.push((Granted { rights, ..*given }, false));
+                pending.push((AclItem { privileges, ..*item }, false));
             }
         }
     }
@@ -328,90 +341,103 @@ pub fn revoke(
 }
 
 impl TableDesc {
-    /// What messages about rights call it.
-    pub fn word(&self) -> &'static str {
+    /// Returns the object's kind as named in messages about privileges.
+    pub fn kind_noun(&self) -> &'static str {
         match &self.routine {
             Some(routine) if routine.is_procedure => "procedure",
             Some(routine) if routine.aggregate.is_some() => "aggregate",
             Some(_) => "function",
-            None => self.kind.word(),
+            None => self.kind.noun(),
         }
     }
 
-    /// Who has which rights on it, or on one of its columns.
-    pub fn grants_of(&self, part: Part) -> Vec<Granted> {
+    /// Returns the ACL of the object or of one of its columns.
+    pub fn acl(&self, part: Part) -> Vec<AclItem> {
         match (self.grants.get(&part), part) {
-            (Some(list), _) => list.clone(),
-            (None, Part::Whole) => default_list(self.kind, self.owner),
+            (Some(acl), _) => acl.clone(),
+            (None, Part::Whole) => default_acl(self.kind, self.owner),
             (None, _) => Vec::new(),
         }
     }
 }
 
 impl Catalog {
-    /// Whether `role` has the rights of another one: it is that, or a member of it by way of roles that inherit.
-    pub fn acts_for(&self, role: Oid, other: Oid) -> bool {
+    /// Returns whether `role` has the privileges of `other`: it is a superuser, is that role, or
+    /// inherits from it. Like PostgreSQL's function of the same name.
+    pub fn has_privs_of_role(&self, role: Oid, other: Oid) -> bool {
         let owner = || self.get(self.database).map_or(0, |database| database.owner);
         let other = if other == oids::DATABASE_OWNER { owner() } else { other };
         self.roles.get(role).is_some_and(|role| role.is_superuser) || self.roles.inherits(role, other)
     }
 
-    /// The rights that a role has on an object, or on one of its columns (besides those on the whole).
-    pub fn rights(&self, role: Oid, object: &TableDesc, part: Part) -> Rights {
+    /// Returns the privileges that a role has on an object or column. For a column, privileges on
+    /// the whole table are not included.
+    pub fn privileges(&self, role: Oid, object: &TableDesc, part: Part) -> Privileges {
         if self.roles.get(role).is_some_and(|role| role.is_superuser) {
-            return Rights(u16::MAX);
+            return Privileges(u16::MAX);
         }
         if object.id == oids::TEMPORARY {
-            return Rights::of(object.kind);
+            return Privileges::all_for(object.kind);
         }
-        let granted = object.grants_of(part);
-        let own = granted.iter().filter(|granted| granted.to == 0 || self.acts_for(role, granted.to));
-        let of_all = if part == Part::Whole { self.rights_on_all(role, object.kind) } else { Rights::NONE };
-        own.fold(of_all, |all, granted| all.and(granted.rights))
+        let granted = object.acl(part);
+        let matching = granted
+            .iter()
+            .filter(|granted| granted.grantee == 0 || self.has_privs_of_role(role, granted.grantee));
+        let predefined = if part == Part::Whole {
+            self.predefined_role_privileges(role, object.kind)
+        } else {
+            Privileges::NONE
+        };
+        matching.fold(predefined, |all, granted| all.union(granted.privileges))
     }
 
-    /// The rights that a role has on all objects of a kind.
-    fn rights_on_all(&self, role: Oid, kind: RelationKind) -> Rights {
+    /// Returns the privileges that a role has on all objects of a kind through `pg_read_all_data`
+    /// and `pg_write_all_data`.
+    fn predefined_role_privileges(&self, role: Oid, kind: RelationKind) -> Privileges {
         let (reading, writing) = match kind {
-            RelationKind::Schema => (Rights::USAGE, Rights::USAGE),
+            RelationKind::Schema => (Privileges::USAGE, Privileges::USAGE),
             kind if kind.is_relation() => {
-                (Rights::SELECT, Rights::INSERT.and(Rights::UPDATE).and(Rights::DELETE))
+                (Privileges::SELECT, Privileges::INSERT.union(Privileges::UPDATE).union(Privileges::DELETE))
             }
-            _ => return Rights::NONE,
+            _ => return Privileges::NONE,
         };
         let all = [(oids::READ_ALL_DATA, reading), (oids::WRITE_ALL_DATA, writing)];
-        let own = all.into_iter().filter(|(by, _)| self.roles.inherits(role, *by));
-        own.fold(Rights::NONE, |all, (_, rights)| all.and(rights))
+        let matching = all.into_iter().filter(|(by, _)| self.roles.inherits(role, *by));
+        matching.fold(Privileges::NONE, |all, (_, privileges)| all.union(privileges))
     }
 
-    /// The rights on an object that is about to be made, where they are not those of its kind.
-    pub fn rights_on_new(&self, object: &TableDesc) -> Option<Vec<Granted>> {
+    /// Returns the ACL that ALTER DEFAULT PRIVILEGES gives a new object, or `None` if it equals the
+    /// default for its kind.
+    pub fn initial_acl(&self, object: &TableDesc) -> Option<Vec<AclItem>> {
         let kind = match object.kind {
             RelationKind::View | RelationKind::MaterializedView => RelationKind::Table,
             kind => kind,
         };
-        let said = |holder: Oid| {
-            let all = self.get(holder).map_or(&[][..], |holder| &holder.future_rights);
-            all.iter().find(|future| (future.role, future.kind) == (object.owner, kind))
+        let defaults_in = |holder: Oid| {
+            let all = self.get(holder).map_or(&[][..], |holder| &holder.default_privileges);
+            all.iter().find(|defaults| (defaults.role, defaults.kind) == (object.owner, kind))
         };
-        let of_kind = default_list(object.kind, object.owner);
-        let mut list = said(self.database).map_or_else(|| of_kind.clone(), |future| future.list.clone());
+        let kind_default = default_acl(object.kind, object.owner);
+        let mut acl =
+            defaults_in(self.database).map_or_else(|| kind_default.clone(), |defaults| defaults.acl.clone());
         if object.schema != self.database {
-            let added = said(object.schema).into_iter().flat_map(|future| &future.list);
-            added.for_each(|granted| grant(&mut list, *granted));
-            sort(&mut list);
+            let added = defaults_in(object.schema).into_iter().flat_map(|defaults| &defaults.acl);
+            added.for_each(|granted| grant(&mut acl, *granted));
+            sort(&mut acl);
         }
-        (list != of_kind).then_some(list)
+        (acl != kind_default).then_some(acl)
     }
 
-    /// The rights on an object that a role may grant.
-    pub fn grantable(&self, role: Oid, object: &TableDesc, part: Part) -> Rights {
-        if self.acts_for(role, object.owner) {
-            return Rights(u16::MAX);
+    /// Returns the privileges on an object or column that a role may grant.
+    pub fn grantable(&self, role: Oid, object: &TableDesc, part: Part) -> Privileges {
+        if self.has_privs_of_role(role, object.owner) {
+            return Privileges(u16::MAX);
         }
-        let granted = object.grants_of(part);
-        let own = granted.iter().filter(|granted| granted.to != 0 && self.acts_for(role, granted.to));
-        own.fold(Rights::NONE, |all, granted| all.and(granted.grantable))
+        let granted = object.acl(part);
+        let matching = granted
+            .iter()
+            .filter(|granted| granted.grantee != 0 && self.has_privs_of_role(role, granted.grantee));
+        matching.fold(Privileges::NONE, |all, granted| all.union(granted.grantable))
     }
 }
 
@@ -419,46 +445,46 @@ impl Catalog {
 mod tests {
     use super::*;
 
-    fn granted(to: Oid, by: Oid, rights: Rights, grantable: Rights) -> Granted {
-        Granted { to, by, rights, grantable }
+    fn acl_item(grantee: Oid, grantor: Oid, privileges: Privileges, grantable: Privileges) -> AclItem {
+        AclItem { grantee, grantor, privileges, grantable }
     }
 
     #[test]
-    fn what_was_passed_on_goes_with_the_right_to_do_so() {
-        let read = Rights::SELECT;
-        let mut list = default_list(RelationKind::Table, 10);
-        grant(&mut list, granted(100, 10, read, read));
-        grant(&mut list, granted(101, 100, read, read));
-        grant(&mut list, granted(102, 101, read, Rights::NONE));
-        let all = list.clone();
-        let what = granted(100, 10, read, Rights::NONE);
-        assert_eq!(revoke(&mut list.clone(), what, false, 10, false), Err(Dependent));
-        revoke(&mut list, what, true, 10, true).unwrap();
+    fn revoking_grant_option_cascades() {
+        let read = Privileges::SELECT;
+        let mut acl = default_acl(RelationKind::Table, 10);
+        grant(&mut acl, acl_item(100, 10, read, read));
+        grant(&mut acl, acl_item(101, 100, read, read));
+        grant(&mut acl, acl_item(102, 101, read, Privileges::NONE));
+        let all = acl.clone();
+        let revoked = acl_item(100, 10, read, Privileges::NONE);
+        assert_eq!(revoke(&mut acl.clone(), revoked, false, 10, false), Err(DependentGrantsExist));
+        revoke(&mut acl, revoked, true, 10, true).unwrap();
         assert_eq!(
-            list,
-            [default_list(RelationKind::Table, 10), vec![granted(100, 10, read, Rights::NONE)]].concat()
+            acl,
+            [default_acl(RelationKind::Table, 10), vec![acl_item(100, 10, read, Privileges::NONE)]].concat()
         );
-        let back = granted(100, 101, read, read);
-        assert!(is_circular(&all, back, 10) && !is_circular(&all, granted(102, 101, read, read), 10));
-        assert!(!is_circular(&all, granted(100, 10, read, read), 10));
-        // Another one has given the same.
-        let mut list = all;
-        grant(&mut list, granted(101, 10, read, read));
-        revoke(&mut list, granted(101, 100, read, Rights::NONE), false, 10, false).unwrap();
-        assert_eq!(list.len(), 4);
+        let back = acl_item(100, 101, read, read);
+        assert!(is_circular(&all, back, 10) && !is_circular(&all, acl_item(102, 101, read, read), 10));
+        assert!(!is_circular(&all, acl_item(100, 10, read, read), 10));
+        // The privilege survives if another grantor has also granted it.
+        let mut acl = all;
+        grant(&mut acl, acl_item(101, 10, read, read));
+        revoke(&mut acl, acl_item(101, 100, read, Privileges::NONE), false, 10, false).unwrap();
+        assert_eq!(acl.len(), 4);
     }
 
     #[test]
-    fn lists_are_shown_as_in_postgresql() {
+    fn acl_text_matches_postgresql() {
         let roles = Roles::default();
-        let list = default_list(RelationKind::Database, 10);
-        let shown: Vec<String> = list.iter().map(|granted| granted.show(&roles)).collect();
-        assert_eq!(shown, ["=Tc/postgres", "postgres=CTc/postgres"]);
-        let read = granted(99, 10, Rights::SELECT.and(Rights::INSERT), Rights::SELECT);
-        assert_eq!(read.show(&roles), "99=ar*/postgres");
-        for granted in list.into_iter().chain([read]) {
-            assert_eq!(Granted::read(&granted.show(&roles), &roles), Some(granted));
+        let acl = default_acl(RelationKind::Database, 10);
+        let formatted: Vec<String> = acl.iter().map(|granted| granted.format(&roles)).collect();
+        assert_eq!(formatted, ["=Tc/postgres", "postgres=CTc/postgres"]);
+        let read = acl_item(99, 10, Privileges::SELECT.union(Privileges::INSERT), Privileges::SELECT);
+        assert_eq!(read.format(&roles), "99=ar*/postgres");
+        for granted in acl.into_iter().chain([read]) {
+            assert_eq!(AclItem::parse(&granted.format(&roles), &roles), Some(granted));
         }
-        assert_eq!(Granted::read("postgres=q/postgres", &roles), None);
+        assert_eq!(AclItem::parse("postgres=q/postgres", &roles), None);
     }
 }

@@ -1,7 +1,8 @@
-//! Functions and procedures that users make.
+//! Descriptors of user-defined functions and procedures.
 //!
-//! A routine has the descriptor of a relation without rows, like a type ([`super::user_type`]); [`RoutineDesc`] is what it
-//! has besides. Several may have one name: what tells them apart is the types of the arguments that go in.
+//! Like a type ([`super::user_type`]), a routine is a `TableDesc` without rows. [`RoutineDesc`]
+//! holds the routine-specific fields. Several routines can share a name if their input argument
+//! types differ.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -9,75 +10,72 @@ use std::sync::Arc;
 use super::aggregate::AggregateDesc;
 use super::{Bindings, TableDesc};
 use crate::ast::ArgMode;
-use crate::expr::Called;
+use crate::expr::ResolvedRoutine;
 use crate::expr::routine::RoutineDescriptor;
 use crate::func::Volatility;
 use crate::types::{Oid, Type, TypeKind};
 
-/// What makes a relation's descriptor one of a routine.
+/// The routine-specific part of a descriptor, like a row of `pg_proc`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RoutineDesc {
-    /// A procedure: it is called by CALL and may end transactions.
+    /// True for a procedure, which is invoked by CALL and may end transactions.
     pub is_procedure: bool,
-    /// Arguments in order, also those that come out, and the columns of TABLE.
+    /// All arguments in order, including output arguments and the columns of RETURNS TABLE.
     pub args: Vec<ArgDesc>,
-    /// What it returns; of a procedure without OUT arguments, nothing.
+    /// The result type. A procedure without OUT arguments returns nothing.
     pub result: ResultDesc,
     /// Language of the body.
     pub language: Language,
     /// IMMUTABLE, STABLE or VOLATILE.
     pub volatility: Volatility,
-    /// STRICT: for a NULL argument it is NULL and not run.
+    /// STRICT: if any argument is NULL, the result is NULL and the body is not run.
     pub strict: bool,
     /// LEAKPROOF.
     pub leakproof: bool,
-    /// SECURITY DEFINER: it runs as its owner.
+    /// SECURITY DEFINER: the routine runs with its owner's privileges.
     pub is_definer: bool,
-    /// PARALLEL, as `pg_proc` has it: `u`, `r` or `s`.
+    /// PARALLEL, encoded as in `pg_proc`: `u`, `r` or `s`.
     pub parallel: u8,
     /// COST.
     pub cost: f32,
     /// ROWS.
     pub rows: f32,
-    /// SET: names and values that settings have while it runs.
+    /// SET clauses: the names and values of the settings in effect while the routine runs.
     pub settings: Vec<(String, String)>,
-    /// What stands behind AS; of `sql_body`, nothing.
+    /// The body given after AS. Empty if `sql_body` is set.
     pub source: String,
     /// The `BEGIN ATOMIC … END` or `RETURN` body in stored form (see [`Bindings`]).
     pub sql_body: Option<String>,
     /// Bindings of `sql_body`. Earlier versions stored none, and kept the body as it was written.
     pub bindings: Option<Arc<Bindings>>,
-    /// Where it is an aggregate, which has no body.
+    /// Set if the routine is an aggregate, which has no body.
     pub aggregate: Option<AggregateDesc>,
 }
 
-/// An argument.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ArgDesc {
-    /// Name; empty: it has none.
+    /// Empty for an unnamed argument.
     pub name: String,
-    /// Which way it goes.
     pub mode: ArgMode,
-    /// Type.
     pub ty: Type,
-    /// Domain to which its values belong.
+    /// The argument's domain, if any. `ty` is then the base type.
     pub domain: Option<Oid>,
     /// DEFAULT, as SQL text.
     pub default: Option<String>,
 }
 
-/// What a routine returns.
+/// The result type of a routine.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ResultDesc {
-    /// Type of the value, or of each of a set.
+    /// The type of the result or, for a set-returning function, of each element.
     pub ty: Type,
-    /// Domain to which it belongs.
+    /// The result's domain, if any. `ty` is then the base type.
     pub domain: Option<Oid>,
     /// SETOF, or TABLE.
     pub is_set: bool,
 }
 
-/// Languages of bodies.
+/// The language of a routine body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Language {
@@ -86,7 +84,6 @@ pub enum Language {
 }
 
 impl Language {
-    /// Its name.
     pub fn name(self) -> &'static str {
         match self {
             Language::Sql => "sql",
@@ -104,37 +101,34 @@ impl Language {
 }
 
 impl RoutineDesc {
-    /// The arguments that callers give.
     pub fn inputs(&self) -> impl Iterator<Item = &ArgDesc> {
-        self.args.iter().filter(|arg| arg.mode.goes_in())
+        self.args.iter().filter(|arg| arg.mode.is_input())
     }
 
-    /// The arguments that are parts of the result.
     pub fn outputs(&self) -> impl Iterator<Item = &ArgDesc> {
-        self.args.iter().filter(|arg| arg.mode.comes_out())
+        self.args.iter().filter(|arg| arg.mode.is_output())
     }
 
-    /// Types of the arguments that callers give, which tell it from others of its name.
+    /// Returns the input argument types, which distinguish overloads.
     pub fn signature(&self) -> Vec<TypeKind> {
         self.inputs().map(|arg| arg.ty.kind).collect()
     }
 
-    /// Whether its last argument takes any number of values.
     pub fn is_variadic(&self) -> bool {
         self.args.iter().any(|arg| arg.mode == ArgMode::Variadic)
     }
 
-    /// Whether it is run by triggers only.
+    /// Returns whether this is a trigger function.
     pub fn is_trigger(&self) -> bool {
         self.result.ty.kind == TypeKind::Trigger
     }
 
-    /// Whether event triggers run it.
+    /// Returns whether this is an event trigger function.
     pub fn is_event_trigger(&self) -> bool {
         self.result.ty.kind == TypeKind::EventTrigger
     }
 
-    /// What `pg_proc.prokind` says.
+    /// Returns the value of `pg_proc.prokind`.
     pub fn kind(&self) -> u8 {
         match &self.aggregate {
             Some(_) => b'a',
@@ -144,13 +138,14 @@ impl RoutineDesc {
     }
 }
 
-/// Whether what is passed determines the type that this one stands for.
-pub fn is_open(kind: TypeKind) -> bool {
+/// Returns whether `kind` is a polymorphic type, which is resolved from the actual arguments.
+/// `record` does not count.
+pub fn is_polymorphic_arg(kind: TypeKind) -> bool {
     kind.is_polymorphic() && kind != TypeKind::Record
 }
 
-/// Finds the routine of a name that takes just these types.
-pub fn with_signature<'a>(
+/// Finds the routine with exactly these input argument types.
+pub fn find_by_signature<'a>(
     routines: impl IntoIterator<Item = &'a Arc<TableDesc>>,
     signature: &[TypeKind],
 ) -> Option<&'a Arc<TableDesc>> {
@@ -177,7 +172,7 @@ impl RoutineDescriptor for TableDesc {
 }
 
 fn routine_of(desc: &TableDesc) -> &RoutineDesc {
-    desc.routine.as_ref().expect("it describes a routine")
+    desc.routine.as_ref().expect("the descriptor belongs to a routine")
 }
 
 /// Access to the catalog descriptor of a called routine.
@@ -186,13 +181,13 @@ pub trait CalledRoutine {
     fn descriptor(&self) -> &TableDesc;
     /// Returns a shared reference to the descriptor.
     fn shared_descriptor(&self) -> Arc<TableDesc>;
-    /// What makes the descriptor one of a routine.
+    /// Returns the routine-specific part of the descriptor.
     fn routine(&self) -> &RoutineDesc {
         routine_of(self.descriptor())
     }
 }
 
-impl CalledRoutine for Called {
+impl CalledRoutine for ResolvedRoutine {
     fn descriptor(&self) -> &TableDesc {
         let desc: &dyn Any = &*self.desc;
         desc.downcast_ref().expect("only TableDesc implements RoutineDescriptor")

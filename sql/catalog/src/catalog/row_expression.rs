@@ -1,9 +1,10 @@
-//! Expressions over a table's row that its descriptor holds: what an index has besides columns, which rows a partial one
-//! has, what a generated column is.
+//! Expressions stored in a table descriptor: index and partition key expressions, partial index
+//! predicates and generation expressions.
 //!
-//! They are kept as text, in which columns are called `"$n"` by their attribute numbers, so that it survives new names. The
-//! binder turns that into an expression once, before anybody who plans or writes needs it
-//! ([`crate::bind::Binder::bind_expressions`]); all versions of the descriptor share it.
+//! They are stored as SQL text that refers to columns as `"$n"`, where `n` is the attribute number,
+//! so renaming a column does not affect them. The binder binds the text once, before the planner or
+//! executor needs it ([`crate::bind::Binder::bind_table_expressions`]). All versions of the
+//! descriptor share the result.
 
 use std::sync::{Arc, OnceLock};
 
@@ -13,23 +14,23 @@ use crate::expr::deparse::deparse_typed;
 use crate::types::Type;
 use crate::types::keyword::quote_identifier;
 
-/// An expression over a row.
+/// An expression over the columns of one row.
 #[derive(Clone, Debug)]
 pub struct RowExpression {
     /// SQL text.
     pub text: String,
-    /// Its type.
+    /// The result type.
     pub ty: Type,
-    /// Attribute numbers of the columns in it.
+    /// Attribute numbers of the columns that it uses.
     pub columns: Vec<i16>,
-    /// The same bound. Columns go by attribute numbers here, too.
+    /// The bound expression. It also refers to columns by attribute number.
     bound: Arc<OnceLock<Scalar>>,
 }
 
 impl PartialEq for RowExpression {
     fn eq(&self, other: &RowExpression) -> bool {
         let is_same = match (self.bound.get(), other.bound.get()) {
-            (Some(own), Some(other)) => own.same(other),
+            (Some(bound), Some(other)) => bound.is_same(other),
             _ => self.text == other.text,
         };
         is_same && self.ty == other.ty
@@ -37,79 +38,81 @@ impl PartialEq for RowExpression {
 }
 
 impl RowExpression {
-    /// An expression that is still to be bound.
+    /// Creates an unbound expression.
     pub fn new(text: String, ty: Type, columns: Vec<i16>) -> RowExpression {
         RowExpression { text, ty, columns, bound: Arc::default() }
     }
 
-    /// Whether [`RowExpression::over`] has it.
     pub fn is_bound(&self) -> bool {
         self.bound.get().is_some()
     }
 
-    /// Takes what the text means, over columns by position.
+    /// Stores the bound form. `scalar` refers to `columns` by position.
     pub fn bind(&self, columns: &[ColumnDesc], mut scalar: Scalar) {
         scalar.map_columns(&mut |position| columns[position].attnum as usize);
-        // Another one who did the same is as good.
+        // If another session bound it first, its result is equivalent.
         let _ = self.bound.set(scalar);
     }
 
-    /// The expression over the table's columns by position, once it is bound.
-    pub fn over(&self, table: &TableDesc) -> Option<Scalar> {
+    /// Returns the bound expression with columns identified by their position in `table`. Returns
+    /// `None` if it is not bound yet or a column is missing.
+    pub fn to_scalar(&self, table: &TableDesc) -> Option<Scalar> {
         let mut scalar = self.bound.get()?.clone();
-        let mut is_whole = true;
+        let mut all_found = true;
         scalar.map_columns(&mut |attnum| {
             let position = table.position_of(attnum as i16);
-            is_whole &= position.is_some();
+            all_found &= position.is_some();
             position.unwrap_or(0)
         });
-        is_whole.then_some(scalar)
+        all_found.then_some(scalar)
     }
 
-    /// The same over a table whose columns have other numbers, still to be bound. A column that is not there keeps its own.
-    pub fn renumbered(&self, number: &dyn Fn(i16) -> Option<i16>) -> RowExpression {
-        let text = with_columns(&self.text, |attnum| Some(format!("\"${}\"", number(attnum)?)));
+    /// Returns an unbound copy with its attribute numbers mapped by `number`. Unmapped numbers are
+    /// unchanged.
+    pub fn remap(&self, number: &dyn Fn(i16) -> Option<i16>) -> RowExpression {
+        let text = replace_columns(&self.text, |attnum| Some(format!("\"${}\"", number(attnum)?)));
         let columns = self.columns.iter().map(|attnum| number(*attnum).unwrap_or(*attnum));
         RowExpression::new(text, self.ty, columns.collect())
     }
 
-    /// The text with the names that columns have now.
-    pub fn named(&self, table: &TableDesc) -> String {
-        shown(&self.text, table)
+    /// Returns the SQL text with the current column names.
+    pub fn to_sql(&self, table: &TableDesc) -> String {
+        with_column_names(&self.text, table)
     }
 
-    /// What it comes to, for messages and plans.
-    pub fn shown(&self, table: &TableDesc) -> String {
+    /// Deparses the expression for messages and EXPLAIN.
+    pub fn deparse(&self, table: &TableDesc) -> String {
         let name = |position: usize, ty: Type| {
             let column = &table.columns[position];
             let name = quote_identifier(&column.name);
             if ty.kind == column.ty.kind { name } else { format!("({name})::{}", Type::new(ty.kind)) }
         };
-        self.over(table).map_or_else(|| self.named(table), |value| deparse_typed(&value, &name))
+        self.to_scalar(table).map_or_else(|| self.to_sql(table), |value| deparse_typed(&value, &name))
     }
 }
 
-/// A stored text with the names that a table's columns have now.
-pub fn shown(text: &str, table: &TableDesc) -> String {
-    with_columns(text, |attnum| Some(quote_identifier(&table.columns[table.position_of(attnum)?].name)))
+/// Returns stored SQL text with the current column names of `table`.
+pub fn with_column_names(text: &str, table: &TableDesc) -> String {
+    replace_columns(text, |attnum| Some(quote_identifier(&table.columns[table.position_of(attnum)?].name)))
 }
 
-/// A stored text with something else for columns, by their attribute numbers.
-pub fn with_columns(text: &str, column: impl Fn(i16) -> Option<String>) -> String {
-    let mut shown = String::with_capacity(text.len());
+/// Replaces each `"$n"` in stored SQL text by `column(n)`, unless that is `None`.
+pub fn replace_columns(text: &str, column: impl Fn(i16) -> Option<String>) -> String {
+    let mut out = String::with_capacity(text.len());
     let mut rest = text;
-    // Literals hold anything; of quoted names there are none but those of columns.
-    while let Some(at) = rest.find(['\'', '"']) {
-        let quote = &rest[at..=at];
-        let Some(len) = rest[at + 1..].find(quote) else { break };
-        let (before, quoted) = (&rest[..at], &rest[at + 1..at + 1 + len]);
-        shown.push_str(before);
+    // Skip string literals, which may contain anything. Only quoted identifiers can be column
+    // references.
+    while let Some(start) = rest.find(['\'', '"']) {
+        let quote = &rest[start..=start];
+        let Some(len) = rest[start + 1..].find(quote) else { break };
+        let (before, quoted) = (&rest[..start], &rest[start + 1..start + 1 + len]);
+        out.push_str(before);
         let number = quoted.strip_prefix('$').filter(|_| quote == "\"");
         match number.and_then(|number| column(number.parse().ok()?)) {
-            Some(column) => shown += &column,
-            None => shown.extend([quote, quoted, quote]),
+            Some(column) => out += &column,
+            None => out.extend([quote, quoted, quote]),
         }
-        rest = &rest[at + 2 + len..];
+        rest = &rest[start + 2 + len..];
     }
-    shown + rest
+    out + rest
 }

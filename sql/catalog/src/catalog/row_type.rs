@@ -1,11 +1,13 @@
-//! The type of a table's rows: composite, as if CREATE TYPE had made it, with the table's OID.
+//! The row type of a table: a composite type with the table's columns as fields and the table's
+//! OID.
 
 use std::sync::OnceLock;
 
 use super::TableDesc;
 use crate::types::{Field, TypeKind};
 
-/// The fields of a table's rows, made when they are first asked for. A copy makes its own, as it may get other columns.
+/// The lazily built fields of a row type. A clone starts empty, because the cloned descriptor may
+/// get different columns.
 #[derive(Debug, Default)]
 pub struct RowFields(OnceLock<Box<[Field]>>);
 
@@ -16,12 +18,11 @@ impl Clone for RowFields {
 }
 
 impl TableDesc {
-    /// The type of the table's rows.
     pub fn row_type(&self) -> TypeKind {
-        TypeKind::of_rows(self.id)
+        TypeKind::row_type(self.id)
     }
 
-    /// Its fields: the columns that are shown.
+    /// Returns the fields of the row type: all columns except the hidden row id.
     pub fn row_fields(&self) -> &[Field] {
         let columns = self.columns.iter().filter(|column| !column.hidden);
         let fields = || {

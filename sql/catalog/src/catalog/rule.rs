@@ -1,4 +1,5 @@
-//! Rules, which belong to their relation: what is done besides a change to it, or instead of that.
+//! Descriptors of rewrite rules (CREATE RULE). A rule is stored with its relation, and runs
+//! commands in addition to, or instead of, an INSERT, UPDATE or DELETE on it.
 
 use std::sync::Arc;
 
@@ -7,14 +8,11 @@ use super::dependency::ObjectRef;
 use crate::ast::RuleEvent;
 use crate::types::Oid;
 
-/// A rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RuleDesc {
-    /// OID.
     pub id: Oid,
-    /// Name; rules of one event are followed in the order of their names.
+    /// Rules for the same event are applied in name order.
     pub name: String,
-    /// What it is for.
     pub event: RuleEvent,
     /// INSTEAD rather than ALSO.
     pub is_instead: bool,
@@ -35,15 +33,16 @@ impl RuleDesc {
         self.condition.iter().chain(&self.actions)
     }
 
-    /// Whether a name stands anywhere in its texts, whatever it means there.
+    /// Returns whether `name` occurs as a whole word in the rule's texts, regardless of what it
+    /// refers to there.
     pub fn has_word(&self, name: &str) -> bool {
         let name = name.to_lowercase().replace('"', "\"\"");
         let is_letter = |c: char| c.is_alphanumeric() || c == '_' || c == '$';
         self.texts().map(|text| text.to_lowercase()).any(|text| {
-            let is_alone = |(at, _): (usize, &str)| {
-                !text[..at].ends_with(is_letter) && !text[at + name.len()..].starts_with(is_letter)
+            let is_whole_word = |(start, _): (usize, &str)| {
+                !text[..start].ends_with(is_letter) && !text[start + name.len()..].starts_with(is_letter)
             };
-            text.match_indices(name.as_str()).any(is_alone)
+            text.match_indices(name.as_str()).any(is_whole_word)
         })
     }
 }

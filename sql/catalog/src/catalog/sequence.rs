@@ -1,9 +1,9 @@
 //! The states of sequences, which change outside transactions as in PostgreSQL. The counters are at
 //! the leaseholder ([`cairn_txn::sequence`]); `session/sequences.rs` supplies `nextval`.
 //!
-//! A state is identified by [`SequenceDesc::state`]. ALTER SEQUENCE and RESTART create a new one and
-//! mark the old one as [`MOVED`] in their transaction. Sessions that need values meanwhile wait for
-//! that transaction, and replan if it commits.
+//! A state is identified by [`SequenceDesc::state_id`]. ALTER SEQUENCE and RESTART create a new one
+//! and mark the old one as [`MOVED`] in their transaction. Sessions that need values meanwhile wait
+//! for that transaction, and replan if it commits.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -21,20 +21,20 @@ use crate::storage::ids;
 use crate::types::{Oid, TypeKind};
 use crate::{Result, SqlError, SqlState};
 
-/// Sequences whose positions are read with one request.
+/// Maximum number of sequences whose positions are read in one request.
 const READ_BATCH: usize = 4096;
 
 /// A node's access to the counters of sequences.
 #[derive(Default)]
 pub struct Sequences {
     /// Counters that this node's transactions have suspended, until these begin to commit.
-    suspended: Mutex<BTreeMap<u64, (Version, Weak<Leaving>)>>,
+    suspended: Mutex<BTreeMap<u64, (Version, Weak<SuspensionGuard>)>>,
 }
 
-/// Held by a transaction that leaves a state for another.
+/// Held by a transaction that replaces a sequence's state with a new one.
 #[derive(Debug)]
-pub struct Leaving {
-    state: Oid,
+pub struct SuspensionGuard {
+    state_id: Oid,
 }
 
 impl Sequences {
@@ -65,32 +65,32 @@ impl Sequences {
     /// waiting for the key could mean waiting for the session's own transaction.
     fn take_undone(&self, id: u64) -> Option<Version> {
         let mut suspended = self.suspended.lock();
-        suspended.get(&id).filter(|(_, leaving)| leaving.strong_count() == 0)?;
+        suspended.get(&id).filter(|(_, guard)| guard.strong_count() == 0)?;
         suspended.remove(&id).map(|(version, _)| version)
     }
 
     /// Marks a state as moved in `txn`, which must keep the returned guard, and returns the
     /// sequence's position. No values are handed out until the transaction ends.
-    pub async fn leave(
+    pub async fn suspend(
         &self,
         db: &Db,
         txn: &mut Txn,
-        described: &SequenceDesc,
-    ) -> Result<(SequenceState, Arc<Leaving>)> {
-        let sequence = described.counter();
+        desc: &SequenceDesc,
+    ) -> Result<(SequenceState, Arc<SuspensionGuard>)> {
+        let sequence = desc.counter();
         let stored = sequence.decode(txn.get_for_update(&sequence.key).await?.as_deref())?;
         txn.put(sequence.key.clone(), Bytes::from_static(MOVED)).await?;
-        let leaving = Arc::new(Leaving { state: described.state });
+        let guard = Arc::new(SuspensionGuard { state_id: desc.state_id });
         let response = db.sequence(&sequence, Operation::Suspend(()), txn.cancel_token()).await?;
-        let Some(block) = response.block else { return Ok((stored, leaving)) };
-        self.suspended.lock().insert(sequence.id, (block.version, Arc::downgrade(&leaving)));
-        Ok((block.position, leaving))
+        let Some(block) = response.block else { return Ok((stored, guard)) };
+        self.suspended.lock().insert(sequence.id, (block.version, Arc::downgrade(&guard)));
+        Ok((block.position, guard))
     }
 
-    /// Notes that a transaction that leaves a state is about to commit, so that dropping its guard
-    /// no longer means that the change was undone.
-    pub fn give_up(&self, leaving: &Leaving) {
-        self.suspended.lock().remove(&u64::from(leaving.state));
+    /// Records that the transaction that holds the guard is about to commit. From then on, dropping
+    /// the guard no longer means that the change was undone.
+    pub fn prepare_commit(&self, guard: &SuspensionGuard) {
+        self.suspended.lock().remove(&u64::from(guard.state_id));
     }
 }
 
@@ -130,13 +130,14 @@ pub async fn copy_position(
     let from = from.counter();
     let stored = from.decode(reader.get(&from.key).await?.as_deref())?;
     let response = db.sequence(&from, Operation::Read(()), reader.cancel_token()).await?;
-    // The exact position avoids a gap, but only applies if the snapshot has the counter's last write.
+    // The exact position avoids a gap, but only applies if the snapshot has the counter's last
+    // write.
     let is_in_snapshot = response.logged_at <= reader.read_ts().await?.0;
     let exact = response.block.filter(|_| is_in_snapshot).map(|block| block.position);
     Ok(writer.put(to.counter().key, exact.unwrap_or(stored).encode()).await?)
 }
 
-/// Returns the current positions of `sequences`, by [`SequenceDesc::state`].
+/// Returns the current positions of `sequences`, by [`SequenceDesc::state_id`].
 pub async fn read_positions(
     db: &Arc<Db>,
     options: &TxnOptions,
@@ -163,7 +164,7 @@ pub async fn read_positions(
     Ok(positions)
 }
 
-/// The default of a column that takes its values from a sequence, as it is stored.
+/// Returns the stored form of a column default that calls `nextval` on the sequence.
 pub fn nextval(sequence: Oid) -> String {
     format!("nextval('{sequence}'::regclass)")
 }
@@ -172,19 +173,19 @@ impl SequenceDesc {
     /// Returns the definition of its counter.
     pub fn counter(&self) -> Sequence {
         let SequenceDesc { start, increment, min, max, cycle, .. } = *self;
-        let id = u64::from(self.state);
+        let id = u64::from(self.state_id);
         let key = system_key(ids::SEQUENCES, id);
         Sequence { id, key, start, increment, min, max, cycle, is_cached: self.cache > 1 }
     }
 
-    /// A sequence as CREATE SEQUENCE makes it, for a column of a type.
-    pub fn new(ty: TypeKind, state: Oid, owned_by: Option<(Oid, i16)>) -> SequenceDesc {
+    /// Creates a sequence of type `ty` with the defaults of CREATE SEQUENCE.
+    pub fn new(ty: TypeKind, state_id: Oid, owned_by: Option<(Oid, i16)>) -> SequenceDesc {
         let max = limits(ty).1;
-        SequenceDesc { start: 1, increment: 1, min: 1, max, cycle: false, ty, cache: 1, owned_by, state }
+        SequenceDesc { start: 1, increment: 1, min: 1, max, cycle: false, ty, cache: 1, owned_by, state_id }
     }
 }
 
-/// Least and greatest value of a sequence's type.
+/// Returns the minimum and maximum value of a sequence's data type.
 pub fn limits(ty: TypeKind) -> (i64, i64) {
     match ty {
         TypeKind::Int2 => (i16::MIN.into(), i16::MAX.into()),
@@ -193,7 +194,7 @@ pub fn limits(ty: TypeKind) -> (i64, i64) {
     }
 }
 
-/// The error 2200H for a sequence that has reached its limit.
+/// Returns error 2200H, for a sequence that has reached its limit.
 pub fn exhausted(name: &str, s: &SequenceDesc) -> SqlError {
     let (bound, value) = if s.increment > 0 { ("maximum", s.max) } else { ("minimum", s.min) };
     SqlError::new(

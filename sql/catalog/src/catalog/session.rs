@@ -9,10 +9,11 @@ use crate::expr::SessionView;
 
 /// The services that a session supplies through [`SessionView::provide`].
 pub trait CatalogSession {
-    /// The catalog as the statement sees it.
+    /// Returns the catalog as the statement sees it.
     fn catalog(&self) -> Option<Arc<dyn CatalogSource>>;
-    /// Options of transactions of its own that the session waits for: they take part in its waiting, and end with it.
-    fn beside(&self) -> TxnOptions;
+    /// Returns the options for an auxiliary transaction that the session waits for. It shares the
+    /// session's identity in lock waits, and is canceled with it.
+    fn aux_txn_options(&self) -> TxnOptions;
 }
 
 impl CatalogSession for dyn SessionView {
@@ -20,7 +21,7 @@ impl CatalogSession for dyn SessionView {
         self.service()
     }
 
-    fn beside(&self) -> TxnOptions {
+    fn aux_txn_options(&self) -> TxnOptions {
         self.service().unwrap_or_default()
     }
 }

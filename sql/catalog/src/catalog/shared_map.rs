@@ -1,127 +1,127 @@
-//! An ordered map whose copies share what is the same in them.
+//! A persistent ordered map, whose clones share unchanged data.
 //!
-//! Each change of the schema makes a new catalog, and test suites make thousands of tables. Entries lie in pieces, and a copy has
-//! the same ones until it changes them: it costs next to nothing, and what differs between two copies is found without a look at
-//! all the rest.
+//! Every DDL statement creates a new catalog version, and test suites create thousands of tables,
+//! so copying all descriptors would be too slow. Entries are stored in copy-on-write chunks. A
+//! clone copies only the chunk pointers, and comparing two versions skips the chunks that they
+//! share.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-/// Most entries of a piece.
-const MOST: usize = 64;
+const MAX_CHUNK_LEN: usize = 64;
 
-/// An ordered map that is cheap to copy.
+/// An ordered map that is cheap to clone.
 #[derive(Clone, Debug)]
 pub struct SharedMap<K, V> {
-    /// In order, none of them empty.
-    pieces: Vec<Arc<Vec<(K, V)>>>,
+    /// Sorted by key. No chunk is empty.
+    chunks: Vec<Arc<Vec<(K, V)>>>,
 }
 
 impl<K, V> Default for SharedMap<K, V> {
     fn default() -> SharedMap<K, V> {
-        SharedMap { pieces: Vec::new() }
+        SharedMap { chunks: Vec::new() }
     }
 }
 
 impl<K, V> SharedMap<K, V> {
-    /// Whether there is nothing in it.
     pub fn is_empty(&self) -> bool {
-        self.pieces.is_empty()
+        self.chunks.is_empty()
     }
 
-    /// All entries in order.
+    /// Iterates over the entries in key order.
     pub fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
-        self.pieces.iter().flat_map(|piece| piece.iter()).map(|(key, value)| (key, value))
+        self.chunks.iter().flat_map(|chunk| chunk.iter()).map(|(key, value)| (key, value))
     }
 
-    /// All keys in order.
     pub fn keys(&self) -> impl Iterator<Item = &K> {
         self.iter().map(|(key, _)| key)
     }
 
-    /// All values in the order of their keys.
+    /// Iterates over the values in key order.
     pub fn values(&self) -> impl Iterator<Item = &V> {
         self.iter().map(|(_, value)| value)
     }
 
-    /// The value whose key `order` calls equal: it tells how a key compares with the one that is looked for.
+    /// Looks up a value with a comparator. `order` returns how a key compares with the target.
     pub fn find(&self, order: impl Fn(&K) -> Ordering) -> Option<&V> {
-        let (piece, at) = self.place(order);
-        at.ok().map(|at| &self.pieces[piece][at].1)
+        let (chunk, index) = self.locate(order);
+        index.ok().map(|index| &self.chunks[chunk][index].1)
     }
 
-    /// The piece where a key is, or belongs, and its place there.
-    fn place(&self, order: impl Fn(&K) -> Ordering) -> (usize, Result<usize, usize>) {
-        let behind = self.pieces.partition_point(|piece| order(&piece[0].0).is_le());
-        let piece = behind.saturating_sub(1);
-        let at = self.pieces.get(piece).map_or(Err(0), |piece| piece.binary_search_by(|(key, _)| order(key)));
-        (piece, at)
+    /// Returns the chunk that contains or would contain the key, and the result of a binary search
+    /// in that chunk.
+    fn locate(&self, order: impl Fn(&K) -> Ordering) -> (usize, Result<usize, usize>) {
+        let next = self.chunks.partition_point(|chunk| order(&chunk[0].0).is_le());
+        let chunk = next.saturating_sub(1);
+        let index =
+            self.chunks.get(chunk).map_or(Err(0), |chunk| chunk.binary_search_by(|(key, _)| order(key)));
+        (chunk, index)
     }
 }
 
 impl<K: Ord, V> SharedMap<K, V> {
-    /// The value of a key.
     pub fn get(&self, key: &K) -> Option<&V> {
         self.find(|other| other.cmp(key))
     }
 
-    /// Whether it has a key.
     pub fn contains_key(&self, key: &K) -> bool {
         self.get(key).is_some()
     }
 }
 
 impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
-    /// Gives a key a value; returns the one before.
+    /// Inserts an entry and returns the previous value.
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
-        let (piece, at) = self.place(|other| other.cmp(&key));
-        let Some(entries) = self.pieces.get_mut(piece).map(Arc::make_mut) else {
-            self.pieces.push(Arc::new(vec![(key, value)]));
+        let (chunk, index) = self.locate(|other| other.cmp(&key));
+        let Some(entries) = self.chunks.get_mut(chunk).map(Arc::make_mut) else {
+            self.chunks.push(Arc::new(vec![(key, value)]));
             return None;
         };
-        match at {
-            Ok(at) => return Some(std::mem::replace(&mut entries[at].1, value)),
-            Err(at) => entries.insert(at, (key, value)),
+        match index {
+            Ok(index) => return Some(std::mem::replace(&mut entries[index].1, value)),
+            Err(index) => entries.insert(index, (key, value)),
         }
-        if entries.len() > MOST {
-            let rest = entries.split_off(MOST / 2);
-            self.pieces.insert(piece + 1, Arc::new(rest));
+        if entries.len() > MAX_CHUNK_LEN {
+            let rest = entries.split_off(MAX_CHUNK_LEN / 2);
+            self.chunks.insert(chunk + 1, Arc::new(rest));
         }
         None
     }
 
-    /// Removes a key; returns its value.
+    /// Removes an entry and returns its value.
     pub fn remove(&mut self, key: &K) -> Option<V> {
-        let (piece, at) = self.place(|other| other.cmp(key));
-        let at = at.ok()?;
-        let entries = Arc::make_mut(&mut self.pieces[piece]);
-        let (_, value) = entries.remove(at);
+        let (chunk, index) = self.locate(|other| other.cmp(key));
+        let index = index.ok()?;
+        let entries = Arc::make_mut(&mut self.chunks[chunk]);
+        let (_, value) = entries.remove(index);
         if entries.is_empty() {
-            self.pieces.remove(piece);
+            self.chunks.remove(chunk);
         }
         Some(value)
     }
 
-    /// Changes the value of a key, which is made where there is none, and goes where `change` says that it is of no use any more.
-    pub fn change(&mut self, key: K, change: impl FnOnce(&mut V) -> bool)
+    /// Modifies a value in place, inserting the default first if the key is missing. Removes the
+    /// entry if `change` returns false.
+    pub fn update(&mut self, key: K, change: impl FnOnce(&mut V) -> bool)
     where
         V: Default,
     {
         if !self.contains_key(&key) {
             self.insert(key.clone(), V::default());
         }
-        let (piece, at) = self.place(|other| other.cmp(&key));
-        let entries = Arc::make_mut(&mut self.pieces[piece]);
-        if !change(&mut entries[at.expect("it is there")].1) {
+        let (chunk, index) = self.locate(|other| other.cmp(&key));
+        let entries = Arc::make_mut(&mut self.chunks[chunk]);
+        if !change(&mut entries[index.expect("the key is present or was just inserted")].1) {
             self.remove(&key);
         }
     }
 
-    /// Keys, ascending, that may have another value than in an earlier copy, or are in one of both only.
+    /// Returns, in ascending order, a superset of the keys that were added, removed or changed
+    /// since the clone `before`.
     pub fn changed_since(&self, before: &SharedMap<K, V>) -> Vec<K> {
-        let (mut changed, mut new, mut old) = (Vec::new(), &self.pieces[..], &before.pieces[..]);
+        let (mut changed, mut new, mut old) = (Vec::new(), &self.chunks[..], &before.chunks[..]);
         loop {
-            // A piece that both have begins with the same key in both, so neither side passes it by itself.
+            // A shared chunk has the same first key on both sides, so both sides reach it together.
             let (takes_new, takes_old) = match (new.first(), old.first()) {
                 (None, None) => break,
                 (Some(_), None) => (true, false),
@@ -154,7 +154,7 @@ mod tests {
     use super::*;
 
     proptest! {
-        /// Against an ordinary map, with copies taken on the way.
+        /// Compares the map with a `BTreeMap`, and checks a clone taken partway through.
         #[test]
         fn copies_stay_and_differences_are_found(
             steps in prop::collection::vec((0_u16..300, prop::option::of(0_u8..4)), 0..600),
@@ -182,21 +182,21 @@ mod tests {
     }
 
     #[test]
-    fn little_differs_where_little_was_changed() {
+    fn small_change_gives_small_diff() {
         let mut map: SharedMap<u32, Vec<u32>> = SharedMap::default();
         (0..10_000).for_each(|key| {
-            map.change(key, |values| {
+            map.update(key, |values| {
                 values.push(key);
                 true
             })
         });
         let mut copy = map.clone();
-        copy.change(5_000, |values| {
+        copy.update(5_000, |values| {
             values.push(1);
             true
         });
-        copy.change(20_000, |_| false);
-        assert!(copy.changed_since(&map).len() <= 2 * MOST);
+        copy.update(20_000, |_| false);
+        assert!(copy.changed_since(&map).len() <= 2 * MAX_CHUNK_LEN);
         assert_eq!((map.get(&5_000), copy.get(&5_000)), (Some(&vec![5_000]), Some(&vec![5_000, 1])));
     }
 }

@@ -1,4 +1,4 @@
-//! What ANALYZE found out about a table's values.
+//! Table and column statistics, collected by ANALYZE and used by the planner.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -8,14 +8,13 @@ use parking_lot::Mutex;
 use super::TableDesc;
 use crate::types::{Datum, TextContext, Type, parse_text, text_of};
 
-/// Statistics of ANALYZE.
+/// The result of ANALYZE for one table.
 #[derive(Clone, Debug, Default)]
 pub struct TableStats {
-    /// Rows.
     pub rows: f64,
-    /// Average bytes of a stored row with its key; 0: nobody has counted them.
+    /// Average size in bytes of a stored row, including its key. 0 if unknown.
     pub row_bytes: u64,
-    /// For each column, by position.
+    /// Indexed by column position.
     pub columns: Vec<ColumnStats>,
     /// When the table was sampled, in microseconds since the Unix epoch; zero if unknown.
     pub collected_at: u64,
@@ -48,55 +47,55 @@ impl TableDesc {
     }
 }
 
-/// Rows that a table seems to have by its size, as the newest plan over it found. Not stored; a copy may have other rows.
+/// The row count that the most recent plan estimated from the table's size. Not stored, and reset
+/// in a clone, which may describe different data.
 #[derive(Debug, Default)]
-pub struct SeemingRows(AtomicU64);
+pub struct EstimatedRows(AtomicU64);
 
-impl SeemingRows {
-    /// Tells them to the planner.
+impl EstimatedRows {
     pub fn set(&self, rows: u64) {
         self.0.store(rows, Ordering::Relaxed);
     }
 
-    /// As they were told.
     pub fn get(&self) -> f64 {
         self.0.load(Ordering::Relaxed) as f64
     }
 }
 
-impl Clone for SeemingRows {
-    fn clone(&self) -> SeemingRows {
-        SeemingRows::default()
+impl Clone for EstimatedRows {
+    fn clone(&self) -> EstimatedRows {
+        EstimatedRows::default()
     }
 }
 
-/// Statistics of a column. Values are kept as text, which any version of a type can read, and parsed when the planner
-/// first wants them.
+/// Statistics of a column. Values are stored as text, which any version of the type can read, and
+/// are parsed when the planner first needs them.
 #[derive(Clone, Debug, Default)]
 pub struct ColumnStats {
-    /// Distinct values; negative: a fraction of the rows, as in pg_stats.
+    /// Number of distinct values. As in `pg_stats`, a negative number is the negated fraction of
+    /// the row count.
     pub distinct: f64,
     /// Fraction of NULLs.
     pub null_fraction: f64,
-    /// The most common values, each with the fraction of the rows that have it, in falling order.
+    /// The most common values with their frequencies, in descending order of frequency.
     pub common: Vec<(String, f64)>,
-    /// Bounds between which lie equally many of the other values.
+    /// Bounds of an equi-depth histogram of the remaining values.
     pub histogram: Vec<String>,
-    values: OnceLock<Values>,
+    values: OnceLock<StatsValues>,
 }
 
-/// A column's common values and histogram.
+/// A column's most common values and histogram, parsed into datums.
 #[derive(Clone, Debug, Default)]
-pub struct Values {
-    /// The most common values with their fractions.
+pub struct StatsValues {
+    /// The most common values with their frequencies.
     pub common: Vec<(Datum, f64)>,
     /// Bounds of the histogram, in order.
     pub bounds: Vec<Datum>,
 }
 
 impl ColumnStats {
-    /// Statistics of a column of a type.
-    pub fn new(distinct: f64, null_fraction: f64, values: Values, ty: Type) -> ColumnStats {
+    /// Builds the statistics from values of type `ty`.
+    pub fn new(distinct: f64, null_fraction: f64, values: StatsValues, ty: Type) -> ColumnStats {
         let context = TextContext::default();
         let text = |value: &Datum| text_of(value, ty, &context).map(|text| text.to_string());
         ColumnStats {
@@ -108,8 +107,8 @@ impl ColumnStats {
         }
     }
 
-    /// The same as it was stored.
-    pub fn stored(
+    /// Builds the statistics from their stored text form.
+    pub fn from_stored(
         distinct: f64,
         null_fraction: f64,
         common: Vec<(String, f64)>,
@@ -118,12 +117,13 @@ impl ColumnStats {
         ColumnStats { distinct, null_fraction, common, histogram, values: OnceLock::new() }
     }
 
-    /// The values, for the column's type. What does not read as such is left out.
-    pub fn values(&self, ty: Type) -> &Values {
+    /// Returns the values parsed as type `ty`. Omits common values that fail to parse, and the
+    /// whole histogram if any bound does.
+    pub fn values(&self, ty: Type) -> &StatsValues {
         self.values.get_or_init(|| {
             let context = TextContext::default();
             let parse = |text: &String| parse_text(text, Type::new(ty.kind), &context).ok();
-            Values {
+            StatsValues {
                 common: self.common.iter().filter_map(|(text, f)| Some((parse(text)?, *f))).collect(),
                 bounds: self.histogram.iter().map(parse).collect::<Option<_>>().unwrap_or_default(),
             }

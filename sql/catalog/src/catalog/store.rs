@@ -1,5 +1,7 @@
-//! The catalog's rows: descriptors by OID, versioned like any data, so that a read in the past
-//! finds the descriptors of its time.
+//! Reads and writes descriptors and roles in the key-value store.
+//!
+//! They are keyed by OID and versioned like user data, so a historical read finds the descriptors
+//! that were current at its timestamp.
 
 use std::sync::Arc;
 
@@ -15,13 +17,13 @@ use crate::types::Oid;
 use crate::types::text::split_name;
 use crate::{Result, SqlError};
 
-/// The span of what is kept in memory as [`Catalog`].
-pub fn cached() -> (Bytes, Bytes) {
+/// Returns the key span whose contents are cached in memory as a [`Catalog`].
+pub fn cached_span() -> (Bytes, Bytes) {
     let (start, end) = (key::index_prefix(ids::ROLES), key::index_end(ids::DESCRIPTORS));
     (Bytes::copy_from_slice(&start), Bytes::copy_from_slice(&end))
 }
 
-/// Key of a row of one of the catalog's own tables.
+/// Returns the key of a row in one of the catalog's internal tables.
 pub fn system_key(table: u32, id: u64) -> Bytes {
     let mut out = key::index_prefix(table).to_vec();
     encoding::put_i64(&mut out, id as i64, Direction::Asc);
@@ -41,15 +43,16 @@ pub async fn load(txn: &mut Txn) -> Result<Catalog> {
     for (_, value) in scan_all(txn, ids::ROLES).await? {
         catalog.roles.put(Arc::new(Role::decode(&value)?));
     }
-    find_sequences(&mut catalog);
+    upgrade_serial_defaults(&mut catalog);
     Ok(catalog)
 }
 
-/// Earlier versions stored the defaults of SERIAL columns with the names of their sequences: they get the OIDs.
-fn find_sequences(catalog: &mut Catalog) {
+/// Upgrades SERIAL defaults written by earlier versions, which referred to the sequence by name
+/// instead of by OID.
+fn upgrade_serial_defaults(catalog: &mut Catalog) {
     let mut changed = Vec::new();
     for table in catalog.tables() {
-        let by_oid = |text: &String| with_sequences(text, table.schema, catalog);
+        let by_oid = |text: &String| resolve_nextval_name(text, table.schema, catalog);
         let found: Vec<_> =
             table.columns.iter().map(|column| column.default.as_ref().and_then(by_oid)).collect();
         if found.iter().any(Option::is_some) {
@@ -63,8 +66,9 @@ fn find_sequences(catalog: &mut Catalog) {
     changed.into_iter().for_each(|table| catalog.put(table));
 }
 
-/// `None`: it names no sequence, or has its OID.
-fn with_sequences(text: &str, schema: Oid, catalog: &Catalog) -> Option<String> {
+/// Replaces the sequence name in a `nextval` call by its OID. Returns `None` if the text names no
+/// existing sequence or already uses an OID.
+fn resolve_nextval_name(text: &str, schema: Oid, catalog: &Catalog) -> Option<String> {
     let (before, rest) = text.split_once("nextval('")?;
     let (quoted, after) = rest.split_once("'::regclass)")?;
     let name = quoted.replace("''", "'");
@@ -79,7 +83,7 @@ pub async fn read(txn: &mut Txn, id: Oid) -> Result<Option<TableDesc>> {
     value.map(|v| codec::decode(&v)).transpose()
 }
 
-/// Writes a descriptor; its object is locked exclusively, or it is new.
+/// Writes a descriptor. The object must be new or locked exclusively.
 pub async fn write(txn: &mut Txn, table: &TableDesc) -> Result<()> {
     let key = system_key(ids::DESCRIPTORS, table.id as u64);
     txn.get_for_update(&key).await?;
@@ -87,11 +91,13 @@ pub async fn write(txn: &mut Txn, table: &TableDesc) -> Result<()> {
     Ok(())
 }
 
-/// Removes a descriptor. That of something that every store has from its beginning leaves one without a name.
+/// Deletes a descriptor. An initial database or schema is replaced by a tombstone: a descriptor
+/// with an empty name.
 pub async fn remove(txn: &mut Txn, object: &TableDesc) -> Result<()> {
     if object.id < FIRST_USER_OID {
-        let gone = TableDesc { id: object.id, kind: object.kind, next_attnum: 1, ..TableDesc::default() };
-        return write(txn, &gone).await;
+        let tombstone =
+            TableDesc { id: object.id, kind: object.kind, next_attnum: 1, ..TableDesc::default() };
+        return write(txn, &tombstone).await;
     }
     let key = system_key(ids::DESCRIPTORS, object.id as u64);
     txn.get_for_update(&key).await?;
@@ -99,7 +105,7 @@ pub async fn remove(txn: &mut Txn, object: &TableDesc) -> Result<()> {
     Ok(())
 }
 
-/// Writes a role, which is locked or new.
+/// Writes a role, which must be new or locked.
 pub async fn write_role(txn: &mut Txn, role: &Role) -> Result<()> {
     let key = system_key(ids::ROLES, role.id as u64);
     txn.get_for_update(&key).await?;
@@ -107,7 +113,7 @@ pub async fn write_role(txn: &mut Txn, role: &Role) -> Result<()> {
     Ok(())
 }
 
-/// Removes a role, likewise.
+/// Deletes a role, which must be locked.
 pub async fn remove_role(txn: &mut Txn, id: Oid) -> Result<()> {
     let key = system_key(ids::ROLES, id as u64);
     txn.get_for_update(&key).await?;
@@ -115,7 +121,7 @@ pub async fn remove_role(txn: &mut Txn, id: Oid) -> Result<()> {
     Ok(())
 }
 
-/// All rows of one of the catalog's own tables: id and value.
+/// Returns the id and value of every row in one of the catalog's internal tables.
 pub async fn scan_all(txn: &mut Txn, table: u32) -> Result<Vec<(u64, Bytes)>> {
     let mut rows = Vec::new();
     let mut failure = None;
@@ -153,7 +159,7 @@ mod tests {
     use crate::types::TypeKind;
 
     #[test]
-    fn sequences_that_were_stored_by_name_are_found() {
+    fn serial_defaults_are_upgraded_to_oids() {
         let mut catalog = Catalog::default();
         let named = |id: Oid, name: &str| TableDesc {
             id,
@@ -168,7 +174,7 @@ mod tests {
         let defaults = [
             ("nextval('t_a_seq'::regclass)", "nextval('20001'::regclass)"),
             ("nextval('\"T_it''s_seq\"'::regclass)", "nextval('20002'::regclass)"),
-            // As the first versions wrote it.
+            // The earliest versions did not quote the name.
             ("1 + nextval('T_it''s_seq'::regclass)", "1 + nextval('20002'::regclass)"),
             ("nextval('20001'::regclass)", "nextval('20001'::regclass)"),
             ("nextval('gone'::regclass)", "nextval('gone'::regclass)"),
@@ -177,7 +183,7 @@ mod tests {
         let columns = defaults.iter().map(|(stored, _)| column(stored)).collect();
         let table = TableDesc { id: 20_003, schema: oids::PUBLIC, columns, ..TableDesc::default() };
         catalog.put(Arc::new(table));
-        find_sequences(&mut catalog);
+        upgrade_serial_defaults(&mut catalog);
         let found = catalog.get(20_003).unwrap().columns.iter().map(|column| column.default.clone().unwrap());
         assert!(found.eq(defaults.iter().map(|(_, by_oid)| (*by_oid).to_owned())));
     }

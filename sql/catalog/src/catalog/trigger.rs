@@ -1,34 +1,28 @@
-//! Triggers, which belong to their table.
+//! Trigger descriptors. A trigger is stored in the descriptor of its table or view.
 
 use crate::ast::{TriggerState, TriggerTiming};
 use crate::types::Oid;
 
-/// A trigger.
 #[derive(Clone, Debug, PartialEq)]
 pub struct TriggerDesc {
-    /// OID.
     pub id: Oid,
-    /// Name; triggers of one event run in the order of their names.
+    /// Triggers for the same event fire in name order.
     pub name: String,
-    /// The function that it runs.
     pub function: Oid,
     /// BEFORE, AFTER or INSTEAD OF.
     pub timing: TriggerTiming,
-    /// FOR EACH ROW rather than STATEMENT.
+    /// True for FOR EACH ROW, false for FOR EACH STATEMENT.
     pub for_each_row: bool,
-    /// INSERT.
     pub on_insert: bool,
-    /// UPDATE.
     pub on_update: bool,
-    /// DELETE.
     pub on_delete: bool,
-    /// TRUNCATE.
     pub on_truncate: bool,
-    /// UPDATE OF: attribute numbers; empty: any.
+    /// Attribute numbers of the UPDATE OF columns. Empty means any column.
     pub columns: Vec<i16>,
-    /// WHEN, as SQL text in which the columns of OLD and NEW have the names of `catalog::CheckDesc`.
+    /// The WHEN condition as SQL text. As in `catalog::CheckDesc`, the columns of OLD and NEW are
+    /// written `"$n"`.
     pub condition: Option<String>,
-    /// What TG_ARGV has.
+    /// The values of TG_ARGV.
     pub arguments: Vec<String>,
     /// REFERENCING OLD TABLE AS.
     pub old_table: Option<String>,
@@ -40,16 +34,15 @@ pub struct TriggerDesc {
     pub deferrable: bool,
     /// INITIALLY DEFERRED.
     pub deferred: bool,
-    /// FROM: a table that the constraint refers to.
+    /// The table named in the FROM clause of a constraint trigger.
     pub referenced: Option<Oid>,
-    /// Whether it runs.
     pub enabled: TriggerState,
-    /// Of a partition: the trigger of the partitioned table that it is a copy of.
+    /// For a partition, the trigger of the partitioned table from which this one was cloned.
     pub parent: Option<Oid>,
 }
 
 impl TriggerDesc {
-    /// Attribute numbers of the columns in its condition.
+    /// Returns the sorted attribute numbers of the columns in the WHEN condition.
     pub fn used_columns(&self) -> Vec<i16> {
         let condition = self.condition.as_deref().unwrap_or_default();
         let numbers = condition.split("\"$").skip(1).filter_map(|rest| rest.split('"').next()?.parse().ok());
@@ -59,8 +52,7 @@ impl TriggerDesc {
         columns
     }
 
-    /// Whether it sees all rows of a statement as tables.
-    pub fn has_tables(&self) -> bool {
+    pub fn has_transition_tables(&self) -> bool {
         self.old_table.is_some() || self.new_table.is_some()
     }
 }

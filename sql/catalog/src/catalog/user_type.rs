@@ -1,42 +1,37 @@
-//! Types that users make.
+//! Descriptors of user-defined types: enums, composite types, domains and ranges.
 //!
-//! A type has the descriptor of a relation without rows: locks, versions and publication are the same for both.
-//! [`TypeDesc`] is what a type has besides.
+//! A type is a `TableDesc` without rows, so it is locked, versioned and published like a table.
+//! [`TypeDesc`] holds the type-specific fields.
 
 use super::TableDesc;
-use crate::types::{Domain, Field, Labels, Oid, Repr, TypeKind, range};
+use crate::types::{Domain, EnumLabels, Field, Oid, Repr, TypeKind, range};
 
-/// What makes a relation's descriptor one of a type.
+/// The type-specific part of a descriptor.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TypeDesc {
-    /// OID of the array type over it.
+    /// OID of the corresponding array type.
     pub array: Oid,
-    /// What its values are.
     pub form: TypeForm,
 }
 
-/// What the values of a type are.
+/// The definition of a user-defined type.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TypeForm {
-    /// One of several labels.
-    Enum(Labels),
-    /// Several fields.
+    Enum(EnumLabels),
     Composite(Vec<Field>),
-    /// Some of another type's values.
     Domain(Domain),
-    /// Ranges of another type's values.
     Range {
-        /// The type of the values.
-        of: TypeKind,
-        /// The type of several ranges.
+        subtype: TypeKind,
+        /// The corresponding multirange type.
         multirange: TypeKind,
     },
-    /// Several ranges: the type of these.
+    /// A multirange type, with its range type.
     Multirange(TypeKind),
 }
 
 impl TableDesc {
-    /// The type that this describes, or that is below the domain.
+    /// Returns the type that this descriptor defines or, for a domain, its base type. Returns
+    /// `None` if the object is not a type.
     pub fn type_kind(&self) -> Option<TypeKind> {
         let definition = self.definition.as_ref()?;
         let repr = match &definition.form {
@@ -49,24 +44,25 @@ impl TableDesc {
         Some(TypeKind::scalar(self.id, definition.array, repr))
     }
 
-    /// Makes known where values are handled what ranges of the type consist of.
-    pub fn make_ranges_known(&self) {
-        if let (Some(kind), Some(TypeDesc { form: TypeForm::Range { of, multirange }, .. })) =
+    /// If this is a range type, registers its subtype and multirange type, so that code without
+    /// catalog access can handle its values.
+    pub fn register_range_type(&self) {
+        if let (Some(kind), Some(TypeDesc { form: TypeForm::Range { subtype, multirange }, .. })) =
             (self.type_kind(), &self.definition)
         {
-            range::make_known([*of, kind, *multirange]);
+            range::register_user_type([*subtype, kind, *multirange]);
         }
     }
 
-    /// The labels, where it describes an enum type.
-    pub fn labels(&self) -> Option<&Labels> {
+    /// Returns the labels if this is an enum type.
+    pub fn labels(&self) -> Option<&EnumLabels> {
         match &self.definition.as_ref()?.form {
             TypeForm::Enum(labels) => Some(labels),
             _ => None,
         }
     }
 
-    /// The fields, where it describes a composite type.
+    /// Returns the fields if this is a composite type.
     pub fn fields(&self) -> Option<&[Field]> {
         match &self.definition.as_ref()?.form {
             TypeForm::Composite(fields) => Some(fields),
@@ -74,7 +70,7 @@ impl TableDesc {
         }
     }
 
-    /// The domain that this describes.
+    /// Returns the definition if this is a domain.
     pub fn domain(&self) -> Option<&Domain> {
         match &self.definition.as_ref()?.form {
             TypeForm::Domain(domain) => Some(domain),

@@ -1,56 +1,56 @@
-//! Views.
+//! Descriptors of views and materialized views.
 //!
-//! A view's query is stored as text that means the same whatever is renamed: relations and types go by their OIDs, constants have
-//! their types. Its columns keep the names under which the query knows them, which [`ViewDesc::relations`] lists; so a column that
-//! is added to a table later is not seen by `*`, nor makes a name ambiguous.
+//! A view's query is stored as SQL text whose meaning is unaffected by renames: it refers to
+//! relations and types by OID, and its constants have explicit types. It refers to columns by the
+//! names that they had at creation, which [`ViewDesc::relations`] records. A column that is added
+//! to a table later therefore neither appears in `*` nor makes a name ambiguous.
 
 use super::{RelationKind, TableDesc};
 use crate::types::Oid;
 use crate::{Result, SqlError, SqlState};
 
-/// What makes a relation's descriptor one of a view.
+/// The view-specific part of a descriptor.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ViewDesc {
-    /// Its query ([`crate::plan::print`]).
+    /// The query in stored form (see [`crate::plan::print`]).
     pub query: String,
-    /// Relations in it.
+    /// The relations that the query uses.
     pub relations: Vec<ViewRelation>,
-    /// Options with their values as they were said ([`check_option`]).
+    /// The view's options, with their values as written. [`validate_option`] validates them.
     pub options: Vec<(String, String)>,
-    /// Of a materialized view: it has no rows yet.
-    pub is_empty: bool,
+    /// True for a materialized view that has not been populated.
+    pub is_unpopulated: bool,
 }
 
-/// A relation as a view's query knows it.
+/// A relation as it was when a stored query was bound.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ViewRelation {
-    /// OID.
     pub id: Oid,
-    /// Its name then.
+    /// The name at bind time.
     pub name: String,
-    /// Its columns then.
+    /// The columns at bind time.
     pub columns: Vec<ViewColumn>,
-    /// The query groups rows by the primary key, and so has other columns beside it.
-    pub by_key: bool,
+    /// True if the query groups by this relation's primary key and uses other columns that
+    /// functionally depend on it.
+    pub grouped_by_key: bool,
 }
 
 /// A column of a [`ViewRelation`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ViewColumn {
-    /// Attribute number.
     pub attnum: i16,
-    /// Its name then.
+    /// The name at bind time.
     pub name: String,
     /// Whether the query uses it.
     pub is_used: bool,
 }
 
-/// Which conditions new rows must meet that come through a view.
+/// WITH CHECK OPTION: the conditions that rows written through a view must satisfy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CheckOption {
-    /// The view's own.
+    /// Only this view's condition.
     Local,
-    /// Those of the views below, too.
+    /// Also the conditions of all underlying views.
     Cascaded,
 }
 
@@ -59,17 +59,19 @@ impl ViewDesc {
         self.options.iter().find(|(option, _)| option == name).map(|(_, value)| value.as_str())
     }
 
-    /// `security_barrier`: no condition from outside is looked at before the view's own.
+    /// Returns the `security_barrier` option: the view's own conditions are evaluated before those
+    /// of the outer query.
     pub fn is_barrier(&self) -> bool {
-        self.option("security_barrier").and_then(flag) == Some(true)
+        self.option("security_barrier").and_then(parse_bool) == Some(true)
     }
 
-    /// `security_invoker`: below it, too, the rights of who reads it count.
+    /// Returns the `security_invoker` option: privileges on the underlying relations are checked
+    /// for the querying role instead of the owner.
     pub fn runs_as_invoker(&self) -> bool {
-        self.option("security_invoker").and_then(flag) == Some(true)
+        self.option("security_invoker").and_then(parse_bool) == Some(true)
     }
 
-    /// `check_option`
+    /// Returns the `validate_option` option.
     pub fn check(&self) -> Option<CheckOption> {
         match self.option("check_option")? {
             "local" => Some(CheckOption::Local),
@@ -77,13 +79,13 @@ impl ViewDesc {
         }
     }
 
-    /// A relation in the view's query.
+    /// Finds a relation that the query uses.
     pub fn relation(&self, id: Oid) -> Option<&ViewRelation> {
         self.relations.iter().find(|relation| relation.id == id)
     }
 }
 
-fn flag(value: &str) -> Option<bool> {
+fn parse_bool(value: &str) -> Option<bool> {
     match value.to_ascii_lowercase().as_str() {
         "true" | "on" | "yes" | "1" => Some(true),
         "false" | "off" | "no" | "0" => Some(false),
@@ -91,30 +93,31 @@ fn flag(value: &str) -> Option<bool> {
     }
 }
 
-/// Fails where a view has no such option, or not with this value.
-pub fn check_option(name: &str, value: &str) -> Result<()> {
-    let refused = |message: String| SqlError::new(SqlState::INVALID_PARAMETER_VALUE, message);
+/// Checks the name and value of a view option.
+pub fn validate_option(name: &str, value: &str) -> Result<()> {
+    let invalid_parameter = |message: String| SqlError::new(SqlState::INVALID_PARAMETER_VALUE, message);
     Err(match name {
-        "security_barrier" | "security_invoker" if flag(value).is_some() => return Ok(()),
+        "security_barrier" | "security_invoker" if parse_bool(value).is_some() => return Ok(()),
         "security_barrier" | "security_invoker" => {
-            refused(format!("invalid value for boolean option \"{name}\": {value}"))
+            invalid_parameter(format!("invalid value for boolean option \"{name}\": {value}"))
         }
         "check_option" if matches!(value, "local" | "cascaded") => return Ok(()),
-        "check_option" => refused(format!("invalid value for enum option \"{name}\": {value}"))
+        "check_option" => invalid_parameter(format!("invalid value for enum option \"{name}\": {value}"))
             .detail("Valid values are \"local\" and \"cascaded\"."),
-        _ => refused(format!("unrecognized parameter \"{name}\"")),
+        _ => invalid_parameter(format!("unrecognized parameter \"{name}\"")),
     })
 }
 
 impl ViewRelation {
-    /// What the query knows of a relation with these columns: attribute numbers and names.
+    /// Records a relation with its columns, given as attribute numbers and names.
     pub fn new<'a>(id: Oid, name: &str, columns: impl Iterator<Item = (i16, &'a str)>) -> ViewRelation {
         let columns =
             columns.map(|(attnum, name)| ViewColumn { attnum, name: name.to_owned(), is_used: false });
-        ViewRelation { id, name: name.to_owned(), columns: columns.collect(), by_key: false }
+        ViewRelation { id, name: name.to_owned(), columns: columns.collect(), grouped_by_key: false }
     }
 
-    /// The name under which the query knows a column; `None`: it is not there for it.
+    /// Returns the name by which the query refers to a column, or `None` if the column was added
+    /// later.
     pub fn name_of(&self, attnum: i16) -> Option<&str> {
         let column = self.columns.iter().find(|column| column.attnum == attnum);
         column.map(|column| column.name.as_str())
@@ -122,12 +125,12 @@ impl ViewRelation {
 }
 
 impl TableDesc {
-    /// Whether it is read through its query.
+    /// Returns whether this is a plain view. False for a materialized view.
     pub fn is_view(&self) -> bool {
         self.kind == RelationKind::View
     }
 
-    /// Whether it has rows of its own.
+    /// Returns whether this is a table or a materialized view.
     pub fn has_rows(&self) -> bool {
         matches!(self.kind, RelationKind::Table | RelationKind::MaterializedView)
     }

@@ -1,52 +1,61 @@
-//! NOTIFY and LISTEN, across nodes.
+//! LISTEN and NOTIFY across nodes.
 //!
-//! **What a transaction announces are rows that commit with it** ([`queue`]): so all of it is announced, or, with the
-//! transaction, nothing, whatever dies when. Before it commits the transaction takes a lock that there is once in the cluster,
-//! as PostgreSQL does, and under that it draws a time, which is its rows' key. The next one gets the lock when this one is
-//! through, and its clock has passed what this one had seen. So keys are in the order of the commits. The commits' timestamps
-//! are, too, as each chooses one of its own time ([`cairn_txn::Db::follow`]): **who finds a row finds all that come before
-//! it**, and a place in the queue says all there is to say of what somebody knows.
+//! # Ordering
 //!
-//! **A node with listeners reads on** behind the place that it knows when the leaseholder says that there is more
-//! ([`listeners`]). It is only a matter of speed that it is told: a new leaseholder tells at once, whatever there is, and a
-//! request that is lost is repeated. So a lease that moves and a node that dies between commit and delivery lose nothing; who
-//! was read for first is told again by nobody, as the place has moved with the delivery, in one step.
+//! Notifications are rows that commit with their transaction ([`queue`]), so they are atomic with
+//! it under any failure. As in PostgreSQL, the transaction takes a cluster-wide lock before it
+//! commits. Under that lock it reads the clock, and that timestamp is the key of its rows. The next
+//! transaction gets the lock only after this one has finished, with a clock that is ahead of it.
+//! Keys are therefore in commit order. So are the commit timestamps, because each commit uses a
+//! current timestamp ([`cairn_txn::Db::wait_for_span_commit`]). Hence a reader that sees a row sees
+//! all earlier rows, and one queue position describes everything that it has read.
 //!
-//! **Who listens since when.** Before the transaction of LISTEN commits, its node reads the queue up to that moment; whatever
-//! commits later is for the new listener, its own transaction included. Sessions take what waits for them between transactions
-//! (`session/notify.rs`).
+//! # Delivery
 //!
-//! **Rows go after a minute**, in their order, but the newest that is so old stays. So a node that finds the last row that it
-//! knows gone knows that it has missed others, as it has reached nobody for so long. It ends the sessions that listen: they
-//! connect again and look for themselves, rather than waiting for what they will never be told.
+//! A node with listeners reads past its position whenever the leaseholder reports new commits
+//! ([`listeners`]). That report only affects latency: a new leaseholder responds at once, and a
+//! lost request is repeated. A lease transfer or a node failure between commit and delivery
+//! therefore loses nothing. Nothing is delivered twice, because the position advances in the same
+//! step as the delivery.
+//!
+//! # When LISTEN takes effect
+//!
+//! Before a transaction with LISTEN commits, its node reads the queue up to that moment. The new
+//! listener receives everything that commits later, including its own transaction. Sessions send
+//! pending notifications to their clients between transactions (`session/notify.rs`).
+//!
+//! # Retention
+//!
+//! Rows are removed in order after 1 minute, except for the newest expired one. If a node finds
+//! that the last row it read is gone, it was disconnected long enough to miss others. It then
+//! terminates its listening sessions, so that the clients reconnect and resynchronize instead of
+//! waiting for lost notifications.
 
 pub mod queue;
 
 use crate::{Result, SqlError, SqlState};
 
-/// Longer names of channels are refused, as PostgreSQL has no room for them.
+/// Maximum length of a channel name, as in PostgreSQL.
 const MAX_CHANNEL_BYTES: usize = 63;
 
-/// Likewise of payloads.
+/// Maximum length of a payload, as in PostgreSQL.
 const MAX_PAYLOAD_BYTES: usize = 7999;
 
-/// What is announced.
+/// The content of a notification.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Message {
-    /// To those who listen to this.
+pub struct NotifyMessage {
     pub channel: String,
-    /// Whatever is to be said.
     pub payload: String,
 }
 
-impl Message {
-    /// Fails for what cannot be announced.
-    pub fn new(channel: &str, payload: &str) -> Result<Message> {
+impl NotifyMessage {
+    /// Fails if the channel name is empty, or if it or the payload is too long.
+    pub fn new(channel: &str, payload: &str) -> Result<NotifyMessage> {
         let problem = match () {
             () if channel.is_empty() => "channel name cannot be empty",
             () if channel.len() > MAX_CHANNEL_BYTES => "channel name too long",
             () if payload.len() > MAX_PAYLOAD_BYTES => "payload string too long",
-            () => return Ok(Message { channel: channel.to_owned(), payload: payload.to_owned() }),
+            () => return Ok(NotifyMessage { channel: channel.to_owned(), payload: payload.to_owned() }),
         };
         Err(SqlError::new(SqlState::INVALID_PARAMETER_VALUE, problem))
     }

@@ -1,4 +1,6 @@
-//! The rows in which notifications lie, from their commit until all nodes have read them.
+//! The notification queue: system rows that store notifications from their commit until all nodes
+//! have read them. A row's key is its queue position, a timestamp, and its number within the
+//! transaction.
 
 use std::sync::Arc;
 
@@ -8,29 +10,29 @@ use cairn_kv::encoding::{self, Direction};
 use cairn_txn::{Db, Isolation, LockStrength, Scan, Txn, TxnOptions};
 use prost::Message as _;
 
-use super::Message;
+use super::NotifyMessage;
 use crate::storage::{NOTIFY_LOCK, ids, key};
 use crate::types::Oid;
 use crate::{Result, SqlError, SqlState};
 
-/// How long they stay.
-pub const KEPT_MICROS: u64 = 60_000_000;
+/// How long rows are retained.
+pub const RETENTION_MICROS: u64 = 60_000_000;
 
-/// Bytes of payloads and names in a row, beside the last one's.
+/// A row is closed once its payloads and channel names reach this size.
 const ROW_BYTES: usize = 256 << 10;
 
-/// Who announces.
+/// The session that sent a notification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Sender {
-    /// The session.
+pub struct NotifySender {
+    /// Process id.
     pub session: u32,
-    /// Only those hear of it who are in the same database.
+    /// Only listeners in the same database receive the notification.
     pub database: Oid,
 }
 
-/// Some of what a transaction has announced.
+/// One stored row, with some or all of a transaction's notifications.
 #[derive(Clone, PartialEq, ::prost::Message)]
-struct Stored {
+struct StoredNotifications {
     #[prost(uint32, tag = "2")]
     session: u32,
     #[prost(uint32, tag = "3")]
@@ -47,18 +49,18 @@ struct StoredMessage {
     payload: String,
 }
 
-/// A row: its place, who has announced, and what.
-pub type Entry = (Timestamp, Sender, Vec<Message>);
+/// A decoded row: its position, sender and messages.
+pub type QueueEntry = (Timestamp, NotifySender, Vec<NotifyMessage>);
 
-/// The key of a transaction's row with a number.
-fn key_of(place: Timestamp, number: usize) -> Bytes {
+/// Returns the key of row `number` of the transaction at `position`.
+fn encode_key(position: Timestamp, number: usize) -> Bytes {
     let mut key = key::index_prefix(ids::NOTIFICATIONS).to_vec();
-    encoding::put_i64(&mut key, place.micros() as i64, Direction::Asc);
-    encoding::put_i64(&mut key, i64::from(place.logical()) << 32 | number as i64, Direction::Asc);
+    encoding::put_i64(&mut key, position.micros() as i64, Direction::Asc);
+    encoding::put_i64(&mut key, i64::from(position.logical()) << 32 | number as i64, Direction::Asc);
     key.into()
 }
 
-fn place_of(key: &[u8]) -> Result<Timestamp> {
+fn decode_position(key: &[u8]) -> Result<Timestamp> {
     let mut rest = &key[key::PREFIX_LEN..];
     let mut number = || encoding::take_i64(&mut rest).map_err(key::corrupt);
     match (number()?, number()?) {
@@ -77,11 +79,17 @@ fn end() -> Bytes {
     Bytes::copy_from_slice(&key::index_end(ids::NOTIFICATIONS))
 }
 
-/// Writes what a transaction announces, which commits next: whoever else announces something waits for that.
-pub async fn write(txn: &mut Txn, db: &Db, from: Sender, messages: &[Arc<Message>]) -> Result<()> {
+/// Writes a transaction's notifications. It must commit next, because other notifying transactions
+/// wait for its lock.
+pub async fn write(
+    txn: &mut Txn,
+    db: &Db,
+    from: NotifySender,
+    messages: &[Arc<NotifyMessage>],
+) -> Result<()> {
     txn.begin_statement().await?;
     txn.lock(&[NOTIFY_LOCK], LockStrength::Exclusive).await?;
-    let place = db.now().await?;
+    let position = db.now().await?;
     let (mut rest, mut number) = (messages, 0);
     while !rest.is_empty() {
         let mut bytes = 0;
@@ -90,14 +98,14 @@ pub async fn write(txn: &mut Txn, db: &Db, from: Sender, messages: &[Arc<Message
             bytes += message.channel.len() + message.payload.len() + 16;
             fits
         });
-        let (these, others) = rest.split_at(fits.count());
-        let stored = |message: &Arc<Message>| StoredMessage {
+        let (chunk, others) = rest.split_at(fits.count());
+        let stored = |message: &Arc<NotifyMessage>| StoredMessage {
             channel: message.channel.clone(),
             payload: message.payload.clone(),
         };
-        let Sender { session, database } = from;
-        let row = Stored { session, database, messages: these.iter().map(stored).collect() };
-        txn.put(key_of(place, number), row.encode_to_vec().into()).await?;
+        let NotifySender { session, database } = from;
+        let row = StoredNotifications { session, database, messages: chunk.iter().map(stored).collect() };
+        txn.put(encode_key(position, number), row.encode_to_vec().into()).await?;
         (rest, number) = (others, number + 1);
     }
     Ok(())
@@ -108,12 +116,12 @@ fn begin(db: &Arc<Db>) -> Txn {
     db.begin(TxnOptions { isolation, read_only: true, ..TxnOptions::default() })
 }
 
-/// What there is from a place on, that included; and when it was read.
-pub async fn read(db: &Arc<Db>, from: Timestamp) -> Result<(Vec<Entry>, Timestamp)> {
+/// Returns the rows at and after position `from`, and the read timestamp.
+pub async fn read(db: &Arc<Db>, from: Timestamp) -> Result<(Vec<QueueEntry>, Timestamp)> {
     let mut txn = begin(db);
     txn.begin_statement().await?;
     let (mut rows, mut failure) = (Vec::new(), None);
-    let mut scan = Scan { start: key_of(from, 0), end: end(), reverse: false };
+    let mut scan = Scan { start: encode_key(from, 0), end: end(), reverse: false };
     loop {
         let next = txn
             .scan(&scan, &mut |key, value| {
@@ -134,28 +142,30 @@ pub async fn read(db: &Arc<Db>, from: Timestamp) -> Result<(Vec<Entry>, Timestam
     failure.map_or(Ok((rows, read_at)), Err)
 }
 
-fn decode(key: &[u8], value: &[u8]) -> Result<Entry> {
-    let Stored { session, database, messages } = Stored::decode(value).map_err(|_| malformed())?;
+fn decode(key: &[u8], value: &[u8]) -> Result<QueueEntry> {
+    let StoredNotifications { session, database, messages } =
+        StoredNotifications::decode(value).map_err(|_| malformed())?;
     let messages =
-        messages.into_iter().map(|StoredMessage { channel, payload }| Message { channel, payload });
-    Ok((place_of(key)?, Sender { session, database }, messages.collect()))
+        messages.into_iter().map(|StoredMessage { channel, payload }| NotifyMessage { channel, payload });
+    Ok((decode_position(key)?, NotifySender { session, database }, messages.collect()))
 }
 
-/// The newest place; zero: there is none.
+/// Returns the latest position, or zero if the queue is empty.
 pub async fn newest(db: &Arc<Db>) -> Result<Timestamp> {
-    outermost(db, end(), true).await
+    boundary_position(db, end(), true).await
 }
 
-/// The first or last place before a key; zero: there is none.
-async fn outermost(db: &Arc<Db>, end: Bytes, last: bool) -> Result<Timestamp> {
+/// Returns the first position before key `end`, or the last one if `last` is set. Returns zero if
+/// there is none.
+async fn boundary_position(db: &Arc<Db>, end: Bytes, last: bool) -> Result<Timestamp> {
     let mut txn = begin(db);
     txn.begin_statement().await?;
     let mut found = None;
-    let mut scan = Scan { start: key_of(Timestamp::ZERO, 0), end, reverse: last };
+    let mut scan = Scan { start: encode_key(Timestamp::ZERO, 0), end, reverse: last };
     while found.is_none() {
         let next = txn
             .scan(&scan, &mut |key, _| {
-                found = Some(place_of(key));
+                found = Some(decode_position(key));
                 false
             })
             .await?;
@@ -169,16 +179,16 @@ async fn outermost(db: &Arc<Db>, end: Bytes, last: bool) -> Result<Timestamp> {
     found.unwrap_or(Ok(Timestamp::ZERO))
 }
 
-/// Removes what all nodes that live have read: what is older than [`KEPT_MICROS`], but for the last of that, by which a node
-/// knows that it has missed nothing.
+/// Removes the rows older than [`RETENTION_MICROS`], which all live nodes have read. Keeps the last
+/// of them, by which a node verifies that it missed nothing.
 pub async fn remove_old(db: &Arc<Db>) -> Result<()> {
-    let old = db.now().await?.sub_micros(KEPT_MICROS);
-    let last = outermost(db, key_of(old, 0), true).await?;
-    if last.is_zero() || outermost(db, key_of(last, 0), false).await?.is_zero() {
+    let old = db.now().await?.sub_micros(RETENTION_MICROS);
+    let last = boundary_position(db, encode_key(old, 0), true).await?;
+    if last.is_zero() || boundary_position(db, encode_key(last, 0), false).await?.is_zero() {
         return Ok(());
     }
-    // Nobody writes there any more, and nobody reads the past of it.
-    Ok(db.clear_spans(&[(key_of(Timestamp::ZERO, 0), key_of(last, 0))]).await?)
+    // Clearing the span without MVCC is safe: it gets no more writes and no historical reads.
+    Ok(db.clear_spans(&[(encode_key(Timestamp::ZERO, 0), encode_key(last, 0))]).await?)
 }
 
 #[cfg(test)]
@@ -186,11 +196,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_in_the_order_of_places() {
-        let places = [Timestamp::ZERO, Timestamp(1), Timestamp(4095), Timestamp(4096), Timestamp(7 << 60)];
-        let keys: Vec<Bytes> =
-            places.iter().flat_map(|place| [key_of(*place, 0), key_of(*place, 1)]).collect();
+    fn keys_sort_by_position() {
+        let positions = [Timestamp::ZERO, Timestamp(1), Timestamp(4095), Timestamp(4096), Timestamp(7 << 60)];
+        let keys: Vec<Bytes> = positions
+            .iter()
+            .flat_map(|position| [encode_key(*position, 0), encode_key(*position, 1)])
+            .collect();
         assert!(keys.is_sorted_by(|a, b| a < b));
-        assert!(keys.chunks(2).zip(places).all(|(keys, place)| place_of(&keys[1]).unwrap() == place));
+        assert!(
+            keys.chunks(2)
+                .zip(positions)
+                .all(|(keys, position)| decode_position(&keys[1]).unwrap() == position)
+        );
     }
 }

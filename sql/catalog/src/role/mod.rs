@@ -1,7 +1,7 @@
-//! Roles: who may connect, and who may administer what.
+//! Roles: their attributes, memberships and stored form.
 //!
-//! A role is a row of the catalog, beside the descriptors of relations and versioned like them. The role `postgres` is
-//! there without a row, until somebody changes it.
+//! A role is a catalog row, versioned like the descriptors of relations. The role `postgres` exists
+//! without a row until it is first altered.
 
 mod verifier;
 
@@ -16,7 +16,7 @@ use crate::types::Oid;
 use crate::types::datetime::EPOCH_UNIX_MICROS;
 use crate::{Result, SqlError, SqlState};
 
-pub use verifier::{NotAVerifier, SALT_BYTES, Verifier};
+pub use verifier::{InvalidVerifier, SALT_BYTES, Verifier};
 
 /// Newest format of a stored role that this binary reads.
 const FORMAT: u32 = 1;
@@ -25,52 +25,48 @@ const FORMAT: u32 = 1;
 /// not a role. Storing it there gives it the same versioning and propagation as role settings.
 pub const CLUSTER_SETTINGS_ROW: Oid = 0;
 
-/// A role at one version of the catalog.
+/// A role at one catalog version.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Role {
-    /// OID.
     pub id: Oid,
-    /// Name.
     pub name: String,
-    /// May do everything.
+    /// SUPERUSER.
     pub is_superuser: bool,
-    /// Has the privileges of the roles that it is a member of, without SET ROLE.
+    /// INHERIT: has the privileges of the roles that it is a member of, without SET ROLE.
     pub inherits: bool,
-    /// May create and change other roles, unless they are superusers.
+    /// CREATEROLE: may create and alter roles that are not superusers.
     pub creates_roles: bool,
-    /// May create databases.
+    /// CREATEDB.
     pub creates_databases: bool,
-    /// May connect.
+    /// LOGIN.
     pub can_login: bool,
-    /// May replicate.
+    /// REPLICATION.
     pub replicates: bool,
-    /// Is not held by policies on rows.
-    pub bypasses_policies: bool,
-    /// Sessions that it may have on a node; negative: any number.
+    /// BYPASSRLS: exempt from row-level security.
+    pub bypasses_rls: bool,
+    /// Maximum number of sessions per node; negative means no limit.
     pub connection_limit: i32,
-    /// None: it has no password.
     pub password: Option<Verifier>,
-    /// When the password ends: microseconds since 2000, as a timestamp.
+    /// Password expiry in microseconds since 2000-01-01.
     pub valid_until: Option<i64>,
     /// The roles that it is a member of, by OID.
     pub member_of: BTreeMap<Oid, Membership>,
-    /// Settings with which its sessions begin, as [`crate::catalog::DatabaseDesc`] has them; the first part is 0.
+    /// Default settings of its sessions, in the form used by [`crate::catalog::DatabaseDesc`]. The
+    /// OID is always 0.
     pub settings: Vec<(Oid, String, String)>,
-    /// COMMENT.
     pub comment: Option<String>,
 }
 
-/// How a role is a member of another.
+/// A role's membership in another role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Membership {
-    /// Who has made it one.
     pub grantor: Oid,
-    /// It may make others members.
+    /// WITH ADMIN OPTION: may grant the membership to others.
     pub is_admin: bool,
 }
 
 impl Role {
-    /// A new role that may do nothing special.
+    /// Creates a role with default attributes.
     pub fn new(id: Oid, name: &str) -> Role {
         Role {
             id,
@@ -81,7 +77,7 @@ impl Role {
             creates_databases: false,
             can_login: false,
             replicates: false,
-            bypasses_policies: false,
+            bypasses_rls: false,
             connection_limit: -1,
             password: None,
             valid_until: None,
@@ -91,7 +87,7 @@ impl Role {
         }
     }
 
-    /// The role that every store has.
+    /// Returns the bootstrap superuser.
     fn postgres() -> Role {
         Role {
             is_superuser: true,
@@ -99,17 +95,17 @@ impl Role {
             creates_databases: true,
             can_login: true,
             replicates: true,
-            bypasses_policies: true,
+            bypasses_rls: true,
             ..Role::new(oids::POSTGRES_ROLE, "postgres")
         }
     }
 
-    /// Whether its password has ended at that time, in microseconds since the Unix epoch.
+    /// Returns whether the password has expired at `unix_micros`.
     pub fn has_expired(&self, unix_micros: u64) -> bool {
         self.valid_until.is_some_and(|end| end < unix_micros as i64 - EPOCH_UNIX_MICROS)
     }
 
-    /// As it is stored.
+    /// Encodes the role for storage.
     pub fn encode(&self) -> Vec<u8> {
         let member_of = self.member_of.iter().map(|(role, membership)| StoredMembership {
             role: *role,
@@ -126,7 +122,7 @@ impl Role {
             creates_databases: self.creates_databases,
             can_login: self.can_login,
             replicates: self.replicates,
-            bypasses_policies: self.bypasses_policies,
+            bypasses_rls: self.bypasses_rls,
             connection_limit: (self.connection_limit >= 0).then_some(self.connection_limit),
             password: self.password.as_ref().map(Verifier::to_string),
             valid_until: self.valid_until,
@@ -141,10 +137,11 @@ impl Role {
         stored.encode_to_vec()
     }
 
-    /// What [`Role::encode`] has made.
+    /// Decodes the output of [`Role::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Role> {
-        let corrupt =
-            |why: &str| SqlError::new(SqlState::DATA_CORRUPTED, format!("a stored role is malformed: {why}"));
+        let corrupt = |reason: &str| {
+            SqlError::new(SqlState::DATA_CORRUPTED, format!("a stored role is malformed: {reason}"))
+        };
         let stored = StoredRole::decode(bytes).map_err(|error| corrupt(&error.to_string()))?;
         if stored.format > FORMAT {
             let message = format!(
@@ -167,9 +164,10 @@ impl Role {
             creates_databases: stored.creates_databases,
             can_login: stored.can_login,
             replicates: stored.replicates,
-            bypasses_policies: stored.bypasses_policies,
+            bypasses_rls: stored.bypasses_rls,
             connection_limit: stored.connection_limit.unwrap_or(-1),
-            password: password.map_err(|NotAVerifier| corrupt("its password is no verifier"))?,
+            password: password
+                .map_err(|InvalidVerifier| corrupt("the password is not a valid SCRAM verifier"))?,
             valid_until: stored.valid_until,
             member_of: member_of.collect(),
             settings: stored
@@ -203,7 +201,7 @@ struct StoredRole {
     #[prost(bool, tag = "9")]
     replicates: bool,
     #[prost(bool, tag = "10")]
-    bypasses_policies: bool,
+    bypasses_rls: bool,
     #[prost(int32, optional, tag = "11")]
     connection_limit: Option<i32>,
     #[prost(string, optional, tag = "12")]
@@ -212,7 +210,7 @@ struct StoredRole {
     valid_until: Option<i64>,
     #[prost(message, repeated, tag = "14")]
     member_of: Vec<StoredMembership>,
-    /// Names and values in turn.
+    /// Alternating names and values.
     #[prost(string, repeated, tag = "15")]
     settings: Vec<String>,
     #[prost(string, optional, tag = "16")]
@@ -229,8 +227,7 @@ struct StoredMembership {
     is_admin: bool,
 }
 
-/// The roles that PostgreSQL has from its beginning, but for the superuser: their members may do what they are called after.
-/// There are no files or programs of the node that some would be for.
+/// PostgreSQL's predefined roles. The three for server files and programs grant nothing in Cairn.
 const PREDEFINED: [(Oid, &str); 14] = [
     (oids::DATABASE_OWNER, "pg_database_owner"),
     (oids::READ_ALL_DATA, "pg_read_all_data"),
@@ -249,13 +246,14 @@ const PREDEFINED: [(Oid, &str); 14] = [
     (oids::MANAGE_RANGES, "pg_manage_ranges"),
 ];
 
-/// All roles at one version of the catalog.
+/// All roles at one catalog version.
 #[derive(Clone, Debug)]
 pub struct Roles {
     by_id: BTreeMap<Oid, Arc<Role>>,
     /// See [`CLUSTER_SETTINGS_ROW`].
     cluster: Arc<Role>,
-    /// Commit timestamp of their last change, as [`crate::catalog::TableDesc::changed_at`]. Not stored.
+    /// Commit timestamp of the last change to any role, like
+    /// [`crate::catalog::TableDesc::changed_at`]. Not stored.
     pub changed_at: Timestamp,
 }
 
@@ -274,17 +272,16 @@ impl Default for Roles {
 }
 
 impl Roles {
-    /// A role by OID.
     pub fn get(&self, id: Oid) -> Option<&Arc<Role>> {
         self.by_id.get(&id)
     }
 
-    /// A role by name.
+    /// Looks up a role by name.
     pub fn find(&self, name: &str) -> Option<&Arc<Role>> {
         self.iter().find(|role| role.name == name)
     }
 
-    /// All of them by OID.
+    /// Iterates over the roles in OID order.
     pub fn iter(&self) -> impl Iterator<Item = &Arc<Role>> {
         self.by_id.values()
     }
@@ -303,22 +300,22 @@ impl Roles {
         }
     }
 
-    /// Removes a role.
     pub fn remove(&mut self, id: Oid) {
         self.by_id.remove(&id);
     }
 
-    /// Whether these are the roles of `other`, whenever they were changed.
-    pub fn are(&self, other: &Roles) -> bool {
+    /// Returns whether both have the same roles and cluster settings, ignoring `changed_at`.
+    pub fn same_as(&self, other: &Roles) -> bool {
         self.by_id == other.by_id && self.cluster == other.cluster
     }
 
-    /// Whether `member` is `role`, or a member of it, or of a member of it.
+    /// Returns whether `member` is `role`, or a direct or indirect member of it.
     pub fn is_member(&self, member: Oid, role: Oid) -> bool {
         self.reaches(member, role, |_| true)
     }
 
-    /// The same by way of roles that inherit: then it has the rights of `role`.
+    /// Returns whether `member` has the privileges of `role`, through a chain of roles with
+    /// INHERIT.
     pub fn inherits(&self, member: Oid, role: Oid) -> bool {
         self.reaches(member, role, |through| through.inherits)
     }
@@ -340,37 +337,37 @@ impl Roles {
     }
 }
 
-/// Whose rights count in a session. A role that was dropped has none.
+/// The session user and current user of a session. A dropped role has no privileges.
 #[derive(Clone, Debug)]
-pub struct Acting {
-    /// Who has logged in, or who was named by SET SESSION AUTHORIZATION since.
+pub struct SessionRoles {
+    /// The session user: the login role, or the one set by SET SESSION AUTHORIZATION.
     pub session: Arc<Role>,
-    /// The role of SET ROLE, or else the same.
+    /// The current user: the role set by SET ROLE, or else the session user.
     pub current: Arc<Role>,
 }
 
-impl Acting {
-    /// The same roles as they are in `roles`.
-    pub fn as_of(&self, roles: &Roles) -> Acting {
+impl SessionRoles {
+    /// Returns the same roles with their attributes in `roles`.
+    pub fn as_of(&self, roles: &Roles) -> SessionRoles {
         let now = |role: &Arc<Role>| {
-            let gone = || Arc::new(Role::new(role.id, &role.name));
-            roles.get(role.id).cloned().unwrap_or_else(gone)
+            let dropped_role = || Arc::new(Role::new(role.id, &role.name));
+            roles.get(role.id).cloned().unwrap_or_else(dropped_role)
         };
-        Acting { session: now(&self.session), current: now(&self.current) }
+        SessionRoles { session: now(&self.session), current: now(&self.current) }
     }
 
     /// Fails unless the current role is a superuser.
-    pub fn must_be_superuser(&self, message: &'static str) -> Result<()> {
-        if self.current.is_superuser { Ok(()) } else { Err(denied(message)) }
+    pub fn require_superuser(&self, message: &'static str) -> Result<()> {
+        if self.current.is_superuser { Ok(()) } else { Err(permission_denied(message)) }
     }
 }
 
-/// 42501.
-pub fn denied(message: impl Into<std::borrow::Cow<'static, str>>) -> SqlError {
+/// Builds an insufficient-privilege error (42501).
+pub fn permission_denied(message: impl Into<std::borrow::Cow<'static, str>>) -> SqlError {
     SqlError::new(SqlState::INSUFFICIENT_PRIVILEGE, message)
 }
 
-/// Fails where a role must not cancel or end what a user has.
+/// Fails if role `current` may not cancel or terminate a session of `user`.
 pub fn check_signal(roles: &Roles, current: &Role, user: &str, terminates: bool) -> Result<()> {
     if current.is_superuser {
         return Ok(());
@@ -379,11 +376,11 @@ pub fn check_signal(roles: &Roles, current: &Role, user: &str, terminates: bool)
     let (doing, done, what) =
         if terminates { ("terminate", "terminated", "process") } else { ("cancel", "canceled", "query") };
     if user.is_none_or(|user| user.is_superuser) {
-        return Err(denied(format!("must be a superuser to {doing} superuser {what}")));
+        return Err(permission_denied(format!("must be a superuser to {doing} superuser {what}")));
     }
     let is_member = user.is_some_and(|user| roles.is_member(current.id, user.id));
     if !is_member && !roles.inherits(current.id, oids::SIGNAL_BACKEND) {
-        return Err(denied(format!(
+        return Err(permission_denied(format!(
             "must be a member of the role whose {what} is being {done} or member of pg_signal_backend"
         )));
     }
@@ -395,7 +392,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stored_role_comes_back() {
+    fn role_encoding_round_trips() {
         let mut role = Role::new(20_000, "ann");
         assert_eq!(Role::decode(&role.encode()).unwrap(), role);
         role.can_login = true;
@@ -409,10 +406,11 @@ mod tests {
     }
 
     #[test]
-    fn members_of_members_are_members() {
+    fn membership_is_transitive() {
         let mut roles = Roles::default();
         let membership = Membership { grantor: oids::POSTGRES_ROLE, is_admin: false };
-        // Each level has two roles, both of which are members of both of the next: 2^40 ways to the last.
+        // Each level has 2 roles that are members of both roles of the next level, which gives 2^40
+        // paths to the last.
         for id in 100..180 {
             let mut role = Role::new(id, &format!("r{id}"));
             let above = id / 2 * 2 + 2;

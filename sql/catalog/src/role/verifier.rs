@@ -1,7 +1,8 @@
-//! What is kept of a password: SCRAM-SHA-256 (RFC 5802, RFC 7677), in the form of PostgreSQL.
+//! Password verifiers for SCRAM-SHA-256 (RFC 5802, RFC 7677), in PostgreSQL's format.
 //!
-//! From a verifier nobody gets back the password, nor can log in: the client proves that it knows the key whose hash
-//! is kept here. Everything of the mechanism that computes is in this file; the messages are the server's.
+//! A verifier neither reveals the password nor allows a login: the client must prove that it knows
+//! the key whose hash is stored. This file holds all the cryptography; the server crate handles the
+//! messages.
 
 use std::fmt;
 use std::num::NonZeroU32;
@@ -11,20 +12,21 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use ring::{digest, hmac, pbkdf2};
 
-/// As PostgreSQL's default.
-const ITERATIONS: NonZeroU32 = NonZeroU32::new(4096).expect("it is above zero");
+/// PostgreSQL's default.
+const ITERATIONS: NonZeroU32 = NonZeroU32::new(4096).expect("4096 is not zero");
 
-/// A number of rounds that a node computes nothing with, but which clients repeat: more would stall them.
+/// Limit on the iteration count of a supplied verifier. The server never iterates it, but a larger
+/// count would stall clients.
 const MAX_ITERATIONS: u32 = 100_000_000;
 
-/// Bytes of a salt, as PostgreSQL makes it. One that was given may have others.
+/// Salt length of new verifiers, as in PostgreSQL. A supplied verifier may have another.
 pub const SALT_BYTES: usize = 16;
 
 const NAME: &str = "SCRAM-SHA-256";
 
 type Key = [u8; 32];
 
-/// A password's verifier.
+/// A SCRAM-SHA-256 password verifier.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Verifier {
     iterations: NonZeroU32,
@@ -34,9 +36,9 @@ pub struct Verifier {
 }
 
 impl Verifier {
-    /// Of a password.
+    /// Derives a verifier from a password.
     pub fn new(password: &str, salt: [u8; SALT_BYTES]) -> Verifier {
-        // What cannot be prepared is taken as it is, by clients too.
+        // If SASLprep fails, use the password as it is. Clients do the same.
         let prepared = stringprep::saslprep(password).unwrap_or(password.into());
         let mut salted = Key::default();
         pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, ITERATIONS, &salt, prepared.as_bytes(), &mut salted);
@@ -48,8 +50,9 @@ impl Verifier {
         }
     }
 
-    /// For a user without a password: nobody can prove anything against it, and nobody who lacks `secret` can tell it
-    /// from that of a user with one, however often it is looked at.
+    /// Builds a mock verifier for a user without a password. No proof matches it. It is
+    /// deterministic, so that without `secret` even repeated attempts cannot tell it from a real
+    /// one.
     pub fn mock(secret: &[u8], user: &str) -> Verifier {
         let part = |what: &str| sign(secret, format!("{what} {user}").as_bytes());
         Verifier {
@@ -60,23 +63,23 @@ impl Verifier {
         }
     }
 
-    /// The salt, as it is sent.
+    /// Returns the salt in Base64.
     pub fn salt(&self) -> String {
         BASE64.encode(&self.salt)
     }
 
-    /// Rounds of hashing.
     pub fn iterations(&self) -> u32 {
         self.iterations.get()
     }
 
-    /// Whether who signed `exchange` with `proof` knows the password; the answer that shows that this side knows its
-    /// verifier.
+    /// Checks the client's `proof` for the AuthMessage `exchange`. Returns the server signature if
+    /// it is valid, and `None` otherwise.
     pub fn check(&self, exchange: &[u8], proof: &[u8]) -> Option<Vec<u8>> {
         let signature = sign(&self.stored_key, exchange);
         let mut client_key: Key = proof.try_into().ok()?;
         client_key.iter_mut().zip(signature).for_each(|(key, signature)| *key ^= signature);
-        // How much of two hashes agrees may show in the time: it tells nothing about what was hashed.
+        // The comparison need not be constant-time: how much of two hashes matches reveals nothing
+        // about their inputs.
         (hash(&client_key) == self.stored_key).then(|| sign(&self.server_key, exchange).to_vec())
     }
 }
@@ -90,7 +93,7 @@ fn hash(message: &[u8]) -> Key {
     digest::digest(&digest::SHA256, message).as_ref().try_into().expect("SHA-256 has 32 bytes")
 }
 
-/// As in `pg_authid`: `SCRAM-SHA-256$4096:salt$stored key:server key`.
+/// Formats as in `pg_authid`: `SCRAM-SHA-256$4096:salt$stored key:server key`.
 impl fmt::Display for Verifier {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (stored, server) = (BASE64.encode(self.stored_key), BASE64.encode(self.server_key));
@@ -98,21 +101,21 @@ impl fmt::Display for Verifier {
     }
 }
 
-/// Not for logs.
+/// Hides the keys, to keep them out of logs.
 impl fmt::Debug for Verifier {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Verifier")
     }
 }
 
-/// The text is no verifier.
+/// The text is not a valid SCRAM verifier.
 #[derive(Debug, PartialEq, Eq)]
-pub struct NotAVerifier;
+pub struct InvalidVerifier;
 
 impl FromStr for Verifier {
-    type Err = NotAVerifier;
+    type Err = InvalidVerifier;
 
-    fn from_str(text: &str) -> Result<Verifier, NotAVerifier> {
+    fn from_str(text: &str) -> Result<Verifier, InvalidVerifier> {
         let parse = || {
             let (name, rest) = text.split_once('$')?;
             let (cost, keys) = rest.split_once('$')?;
@@ -125,7 +128,7 @@ impl FromStr for Verifier {
             let verifier = Verifier { iterations, salt, stored_key: key(stored)?, server_key: key(server)? };
             (name == NAME && digits).then_some(verifier)
         };
-        parse().ok_or(NotAVerifier)
+        parse().ok_or(InvalidVerifier)
     }
 }
 
@@ -140,33 +143,33 @@ mod tests {
         r=rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0,s=W22ZaJ0SNY7soEsUEjb6gQ==,i=4096,\
         c=biws,r=rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0";
     const PROOF: &str = "dHzbZapWIk4jUhN+Ute9ytag9zjfMHgsqmmiz7AndVQ=";
-    const ANSWER: &str = "6rriTRBi23WpRR/wtup+mMhUZUn/dB5nLTJRsjl95G4=";
+    const SERVER_SIGNATURE: &str = "6rriTRBi23WpRR/wtup+mMhUZUn/dB5nLTJRsjl95G4=";
 
     fn of(password: &str) -> Verifier {
         Verifier::new(password, BASE64.decode(SALT).unwrap().try_into().unwrap())
     }
 
     #[test]
-    fn the_example_of_the_standard_holds() {
+    fn matches_rfc_7677_example() {
         let proof = BASE64.decode(PROOF).unwrap();
-        let answer = of("pencil").check(EXCHANGE.as_bytes(), &proof);
-        assert_eq!(answer, Some(BASE64.decode(ANSWER).unwrap()));
+        let signature = of("pencil").check(EXCHANGE.as_bytes(), &proof);
+        assert_eq!(signature, Some(BASE64.decode(SERVER_SIGNATURE).unwrap()));
         assert_eq!(of("pencils").check(EXCHANGE.as_bytes(), &proof), None);
         assert_eq!(of("pencil").check(&EXCHANGE.as_bytes()[1..], &proof), None);
         assert_eq!(of("pencil").check(EXCHANGE.as_bytes(), &proof[1..]), None);
     }
 
     #[test]
-    fn a_password_is_prepared_where_that_is_possible() {
-        // A soft hyphen goes, a Roman numeral is written out (RFC 4013).
+    fn password_is_saslprepped_if_possible() {
+        // SASLprep removes a soft hyphen and expands a Roman numeral (RFC 4013).
         assert_eq!(of("I\u{ad}X"), of("IX"));
         assert_eq!(of("\u{2168}"), of("IX"));
-        // A control character is forbidden: the password stays as it is.
+        // A control character is prohibited, so the password is used unchanged.
         assert_ne!(of("\u{7}\u{2168}"), of("\u{7}IX"));
     }
 
     #[test]
-    fn a_mock_is_always_the_same_and_depends_on_user_and_secret() {
+    fn mock_is_deterministic_per_user_and_secret() {
         let mock = Verifier::mock(b"secret", "ann");
         assert_eq!(mock, Verifier::mock(b"secret", "ann"));
         assert_ne!(mock.salt(), Verifier::mock(b"secret", "bob").salt());
@@ -176,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_verifier_is_refused() {
+    fn malformed_verifiers_are_rejected() {
         let good = of("x").to_string();
         assert_eq!(good.parse(), Ok(of("x")));
         for bad in [
@@ -191,7 +194,7 @@ mod tests {
             &good[..good.len() - 4],
             &format!("{good}$"),
         ] {
-            assert_eq!(bad.parse::<Verifier>(), Err(NotAVerifier), "{bad}");
+            assert_eq!(bad.parse::<Verifier>(), Err(InvalidVerifier), "{bad}");
         }
     }
 

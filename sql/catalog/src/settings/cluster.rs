@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use cairn_kv::seam::BoxFuture;
+use cairn_kv::env::BoxFuture;
 use cairn_txn::{Db, Txn, TxnOptions};
 
 use super::definition::DEFINITIONS;
-use super::{Context, Settings, cannot_change, find, is_identity, unknown};
+use super::{SettingContext, Settings, cannot_change, find, is_identity_setting, unknown_setting};
 use crate::Result;
 use crate::catalog::counter::format_key;
 use crate::catalog::store::{system_key, write_role};
@@ -15,7 +15,7 @@ use crate::storage::ids;
 
 impl Settings {
     /// Returns the built-in defaults for `user`, overridden by the cluster settings.
-    pub fn of_cluster(user: &str, roles: &Roles) -> Settings {
+    pub fn with_cluster_defaults(user: &str, roles: &Roles) -> Settings {
         let mut settings = Settings::new(user);
         for (_, name, value) in &roles.cluster().settings {
             // A value that another version accepted must not prevent logins.
@@ -31,10 +31,13 @@ impl Settings {
     /// Fails with 42704 for an unknown name, 55P02 for a parameter that is read-only or belongs to
     /// one session or transaction, and as SET does for an invalid value.
     pub fn check_cluster_setting(name: &str, value: Option<&str>) -> Result<()> {
-        let definition = &DEFINITIONS[find(name).ok_or_else(|| unknown(name))?];
+        let definition = &DEFINITIONS[find(name).ok_or_else(|| unknown_setting(name))?];
         let mut trial = Settings::new("");
         let is_transaction_mode = trial.default_modes().show(definition.name).is_some();
-        if definition.context() == Context::Internal || is_identity(name) || is_transaction_mode {
+        if definition.context() == SettingContext::Internal
+            || is_identity_setting(name)
+            || is_transaction_mode
+        {
             return Err(cannot_change(definition.name, ""));
         }
         trial.assign(name, value, false)

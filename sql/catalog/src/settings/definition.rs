@@ -1,33 +1,33 @@
-//! The settings that there are, and what values they take.
+//! The table of all settings, with their types, defaults and descriptions.
 
 use std::sync::LazyLock;
 
-use super::Described;
+use super::SettingInfo;
 use crate::ast::Isolation;
 
-/// What values a setting takes.
+/// The type and valid values of a setting.
 #[derive(Clone, Copy, Debug)]
-pub enum Kind {
+pub enum SettingKind {
     Bool,
-    /// Integers between two bounds, in a unit.
+    /// An integer with a minimum, a maximum and a unit.
     Int(i64, i64, Unit),
-    /// Numbers from zero to a bound.
+    /// A real number from 0 to a maximum.
     Real(f64),
-    /// One of a list (lower case).
+    /// One of a list of lower-case values.
     Enum(&'static [&'static str]),
-    /// One of a list, of which one is not supported.
-    EnumBut(&'static [&'static str], &'static str),
+    /// Like `Enum`, but the second field is a value that Cairn does not support.
+    EnumExcept(&'static [&'static str], &'static str),
     Text,
     TimeZone,
     DateStyle,
     Encoding,
-    /// A list of names, shown with commas.
+    /// A comma-separated list of names.
     List,
-    /// A role: whether there is one of that name, and who may say so, is for the session to find out.
+    /// A role name. The session checks that it exists and may be assumed.
     Role,
-    /// Only one value is possible.
+    /// Only this value is accepted.
     Only(&'static str),
-    /// Never settable.
+    /// Read-only.
     Fixed,
 }
 
@@ -36,7 +36,7 @@ pub enum Unit {
     None,
     Seconds,
     Millis,
-    /// Milliseconds that may have fractions, which are counted; a bare number is of milliseconds.
+    /// Fractional milliseconds, stored as microseconds. A number without a unit is in milliseconds.
     Micros,
     Kilobytes,
     /// Pages of 8 kB.
@@ -56,20 +56,20 @@ impl Unit {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct Definition {
-    /// As PostgreSQL's documentation writes it.
+pub struct SettingDefinition {
+    /// Spelled as in PostgreSQL's documentation.
     pub name: &'static str,
     pub default: &'static str,
-    pub kind: Kind,
-    /// The client is told of changes.
+    pub kind: SettingKind,
+    /// Whether changes are reported to the client with ParameterStatus.
     pub reported: bool,
-    /// One line for `pg_settings`.
-    pub about: &'static str,
+    /// A one-line description for `pg_settings`.
+    pub description: &'static str,
 }
 
-/// Who can change a parameter.
+/// The privilege needed to change a parameter, as in `pg_settings.context`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Context {
+pub enum SettingContext {
     /// Every role.
     User,
     /// Superusers.
@@ -80,47 +80,46 @@ pub enum Context {
     Internal,
 }
 
-impl Context {
+impl SettingContext {
     /// Returns the value of `pg_settings.context`.
     pub fn name(self) -> &'static str {
         match self {
-            Context::User => "user",
-            Context::Superuser => "superuser",
-            Context::Cluster => "sighup",
-            Context::Internal => "internal",
+            SettingContext::User => "user",
+            SettingContext::Superuser => "superuser",
+            SettingContext::Cluster => "sighup",
+            SettingContext::Internal => "internal",
         }
     }
 }
 
-impl Definition {
-    /// Returns who can change the parameter.
-    pub fn context(&self) -> Context {
+impl SettingDefinition {
+    pub fn context(&self) -> SettingContext {
         match self.kind {
-            Kind::Fixed => Context::Internal,
-            _ if CLUSTER_ONLY.contains(&self.name) => Context::Cluster,
-            _ if SUPERUSER_ONLY.contains(&self.name) => Context::Superuser,
-            _ => Context::User,
+            SettingKind::Fixed => SettingContext::Internal,
+            _ if CLUSTER_ONLY.contains(&self.name) => SettingContext::Cluster,
+            _ if SUPERUSER_ONLY.contains(&self.name) => SettingContext::Superuser,
+            _ => SettingContext::User,
         }
     }
 
-    /// What `pg_settings` tells of it.
-    pub fn describe(&self) -> Described {
+    /// Returns the metadata for `pg_settings`.
+    pub fn describe(&self) -> SettingInfo {
         let (unit, kind, bounds, values) = match self.kind {
-            Kind::Bool => (None, "bool", None, &[][..]),
-            Kind::Int(_, _, unit @ Unit::Micros) => (unit.name(), "real", None, &[][..]),
-            Kind::Int(min, max, unit) => (unit.name(), "integer", Some((min, max)), &[][..]),
-            Kind::Real(_) => (None, "real", None, &[][..]),
-            Kind::Enum(values) | Kind::EnumBut(values, _) => (None, "enum", None, values),
-            Kind::Only("on" | "off") => (None, "bool", None, &[][..]),
+            SettingKind::Bool => (None, "bool", None, &[][..]),
+            SettingKind::Int(_, _, unit @ Unit::Micros) => (unit.name(), "real", None, &[][..]),
+            SettingKind::Int(min, max, unit) => (unit.name(), "integer", Some((min, max)), &[][..]),
+            SettingKind::Real(_) => (None, "real", None, &[][..]),
+            SettingKind::Enum(values) | SettingKind::EnumExcept(values, _) => (None, "enum", None, values),
+            SettingKind::Only("on" | "off") => (None, "bool", None, &[][..]),
             _ => (None, "string", None, &[][..]),
         };
         let default = match super::parse(self, self.default, true) {
             Ok(value) if kind == "integer" => value.number.to_string(),
             _ => self.default.to_owned(),
         };
-        Described {
+        SettingInfo {
             name: self.name,
-            about: self.about,
+            description: self.description,
             unit,
             kind,
             bounds,
@@ -131,119 +130,134 @@ impl Definition {
     }
 }
 
-const fn setting(name: &'static str, default: &'static str, kind: Kind, about: &'static str) -> Definition {
-    Definition { name, default, kind, reported: false, about }
+const fn setting(
+    name: &'static str,
+    default: &'static str,
+    kind: SettingKind,
+    description: &'static str,
+) -> SettingDefinition {
+    SettingDefinition { name, default, kind, reported: false, description }
 }
 
-const fn reported(name: &'static str, default: &'static str, kind: Kind, about: &'static str) -> Definition {
-    Definition { name, default, kind, reported: true, about }
+const fn reported(
+    name: &'static str,
+    default: &'static str,
+    kind: SettingKind,
+    description: &'static str,
+) -> SettingDefinition {
+    SettingDefinition { name, default, kind, reported: true, description }
 }
 
-/// What PostgreSQL's planner reckons with.
-const COST: Kind = Kind::Real(f64::MAX);
-const MILLIS: Kind = Kind::Int(0, i32::MAX as i64, Unit::Millis);
-/// Isolation levels by name; their numbers are the positions.
+/// The type of PostgreSQL's planner cost constants.
+const COST: SettingKind = SettingKind::Real(f64::MAX);
+const MILLIS: SettingKind = SettingKind::Int(0, i32::MAX as i64, Unit::Millis);
+/// Isolation levels by name. The numeric value of a level is its index.
 pub const LEVELS: [(&str, Isolation); 4] = [
     ("serializable", Isolation::Serializable),
     ("repeatable read", Isolation::RepeatableRead),
     ("read committed", Isolation::ReadCommitted),
     ("read uncommitted", Isolation::ReadUncommitted),
 ];
-const ISOLATION: Kind = Kind::Enum(&[LEVELS[0].0, LEVELS[1].0, LEVELS[2].0, LEVELS[3].0]);
+const ISOLATION: SettingKind = SettingKind::Enum(&[LEVELS[0].0, LEVELS[1].0, LEVELS[2].0, LEVELS[3].0]);
 
-/// Every setting, sorted by name without regard to case.
-pub static DEFINITIONS: LazyLock<Vec<Definition>> = LazyLock::new(|| {
-    let only = |(name, value)| setting(name, value, Kind::Only(value), "Taken only with this value.");
-    let free = |(name, value, kind)| setting(name, value, kind, "Accepted for compatibility; has no effect.");
-    let fixed = |(name, value)| setting(name, value, Kind::Fixed, "How the node works.");
-    let mut all: Vec<Definition> = OWN.to_vec();
-    all.extend(ONLY.iter().copied().map(only));
-    all.extend(FREE.iter().copied().map(free));
-    all.extend(FIXED.iter().copied().map(fixed));
+/// All settings, sorted by name, ignoring case.
+pub static DEFINITIONS: LazyLock<Vec<SettingDefinition>> = LazyLock::new(|| {
+    let only = |(name, value)| {
+        setting(name, value, SettingKind::Only(value), "Only the default value is supported.")
+    };
+    let ignored =
+        |(name, value, kind)| setting(name, value, kind, "Accepted for compatibility; has no effect.");
+    let fixed = |(name, value)| setting(name, value, SettingKind::Fixed, "Read-only server property.");
+    let mut all: Vec<SettingDefinition> = IMPLEMENTED.to_vec();
+    all.extend(SINGLE_VALUED.iter().copied().map(only));
+    all.extend(IGNORED.iter().copied().map(ignored));
+    all.extend(READ_ONLY.iter().copied().map(fixed));
     all.sort_by_key(|definition| definition.name.to_ascii_lowercase());
     all
 });
 
-/// Settings that act, or of which there is something to say.
-static OWN: &[Definition] = &[
-    reported("application_name", "", Kind::Text, "Name of the application, shown in statistics."),
-    setting("autovacuum", "on", Kind::Bool, "Whether tables are analyzed automatically."),
+/// Settings that have an effect or need their own description.
+static IMPLEMENTED: &[SettingDefinition] = &[
+    reported("application_name", "", SettingKind::Text, "Name of the application, shown in statistics."),
+    setting("autovacuum", "on", SettingKind::Bool, "Whether tables are analyzed automatically."),
     setting(
         "autovacuum_analyze_scale_factor",
         "0.1",
-        Kind::Real(100.0),
+        SettingKind::Real(100.0),
         "Fraction of a table's rows that is added to autovacuum_analyze_threshold.",
     ),
     setting(
         "autovacuum_analyze_threshold",
         "50",
-        Kind::Int(0, i32::MAX as i64, Unit::None),
+        SettingKind::Int(0, i32::MAX as i64, Unit::None),
         "Number of changed rows above which a table is analyzed.",
     ),
     setting(
         "autovacuum_naptime",
         "5s",
-        Kind::Int(1, 2147483, Unit::Seconds),
+        SettingKind::Int(1, 2147483, Unit::Seconds),
         "Interval at which nodes exchange table statistics and check for tables to analyze.",
     ),
     setting(
         "backslash_quote",
         "safe_encoding",
-        Kind::Only("safe_encoding"),
+        SettingKind::Only("safe_encoding"),
         "Whether \\' is allowed in literals.",
     ),
-    setting("block_size", "8192", Kind::Fixed, "Bytes of a page, in which `relpages` counts."),
-    setting("bytea_output", "hex", Kind::Enum(&["escape", "hex"]), "Output format of bytea."),
+    setting("block_size", "8192", SettingKind::Fixed, "Page size in bytes, the unit of `relpages`."),
+    setting("bytea_output", "hex", SettingKind::Enum(&["escape", "hex"]), "Output format of bytea."),
     setting(
         "cairn.history_retention",
         "600s",
-        Kind::Fixed,
+        SettingKind::Fixed,
         "How long old row versions stay readable with AS OF SYSTEM TIME.",
     ),
     setting(
         "cairn.retry_conflicts",
         "on",
-        Kind::Bool,
-        "Whether the server runs again what has lost a conflict; off: to try a client's own retries.",
+        SettingKind::Bool,
+        "Whether the server retries after conflicts. Turn off to test client retry logic.",
     ),
     setting(
         "check_function_bodies",
         "on",
-        Kind::Bool,
-        "Whether the bodies of functions are looked at when they are created.",
+        SettingKind::Bool,
+        "Whether function bodies are validated at creation.",
     ),
-    reported("client_encoding", "UTF8", Kind::Encoding, "The client's character set."),
+    reported("client_encoding", "UTF8", SettingKind::Encoding, "The client's character set."),
     setting(
         "client_min_messages",
         "notice",
-        Kind::Enum(&["debug5", "debug4", "debug3", "debug2", "debug1", "log", "notice", "warning", "error"]),
+        SettingKind::Enum(&[
+            "debug5", "debug4", "debug3", "debug2", "debug1", "log", "notice", "warning", "error",
+        ]),
         "Lowest level of messages sent to the client.",
     ),
     reported(
         "DateStyle",
         "ISO, MDY",
-        Kind::DateStyle,
-        "Display format of dates and order of ambiguous ones.",
+        SettingKind::DateStyle,
+        "Display format of dates and field order of ambiguous input.",
     ),
     setting(
         "default_statistics_target",
         "100",
-        Kind::Int(1, 10000, Unit::None),
+        SettingKind::Int(1, 10000, Unit::None),
         "Most common values and histogram buckets that ANALYZE keeps per column.",
     ),
-    setting("default_table_access_method", "heap", Kind::Only("heap"), "How tables are stored."),
-    setting("default_tablespace", "", Kind::Only(""), "Tablespace of new tables: there are none."),
+    setting("default_table_access_method", "heap", SettingKind::Only("heap"), "How tables are stored."),
+    setting("default_tablespace", "", SettingKind::Only(""), "Tablespaces are not supported."),
     setting(
         "default_text_search_config",
         "pg_catalog.english",
-        Kind::Text,
+        SettingKind::Text,
         "Default text search configuration.",
     ),
     setting(
         "default_transaction_deferrable",
         "off",
-        Kind::Bool,
-        "Deferrable by default: a reading transaction first waits for those that may write.",
+        SettingKind::Bool,
+        "Deferrable status of new transactions.",
     ),
     setting(
         "default_transaction_isolation",
@@ -251,121 +265,146 @@ static OWN: &[Definition] = &[
         ISOLATION,
         "Isolation level of new transactions.",
     ),
-    reported("default_transaction_read_only", "off", Kind::Bool, "Read-only status of new transactions."),
-    setting("enable_hashjoin", "on", Kind::Bool, "Whether the planner uses hash joins."),
-    setting("enable_indexscan", "on", Kind::Bool, "Whether the planner uses index scans."),
-    setting("enable_nestloop", "on", Kind::Bool, "Whether the planner uses nested loops."),
-    setting("enable_seqscan", "on", Kind::Bool, "Whether the planner uses full scans."),
+    reported(
+        "default_transaction_read_only",
+        "off",
+        SettingKind::Bool,
+        "Read-only status of new transactions.",
+    ),
+    setting("enable_hashjoin", "on", SettingKind::Bool, "Whether the planner uses hash joins."),
+    setting("enable_indexscan", "on", SettingKind::Bool, "Whether the planner uses index scans."),
+    setting("enable_nestloop", "on", SettingKind::Bool, "Whether the planner uses nested loops."),
+    setting("enable_seqscan", "on", SettingKind::Bool, "Whether the planner uses full scans."),
     setting(
         "escape_string_warning",
         "on",
-        Kind::Bool,
-        "Warns of backslashes that escape, which they do only in E'…'.",
+        SettingKind::Bool,
+        "Has no effect: backslash escapes apply only in E'…' strings.",
     ),
-    setting("extra_float_digits", "1", Kind::Int(-15, 3, Unit::None), "Digits of floating-point output."),
-    setting("idle_in_transaction_session_timeout", "0", MILLIS, "Longest idle time within a transaction."),
-    setting("idle_session_timeout", "0", MILLIS, "Longest idle time outside a transaction."),
-    reported("in_hot_standby", "off", Kind::Fixed, "Whether this is a standby."),
-    reported("integer_datetimes", "on", Kind::Fixed, "Dates and times are integers."),
+    setting(
+        "extra_float_digits",
+        "1",
+        SettingKind::Int(-15, 3, Unit::None),
+        "Digits of floating-point output.",
+    ),
+    setting("idle_in_transaction_session_timeout", "0", MILLIS, "Maximum idle time within a transaction."),
+    setting("idle_session_timeout", "0", MILLIS, "Maximum idle time outside a transaction."),
+    reported("in_hot_standby", "off", SettingKind::Fixed, "Whether this is a standby."),
+    reported("integer_datetimes", "on", SettingKind::Fixed, "Dates and times are integers."),
     reported(
         "IntervalStyle",
         "postgres",
-        Kind::Enum(&["postgres", "postgres_verbose", "sql_standard", "iso_8601"]),
+        SettingKind::Enum(&["postgres", "postgres_verbose", "sql_standard", "iso_8601"]),
         "Display format of intervals.",
     ),
-    reported("is_superuser", "on", Kind::Fixed, "Whether the user is a superuser."),
-    setting("jit", "off", Kind::Only("off"), "Just-in-time compilation."),
-    setting("lc_collate", "C", Kind::Fixed, "Collation."),
+    reported("is_superuser", "on", SettingKind::Fixed, "Whether the user is a superuser."),
+    setting("jit", "off", SettingKind::Only("off"), "Just-in-time compilation."),
+    setting("lc_collate", "C", SettingKind::Fixed, "Collation."),
     setting(
         "lc_ctype",
         "C",
-        Kind::Fixed,
+        SettingKind::Fixed,
         "Locale name reported to clients; case conversion follows Unicode.",
     ),
-    setting("lc_messages", "C", Kind::Only("C"), "Language of messages."),
-    setting("lc_monetary", "C", Kind::Only("C"), "Format of monetary amounts."),
-    setting("lc_numeric", "C", Kind::Only("C"), "Format of numbers."),
-    setting("lc_time", "C", Kind::Only("C"), "Format of dates."),
-    setting("lock_timeout", "0", MILLIS, "Longest wait for a lock."),
+    setting("lc_messages", "C", SettingKind::Only("C"), "Language of messages."),
+    setting("lc_monetary", "C", SettingKind::Only("C"), "Format of monetary amounts."),
+    setting("lc_numeric", "C", SettingKind::Only("C"), "Format of numbers."),
+    setting("lc_time", "C", SettingKind::Only("C"), "Format of dates."),
+    setting("lock_timeout", "0", MILLIS, "Maximum time to wait for a lock."),
     setting(
         "maintenance_work_mem",
         "64MB",
-        Kind::Int(1024, 2147483647, Unit::Kilobytes),
-        "Memory for sorting the entries of an index that is built.",
+        SettingKind::Int(1024, 2147483647, Unit::Kilobytes),
+        "Memory for sorting during an index build.",
     ),
-    setting("max_connections", "1000", Kind::Fixed, "Most connections to this node."),
-    setting("max_identifier_length", "63", Kind::Fixed, "Longest name."),
-    setting("max_index_keys", "32", Kind::Fixed, "Most columns of an index."),
+    setting("max_connections", "1000", SettingKind::Fixed, "Maximum number of connections to this node."),
+    setting("max_identifier_length", "63", SettingKind::Fixed, "Maximum identifier length."),
+    setting("max_index_keys", "32", SettingKind::Fixed, "Maximum number of index columns."),
     setting(
         "max_parallel_workers",
         "8",
-        Kind::Int(0, 1024, Unit::None),
+        SettingKind::Int(0, 1024, Unit::None),
         "Upper bound on max_parallel_workers_per_gather.",
     ),
     setting(
         "max_parallel_workers_per_gather",
         "2",
-        Kind::Int(0, 1024, Unit::None),
-        "Tasks that help with a large scan.",
+        SettingKind::Int(0, 1024, Unit::None),
+        "Maximum number of parallel workers per scan.",
     ),
     setting(
         "plan_cache_mode",
         "auto",
-        Kind::Enum(&["auto", "force_generic_plan", "force_custom_plan"]),
+        SettingKind::Enum(&["auto", "force_generic_plan", "force_custom_plan"]),
         "Whether prepared statements are planned for their parameter values.",
     ),
-    setting("quote_all_identifiers", "off", Kind::Only("off"), "Quotes where SQL is shown."),
-    setting("role", "none", Kind::Role, "The role whose rights count; none: the session's user."),
-    setting("row_security", "on", Kind::Bool, "Whether policies hide rows or make statements fail."),
-    setting("search_path", "\"$user\", public", Kind::List, "Schemas searched for unqualified names."),
-    reported("server_encoding", "UTF8", Kind::Fixed, "The server's character set."),
-    reported("server_version", "15.0", Kind::Fixed, "PostgreSQL version whose behaviour is followed."),
-    setting("server_version_num", "150000", Kind::Fixed, "The same as a number."),
-    reported("session_authorization", "postgres", Kind::Role, "The session's user."),
+    setting(
+        "quote_all_identifiers",
+        "off",
+        SettingKind::Only("off"),
+        "Quote all identifiers in generated SQL.",
+    ),
+    setting("role", "none", SettingKind::Role, "The current role; none means the session user."),
+    setting("row_security", "on", SettingKind::Bool, "Whether policies hide rows or make statements fail."),
+    setting("search_path", "\"$user\", public", SettingKind::List, "Schemas searched for unqualified names."),
+    reported("server_encoding", "UTF8", SettingKind::Fixed, "The server's character set."),
+    reported("server_version", "15.0", SettingKind::Fixed, "PostgreSQL version whose behaviour is followed."),
+    setting("server_version_num", "150000", SettingKind::Fixed, "The server version as an integer."),
+    reported("session_authorization", "postgres", SettingKind::Role, "The session's user."),
     setting(
         "session_replication_role",
         "origin",
-        Kind::Enum(&["origin", "replica", "local"]),
-        "Whether triggers, rules and foreign keys act; replica: they have had their part in what is written.",
+        SettingKind::Enum(&["origin", "replica", "local"]),
+        "Controls which triggers, rules and foreign keys fire.",
     ),
-    reported("standard_conforming_strings", "on", Kind::Only("on"), "Backslashes in '…' are ordinary."),
-    setting("statement_timeout", "0", MILLIS, "Longest run of a statement."),
-    setting("superuser_reserved_connections", "3", Kind::Fixed, "Connection slots reserved for superusers."),
-    setting("synchronize_seqscans", "off", Kind::Only("off"), "Whether scans begin where others are."),
+    reported(
+        "standard_conforming_strings",
+        "on",
+        SettingKind::Only("on"),
+        "Backslashes in '…' are ordinary.",
+    ),
+    setting("statement_timeout", "0", MILLIS, "Maximum duration of a statement."),
+    setting(
+        "superuser_reserved_connections",
+        "3",
+        SettingKind::Fixed,
+        "Connection slots reserved for superusers.",
+    ),
+    setting("synchronize_seqscans", "off", SettingKind::Only("off"), "Synchronized sequential scans."),
     setting(
         "synchronous_commit",
         "on",
-        Kind::EnumBut(&["local", "remote_write", "remote_apply", "on", "off"], "off"),
+        SettingKind::EnumExcept(&["local", "remote_write", "remote_apply", "on", "off"], "off"),
         "Commits are always durable; off is refused.",
     ),
     setting(
         "temp_buffers",
         "8MB",
-        Kind::Int(100, 1073741823, Unit::Pages),
+        SettingKind::Int(100, 1073741823, Unit::Pages),
         "Accepted for compatibility; temporary tables use the shared cache.",
     ),
     setting(
         "temp_file_limit",
         "-1",
-        Kind::Int(-1, i32::MAX as i64, Unit::Kilobytes),
-        "Most disk space of the session's temporary files; -1: no limit.",
+        SettingKind::Int(-1, i32::MAX as i64, Unit::Kilobytes),
+        "Maximum size of a session's temporary files; -1 means no limit.",
     ),
-    reported("TimeZone", "UTC", Kind::TimeZone, "Time zone for display and input."),
+    reported("TimeZone", "UTC", SettingKind::TimeZone, "Time zone for display and input."),
     setting(
         "transaction_deferrable",
         "off",
-        Kind::Bool,
-        "Whether this transaction is deferrable: a reading one first waits for those that may write.",
+        SettingKind::Bool,
+        "Whether a read-only serializable transaction first waits for open writers.",
     ),
     setting("transaction_isolation", "read committed", ISOLATION, "Isolation level of this transaction."),
-    setting("transaction_read_only", "off", Kind::Bool, "Read-only status of this transaction."),
+    setting("transaction_read_only", "off", SettingKind::Bool, "Read-only status of this transaction."),
     setting(
         "work_mem",
         "64MB",
-        Kind::Int(64, 2147483647, Unit::Kilobytes),
-        "Memory of each sort and hash before it goes to temporary files.",
+        SettingKind::Int(64, 2147483647, Unit::Kilobytes),
+        "Memory for each sort or hash table before it spills to disk.",
     ),
-    setting("xmloption", "content", Kind::Only("content"), "What XML without a mark is."),
+    setting("xmloption", "content", SettingKind::Only("content"), "Default for implicit XML parsing."),
 ];
 
 /// Parameters that have one value for the whole cluster.
@@ -420,12 +459,12 @@ static SUPERUSER_ONLY: &[&str] = &[
     "zero_damaged_pages",
 ];
 
-/// Values that PostgreSQL takes and does not list: name, value, what SHOW prints.
-pub const HIDDEN: [(&str, &str, &str); 2] =
+/// Values that PostgreSQL accepts but does not list: setting name, value, and what SHOW prints.
+pub const HIDDEN_VALUES: [(&str, &str, &str); 2] =
     [("client_min_messages", "debug", "debug2"), ("client_min_messages", "info", "info")];
 
-/// Settings that name the one way in which Cairn does a thing, or switch on what it does not have.
-static ONLY: &[(&str, &str)] = &[
+/// Settings that accept only one value, because Cairn has only that behavior or lacks the feature.
+static SINGLE_VALUED: &[(&str, &str)] = &[
     ("allow_in_place_tablespaces", "off"),
     ("allow_system_table_mods", "off"),
     ("array_nulls", "on"),
@@ -479,7 +518,7 @@ static ONLY: &[(&str, &str)] = &[
     ("track_functions", "none"),
     ("track_io_timing", "off"),
     ("track_wal_io_timing", "off"),
-    // Of PostgreSQL 17, whose pg_restore sets it.
+    // From PostgreSQL 17, whose pg_restore sets it.
     ("transaction_timeout", "0"),
     ("transform_null_equals", "off"),
     ("update_process_title", "off"),
@@ -491,8 +530,8 @@ static ONLY: &[(&str, &str)] = &[
     ("zero_damaged_pages", "off"),
 ];
 
-/// Settings of a whole server that clients read.
-static FIXED: &[(&str, &str)] = &[
+/// Read-only server settings that clients query.
+static READ_ONLY: &[(&str, &str)] = &[
     ("archive_mode", "off"),
     ("autovacuum_max_workers", "1"),
     ("data_checksums", "on"),
@@ -518,77 +557,77 @@ static FIXED: &[(&str, &str)] = &[
     ("wal_log_hints", "off"),
 ];
 
-/// Settings that choose between treatments of what Cairn does not have, or limit it.
-static FREE: &[(&str, &str, Kind)] = &[
-    ("backend_flush_after", "0", Kind::Int(0, 256, Unit::Pages)),
+/// Settings that are accepted but have no effect, because they tune features that Cairn lacks.
+static IGNORED: &[(&str, &str, SettingKind)] = &[
+    ("backend_flush_after", "0", SettingKind::Int(0, 256, Unit::Pages)),
     ("client_connection_check_interval", "0", MILLIS),
-    ("commit_siblings", "5", Kind::Int(0, 1000, Unit::None)),
-    ("constraint_exclusion", "partition", Kind::Enum(&["partition", "on", "off"])),
+    ("commit_siblings", "5", SettingKind::Int(0, 1000, Unit::None)),
+    ("constraint_exclusion", "partition", SettingKind::Enum(&["partition", "on", "off"])),
     ("cpu_index_tuple_cost", "0.005", COST),
     ("cpu_operator_cost", "0.0025", COST),
     ("cpu_tuple_cost", "0.01", COST),
-    ("cursor_tuple_fraction", "0.1", Kind::Real(1.0)),
-    ("deadlock_timeout", "1s", Kind::Int(1, i32::MAX as i64, Unit::Millis)),
-    ("default_toast_compression", "pglz", Kind::Enum(&["pglz", "lz4"])),
-    ("effective_cache_size", "4GB", Kind::Int(1, i32::MAX as i64, Unit::Pages)),
-    ("effective_io_concurrency", "1", Kind::Int(0, 1000, Unit::None)),
-    ("enable_async_append", "on", Kind::Bool),
-    ("enable_bitmapscan", "on", Kind::Bool),
-    ("enable_gathermerge", "on", Kind::Bool),
-    ("enable_hashagg", "on", Kind::Bool),
-    ("enable_incremental_sort", "on", Kind::Bool),
-    ("enable_indexonlyscan", "on", Kind::Bool),
-    ("enable_material", "on", Kind::Bool),
-    ("enable_memoize", "on", Kind::Bool),
-    ("enable_mergejoin", "on", Kind::Bool),
-    ("enable_parallel_append", "on", Kind::Bool),
-    ("enable_parallel_hash", "on", Kind::Bool),
-    ("enable_partition_pruning", "on", Kind::Bool),
-    ("enable_partitionwise_aggregate", "off", Kind::Bool),
-    ("enable_partitionwise_join", "off", Kind::Bool),
-    ("enable_sort", "on", Kind::Bool),
-    ("enable_tidscan", "on", Kind::Bool),
-    ("force_parallel_mode", "off", Kind::Enum(&["off", "on", "regress"])),
-    ("from_collapse_limit", "8", Kind::Int(1, i32::MAX as i64, Unit::None)),
-    ("geqo", "on", Kind::Bool),
-    ("geqo_effort", "5", Kind::Int(1, 10, Unit::None)),
-    ("geqo_generations", "0", Kind::Int(0, i32::MAX as i64, Unit::None)),
-    ("geqo_pool_size", "0", Kind::Int(0, i32::MAX as i64, Unit::None)),
-    ("geqo_seed", "0", Kind::Real(1.0)),
-    ("geqo_selection_bias", "2", Kind::Real(2.0)),
-    ("geqo_threshold", "12", Kind::Int(2, i32::MAX as i64, Unit::None)),
-    ("gin_fuzzy_search_limit", "0", Kind::Int(0, i32::MAX as i64, Unit::None)),
-    ("gin_pending_list_limit", "4MB", Kind::Int(64, i32::MAX as i64, Unit::Kilobytes)),
-    ("hash_mem_multiplier", "2", Kind::Real(1000.0)),
-    ("jit_above_cost", "100000", Kind::Int(-1, i64::MAX, Unit::None)),
-    ("jit_expressions", "on", Kind::Bool),
-    ("jit_inline_above_cost", "500000", Kind::Int(-1, i64::MAX, Unit::None)),
-    ("jit_optimize_above_cost", "500000", Kind::Int(-1, i64::MAX, Unit::None)),
-    ("jit_tuple_deforming", "on", Kind::Bool),
-    ("join_collapse_limit", "8", Kind::Int(1, i32::MAX as i64, Unit::None)),
-    ("logical_decoding_work_mem", "64MB", Kind::Int(64, i32::MAX as i64, Unit::Kilobytes)),
-    ("maintenance_io_concurrency", "10", Kind::Int(0, 1000, Unit::None)),
-    ("max_parallel_maintenance_workers", "2", Kind::Int(0, 1024, Unit::None)),
-    ("max_stack_depth", "2MB", Kind::Int(100, i32::MAX as i64, Unit::Kilobytes)),
-    ("min_parallel_index_scan_size", "512kB", Kind::Int(0, 715827882, Unit::Pages)),
-    ("min_parallel_table_scan_size", "8MB", Kind::Int(0, 715827882, Unit::Pages)),
-    ("parallel_leader_participation", "on", Kind::Bool),
+    ("cursor_tuple_fraction", "0.1", SettingKind::Real(1.0)),
+    ("deadlock_timeout", "1s", SettingKind::Int(1, i32::MAX as i64, Unit::Millis)),
+    ("default_toast_compression", "pglz", SettingKind::Enum(&["pglz", "lz4"])),
+    ("effective_cache_size", "4GB", SettingKind::Int(1, i32::MAX as i64, Unit::Pages)),
+    ("effective_io_concurrency", "1", SettingKind::Int(0, 1000, Unit::None)),
+    ("enable_async_append", "on", SettingKind::Bool),
+    ("enable_bitmapscan", "on", SettingKind::Bool),
+    ("enable_gathermerge", "on", SettingKind::Bool),
+    ("enable_hashagg", "on", SettingKind::Bool),
+    ("enable_incremental_sort", "on", SettingKind::Bool),
+    ("enable_indexonlyscan", "on", SettingKind::Bool),
+    ("enable_material", "on", SettingKind::Bool),
+    ("enable_memoize", "on", SettingKind::Bool),
+    ("enable_mergejoin", "on", SettingKind::Bool),
+    ("enable_parallel_append", "on", SettingKind::Bool),
+    ("enable_parallel_hash", "on", SettingKind::Bool),
+    ("enable_partition_pruning", "on", SettingKind::Bool),
+    ("enable_partitionwise_aggregate", "off", SettingKind::Bool),
+    ("enable_partitionwise_join", "off", SettingKind::Bool),
+    ("enable_sort", "on", SettingKind::Bool),
+    ("enable_tidscan", "on", SettingKind::Bool),
+    ("force_parallel_mode", "off", SettingKind::Enum(&["off", "on", "regress"])),
+    ("from_collapse_limit", "8", SettingKind::Int(1, i32::MAX as i64, Unit::None)),
+    ("geqo", "on", SettingKind::Bool),
+    ("geqo_effort", "5", SettingKind::Int(1, 10, Unit::None)),
+    ("geqo_generations", "0", SettingKind::Int(0, i32::MAX as i64, Unit::None)),
+    ("geqo_pool_size", "0", SettingKind::Int(0, i32::MAX as i64, Unit::None)),
+    ("geqo_seed", "0", SettingKind::Real(1.0)),
+    ("geqo_selection_bias", "2", SettingKind::Real(2.0)),
+    ("geqo_threshold", "12", SettingKind::Int(2, i32::MAX as i64, Unit::None)),
+    ("gin_fuzzy_search_limit", "0", SettingKind::Int(0, i32::MAX as i64, Unit::None)),
+    ("gin_pending_list_limit", "4MB", SettingKind::Int(64, i32::MAX as i64, Unit::Kilobytes)),
+    ("hash_mem_multiplier", "2", SettingKind::Real(1000.0)),
+    ("jit_above_cost", "100000", SettingKind::Int(-1, i64::MAX, Unit::None)),
+    ("jit_expressions", "on", SettingKind::Bool),
+    ("jit_inline_above_cost", "500000", SettingKind::Int(-1, i64::MAX, Unit::None)),
+    ("jit_optimize_above_cost", "500000", SettingKind::Int(-1, i64::MAX, Unit::None)),
+    ("jit_tuple_deforming", "on", SettingKind::Bool),
+    ("join_collapse_limit", "8", SettingKind::Int(1, i32::MAX as i64, Unit::None)),
+    ("logical_decoding_work_mem", "64MB", SettingKind::Int(64, i32::MAX as i64, Unit::Kilobytes)),
+    ("maintenance_io_concurrency", "10", SettingKind::Int(0, 1000, Unit::None)),
+    ("max_parallel_maintenance_workers", "2", SettingKind::Int(0, 1024, Unit::None)),
+    ("max_stack_depth", "2MB", SettingKind::Int(100, i32::MAX as i64, Unit::Kilobytes)),
+    ("min_parallel_index_scan_size", "512kB", SettingKind::Int(0, 715827882, Unit::Pages)),
+    ("min_parallel_table_scan_size", "8MB", SettingKind::Int(0, 715827882, Unit::Pages)),
+    ("parallel_leader_participation", "on", SettingKind::Bool),
     ("parallel_setup_cost", "1000", COST),
     ("parallel_tuple_cost", "0.1", COST),
     ("random_page_cost", "4", COST),
-    ("recursive_worktable_factor", "10", Kind::Real(1_000_000.0)),
+    ("recursive_worktable_factor", "10", SettingKind::Real(1_000_000.0)),
     ("seq_page_cost", "1", COST),
-    ("vacuum_cost_delay", "0", Kind::Int(0, 100_000, Unit::Micros)),
-    ("vacuum_cost_limit", "200", Kind::Int(1, 10000, Unit::None)),
-    ("vacuum_cost_page_dirty", "20", Kind::Int(0, 10000, Unit::None)),
-    ("vacuum_cost_page_hit", "1", Kind::Int(0, 10000, Unit::None)),
-    ("vacuum_cost_page_miss", "2", Kind::Int(0, 10000, Unit::None)),
-    ("vacuum_failsafe_age", "1600000000", Kind::Int(0, 2100000000, Unit::None)),
-    ("vacuum_freeze_min_age", "50000000", Kind::Int(0, 1000000000, Unit::None)),
-    ("vacuum_freeze_table_age", "150000000", Kind::Int(0, 2000000000, Unit::None)),
-    ("vacuum_multixact_failsafe_age", "1600000000", Kind::Int(0, 2100000000, Unit::None)),
-    ("vacuum_multixact_freeze_min_age", "5000000", Kind::Int(0, 1000000000, Unit::None)),
-    ("vacuum_multixact_freeze_table_age", "150000000", Kind::Int(0, 2000000000, Unit::None)),
+    ("vacuum_cost_delay", "0", SettingKind::Int(0, 100_000, Unit::Micros)),
+    ("vacuum_cost_limit", "200", SettingKind::Int(1, 10000, Unit::None)),
+    ("vacuum_cost_page_dirty", "20", SettingKind::Int(0, 10000, Unit::None)),
+    ("vacuum_cost_page_hit", "1", SettingKind::Int(0, 10000, Unit::None)),
+    ("vacuum_cost_page_miss", "2", SettingKind::Int(0, 10000, Unit::None)),
+    ("vacuum_failsafe_age", "1600000000", SettingKind::Int(0, 2100000000, Unit::None)),
+    ("vacuum_freeze_min_age", "50000000", SettingKind::Int(0, 1000000000, Unit::None)),
+    ("vacuum_freeze_table_age", "150000000", SettingKind::Int(0, 2000000000, Unit::None)),
+    ("vacuum_multixact_failsafe_age", "1600000000", SettingKind::Int(0, 2100000000, Unit::None)),
+    ("vacuum_multixact_freeze_min_age", "5000000", SettingKind::Int(0, 1000000000, Unit::None)),
+    ("vacuum_multixact_freeze_table_age", "150000000", SettingKind::Int(0, 2000000000, Unit::None)),
     ("wal_sender_timeout", "1min", MILLIS),
-    ("wal_skip_threshold", "2MB", Kind::Int(0, i32::MAX as i64, Unit::Kilobytes)),
+    ("wal_skip_threshold", "2MB", SettingKind::Int(0, i32::MAX as i64, Unit::Kilobytes)),
 ];

@@ -1,13 +1,13 @@
-//! Run-time settings: SET, SHOW, RESET, and what the session reads of them.
+//! Run-time settings (PostgreSQL's configuration parameters): storage, SET, SHOW and RESET.
 //!
-//! A setting acts, or it takes only the values for which what Cairn does anyway is exactly what they
-//! ask for: it sets a limit that Cairn never reaches, chooses between treatments of what Cairn does
-//! not have, or names the one way in which Cairn does a thing. Any other value is refused.
+//! A setting either takes effect, or accepts only values that match what Cairn does anyway: a limit
+//! that Cairn never reaches, an option for a feature that it lacks, or its only behavior. Other
+//! values are rejected. `definition.rs` lists all settings.
 //!
-//! Every change belongs to a transaction, be it that of the one statement that makes it, and vanishes
-//! with it; SET LOCAL's vanish in any case. The state is therefore a pair of value sets, the one in
-//! force and the one that a commit leaves, and what a rollback returns to is a saved pair. Sets are
-//! copied only when changed. The modes of a transaction are its own ([`Modes`]) and only shown here.
+//! Every change belongs to a transaction and is undone if that aborts. SET LOCAL is undone at
+//! commit too. The state is therefore two sets of values: the current one, and the one that a
+//! commit leaves. A rollback restores a saved pair. The sets are copied on write. Transaction modes
+//! ([`TxnModes`]) belong to the transaction and are only displayed here.
 
 mod cluster;
 mod definition;
@@ -21,63 +21,58 @@ use std::time::Duration;
 use hashbrown::HashMap;
 
 use crate::ast::{Isolation, TransactionModes};
-use crate::catalog::absent;
-use crate::role::denied;
+use crate::catalog::unsupported;
+use crate::role::permission_denied;
 use crate::types::context::{DateOrder, DateStyle, IntervalStyle, TextContext};
 use crate::types::encoding::Encoding;
 use crate::types::keyword::quote_identifier;
 use crate::{Result, SqlError, SqlState};
 
 pub use cluster::bootstrap;
-pub use definition::Context;
-use definition::{DEFINITIONS, Kind, LEVELS};
+pub use definition::SettingContext;
+use definition::{DEFINITIONS, LEVELS, SettingKind};
 pub use value::parse_bool;
-use value::{Value, parse, parse_after, split_names, time_zone};
+use value::{ParsedSetting, parse, parse_with_previous, split_names, time_zone};
 
 #[derive(Clone, Debug, PartialEq)]
-struct Values {
-    /// By position in [`DEFINITIONS`].
-    known: Vec<Value>,
-    /// Names with a dot, which PostgreSQL lets anyone make up.
+struct SettingValues {
+    /// Indexed like [`DEFINITIONS`].
+    builtin: Vec<ParsedSetting>,
+    /// User-defined settings. As in PostgreSQL, their names contain a dot.
     custom: BTreeMap<String, Arc<str>>,
 }
 
-/// What `pg_settings` tells of a setting beside its value.
+/// The metadata of a setting, for `pg_settings`.
 #[derive(Clone, Debug)]
-pub struct Described {
-    /// Name.
+pub struct SettingInfo {
     pub name: &'static str,
-    /// One line on what it does.
-    pub about: &'static str,
-    /// Unit of numbers.
+    /// A one-line description.
+    pub description: &'static str,
     pub unit: Option<&'static str>,
     /// `bool`, `integer`, `enum` or `string`.
     pub kind: &'static str,
-    /// Least and greatest number.
+    /// Minimum and maximum of an integer setting.
     pub bounds: Option<(i64, i64)>,
-    /// Values of an enum.
+    /// The allowed values of an enum setting.
     pub values: &'static [&'static str],
     /// Built-in default, in `unit`.
     pub default: String,
-    /// Who can change it.
-    pub context: Context,
+    pub context: SettingContext,
 }
 
-/// The modes of a transaction.
+/// The isolation level and access modes of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Modes {
-    /// Isolation level.
+pub struct TxnModes {
     pub isolation: Isolation,
-    /// Writes are refused.
     pub read_only: bool,
-    /// It may wait so that it cannot fail, which a reading transaction does not do in any case.
+    /// DEFERRABLE: a SERIALIZABLE READ ONLY transaction first waits for open writers.
     pub deferrable: bool,
 }
 
-impl Modes {
-    /// What `modes` names, and the rest as it is.
-    pub fn with(self, modes: &TransactionModes) -> Modes {
-        Modes {
+impl TxnModes {
+    /// Returns these modes, overridden by those that `modes` specifies.
+    pub fn with(self, modes: &TransactionModes) -> TxnModes {
+        TxnModes {
             isolation: modes.isolation.unwrap_or(self.isolation),
             read_only: modes.read_only.unwrap_or(self.read_only),
             deferrable: modes.deferrable.unwrap_or(self.deferrable),
@@ -89,12 +84,12 @@ impl Modes {
         level as u8 | (self.read_only as u8) << 2 | (self.deferrable as u8) << 3
     }
 
-    fn unpack(packed: u8) -> Modes {
+    fn unpack(packed: u8) -> TxnModes {
         let isolation = LEVELS[usize::from(packed & 3)].1;
-        Modes { isolation, read_only: packed & 4 != 0, deferrable: packed & 8 != 0 }
+        TxnModes { isolation, read_only: packed & 4 != 0, deferrable: packed & 8 != 0 }
     }
 
-    /// The value of the setting that a mode is, where `name` is one.
+    /// Returns the value of the setting `name`, or `None` if it is not a transaction mode.
     pub fn show(self, name: &str) -> Option<&'static str> {
         let flag = |on| if on { "on" } else { "off" };
         Some(match name {
@@ -106,32 +101,33 @@ impl Modes {
     }
 }
 
-/// A point to return to.
+/// A saved state of the settings, for rollback.
 #[derive(Clone, Debug)]
-pub struct Saved {
-    current: Arc<Values>,
-    session: Arc<Values>,
+pub struct SavedSettings {
+    current: Arc<SettingValues>,
+    session: Arc<SettingValues>,
 }
 
 /// A session's settings.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// In force now.
-    current: Arc<Values>,
-    /// In force when the transaction commits.
-    session: Arc<Values>,
-    /// In force when the session began: what RESET returns to.
-    initial: Arc<Values>,
-    /// Rises with every change, for those who cache what they derive.
+    /// The values in effect now.
+    current: Arc<SettingValues>,
+    /// The values that remain when the transaction commits.
+    session: Arc<SettingValues>,
+    /// The values at session start, which RESET restores.
+    initial: Arc<SettingValues>,
+    /// Incremented on every change, so that derived state can be cached.
     generation: u64,
-    /// Custom settings that the session has named: they are empty where they have no value.
+    /// Custom settings that the session has ever set. They show as empty if they have no value.
     named: Arc<BTreeSet<String>>,
-    /// The open transaction's [`Modes`], packed. Copies of the settings show the same, whenever they were made.
+    /// The open transaction's [`TxnModes`], packed. Shared by all clones, so older clones show the
+    /// current modes.
     modes: Arc<AtomicU8>,
 }
 
 impl Settings {
-    /// The defaults, for a user.
+    /// Returns the built-in defaults for a session of `user`.
     pub fn new(user: &str) -> Settings {
         let values = DEFAULTS.clone();
         let mut settings = Settings {
@@ -142,46 +138,46 @@ impl Settings {
             named: Arc::default(),
             modes: Arc::default(),
         };
-        settings.fix("session_authorization", user);
+        settings.set_internal("session_authorization", user);
         settings
     }
 
-    /// Gives a setting that the client does not choose its value, before the session begins.
-    pub fn fix(&mut self, name: &str, text: &str) {
+    /// Sets a server-determined value before the session starts.
+    pub fn set_internal(&mut self, name: &str, text: &str) {
         let index = POSITIONS[name];
-        if *self.current.known[index].text != *text {
-            let value = parse(&DEFINITIONS[index], text, true).expect("it was checked");
-            Arc::make_mut(&mut self.current).known[index] = value;
+        if *self.current.builtin[index].text != *text {
+            let value = parse(&DEFINITIONS[index], text, true).expect("the server supplies a valid value");
+            Arc::make_mut(&mut self.current).builtin[index] = value;
             self.set_initial();
         }
     }
 
-    /// Makes the present values those of the session's start.
+    /// Records the current values as those of session start.
     pub fn set_initial(&mut self) {
         self.initial = self.current.clone();
         self.session = self.current.clone();
     }
 
-    /// Changes when any value does.
+    /// Returns a number that changes whenever a value does.
     pub fn generation(&self) -> u64 {
         self.generation
     }
 
-    /// The modes that a transaction begins with.
-    pub fn default_modes(&self) -> Modes {
-        Modes {
+    /// Returns the modes of a new transaction.
+    pub fn default_modes(&self) -> TxnModes {
+        TxnModes {
             isolation: LEVELS[self.number("default_transaction_isolation") as usize].1,
             read_only: self.flag("default_transaction_read_only"),
             deferrable: self.flag("default_transaction_deferrable"),
         }
     }
 
-    /// Whether the open transaction only reads.
+    /// Returns whether the open transaction is read-only.
     pub fn is_read_only(&self) -> bool {
-        Modes::unpack(self.modes.load(Ordering::Relaxed)).read_only
+        TxnModes::unpack(self.modes.load(Ordering::Relaxed)).read_only
     }
 
-    /// Whether the session takes over what others have done.
+    /// Returns whether `session_replication_role` is `replica`.
     pub fn is_replica(&self) -> bool {
         self.text("session_replication_role") == "replica"
     }
@@ -191,42 +187,44 @@ impl Settings {
         [None, Some(true), Some(false)][self.number("plan_cache_mode") as usize]
     }
 
-    /// The client's encoding, which each Bind asks for.
+    /// Returns the client encoding. Called for every Bind.
     pub fn encoding(&self) -> Encoding {
-        Encoding::numbered(self.number("client_encoding")).unwrap_or_default()
+        Encoding::from_id(self.number("client_encoding")).unwrap_or_default()
     }
 
-    /// Returns who can change a parameter, or `None` for an unknown or user-defined name.
-    pub fn context(name: &str) -> Option<Context> {
+    /// Returns the context (required privilege) of a parameter, or `None` for an unknown or
+    /// user-defined name.
+    pub fn context(name: &str) -> Option<SettingContext> {
         if name.eq_ignore_ascii_case("plpgsql.variable_conflict") {
-            return Some(Context::Superuser);
+            return Some(SettingContext::Superuser);
         }
         find(name).map(|index| DEFINITIONS[index].context())
     }
 
-    /// Whether every role may give a setting any of its values.
+    /// Returns whether every role may set this parameter to any valid value.
     pub fn is_ordinary(name: &str) -> bool {
-        !is_identity(name) && Settings::context(name) != Some(Context::Superuser)
+        !is_identity_setting(name) && Settings::context(name) != Some(SettingContext::Superuser)
     }
 
-    /// Fails for a setting that only superusers change.
-    pub fn check_right(name: &str, is_superuser: impl FnOnce() -> bool) -> Result<()> {
-        match Settings::context(name) != Some(Context::Superuser) || is_superuser() {
+    /// Fails if the parameter requires a superuser and the current role is not one.
+    pub fn check_privilege(name: &str, is_superuser: impl FnOnce() -> bool) -> Result<()> {
+        match Settings::context(name) != Some(SettingContext::Superuser) || is_superuser() {
             true => Ok(()),
-            false => Err(denied(format!(
+            false => Err(permission_denied(format!(
                 "permission denied to set parameter \"{}\"",
                 Settings::canonical_name(name)
             ))),
         }
     }
 
-    /// Shows the open transaction's modes from now on.
-    pub fn show_modes(&self, modes: Modes) {
+    /// Publishes the open transaction's modes for SHOW.
+    pub fn publish_modes(&self, modes: TxnModes) {
         self.modes.store(modes.pack(), Ordering::Relaxed);
     }
 
-    /// The mode that a value (`None`: the default) gives to the open transaction, where a setting's name is a mode's.
-    pub fn mode(&self, name: &str, value: Option<&str>) -> Result<Option<TransactionModes>> {
+    /// If `name` is a transaction mode, parses `value` as a change of that mode; otherwise returns
+    /// `None`. A `value` of `None` means the default.
+    pub fn parse_mode(&self, name: &str, value: Option<&str>) -> Result<Option<TransactionModes>> {
         let Some(definition) = find(name).map(|index| &DEFINITIONS[index]) else { return Ok(None) };
         let defaults = self.default_modes();
         if defaults.show(definition.name).is_none() {
@@ -245,22 +243,25 @@ impl Settings {
         }))
     }
 
-    /// What SHOW will print once a setting has this value (`None`: its default).
+    /// Returns what SHOW would print after setting `value`. `None` means the default.
     pub fn preview(&self, name: &str, value: Option<&str>) -> Result<String> {
-        if let Some(modes) = self.mode(name, value)? {
-            let modes = Modes::unpack(self.modes.load(Ordering::Relaxed)).with(&modes);
-            return Ok(modes.show(Settings::canonical_name(name)).expect("it is a mode's").to_owned());
+        if let Some(modes) = self.parse_mode(name, value)? {
+            let modes = TxnModes::unpack(self.modes.load(Ordering::Relaxed)).with(&modes);
+            return Ok(modes
+                .show(Settings::canonical_name(name))
+                .expect("the name is a transaction mode")
+                .to_owned());
         }
         let mut trial = self.clone();
         trial.set(name, value, true)?;
         trial.show(name)
     }
 
-    /// Sets a setting; `None`: to its value at the session's start.
+    /// Sets a parameter. `None` restores its value at session start.
     pub fn set(&mut self, name: &str, value: Option<&str>, local: bool) -> Result<()> {
         match Settings::context(name) {
-            Some(Context::Internal) => Err(cannot_change(Settings::canonical_name(name), "")),
-            Some(Context::Cluster) => Err(cannot_change(Settings::canonical_name(name), " now")),
+            Some(SettingContext::Internal) => Err(cannot_change(Settings::canonical_name(name), "")),
+            Some(SettingContext::Cluster) => Err(cannot_change(Settings::canonical_name(name), " now")),
             _ => self.assign(name, value, local),
         }
     }
@@ -272,20 +273,20 @@ impl Settings {
         };
         let definition = &DEFINITIONS[index];
         let value = match value {
-            None => self.initial.known[index].clone(),
-            Some(text) => parse_after(definition, text, &self.current.known[index].text, false)?,
+            None => self.initial.builtin[index].clone(),
+            Some(text) => parse_with_previous(definition, text, &self.current.builtin[index].text, false)?,
         };
         self.generation += 1;
-        Arc::make_mut(&mut self.current).known[index] = value.clone();
+        Arc::make_mut(&mut self.current).builtin[index] = value.clone();
         if !local {
-            Arc::make_mut(&mut self.session).known[index] = value;
+            Arc::make_mut(&mut self.session).builtin[index] = value;
         }
         Ok(())
     }
 
     fn set_custom(&mut self, name: &str, value: Option<&str>, local: bool) -> Result<()> {
         if !name.contains('.') {
-            return Err(unknown(name));
+            return Err(unknown_setting(name));
         }
         check_custom_name(name)?;
         let name = name.to_ascii_lowercase();
@@ -296,7 +297,7 @@ impl Settings {
         if !self.named.contains(&name) {
             Arc::make_mut(&mut self.named).insert(name.clone());
         }
-        let put = |values: &mut Arc<Values>| match value {
+        let put = |values: &mut Arc<SettingValues>| match value {
             Some(text) => Arc::make_mut(values).custom.insert(name.clone(), text.into()),
             None => Arc::make_mut(values).custom.remove(&name),
         };
@@ -307,91 +308,91 @@ impl Settings {
         Ok(())
     }
 
-    /// RESET ALL, which leaves the session who it is.
+    /// Executes RESET ALL, which does not change the session's roles.
     pub fn reset_all(&mut self) {
         self.generation += 1;
         for values in [&mut self.current, &mut self.session] {
             let before = std::mem::replace(values, self.initial.clone());
             for name in ["role", "session_authorization", "is_superuser"] {
                 let index = POSITIONS[name];
-                if values.known[index] != before.known[index] {
-                    Arc::make_mut(values).known[index] = before.known[index].clone();
+                if values.builtin[index] != before.builtin[index] {
+                    Arc::make_mut(values).builtin[index] = before.builtin[index].clone();
                 }
             }
         }
     }
 
-    /// What `is_superuser` shows from now on.
-    pub fn show_superuser(&mut self, is_superuser: bool, local: bool) {
+    /// Updates the read-only setting `is_superuser`.
+    pub fn set_is_superuser(&mut self, is_superuser: bool, local: bool) {
         let index = POSITIONS["is_superuser"];
         let text = if is_superuser { "on" } else { "off" };
-        let value = parse(&DEFINITIONS[index], text, true).expect("it is as initial values are");
+        let value = parse(&DEFINITIONS[index], text, true).expect("on and off are valid values");
         self.generation += 1;
-        Arc::make_mut(&mut self.current).known[index] = value.clone();
+        Arc::make_mut(&mut self.current).builtin[index] = value.clone();
         if !local {
-            Arc::make_mut(&mut self.session).known[index] = value;
+            Arc::make_mut(&mut self.session).builtin[index] = value;
         }
     }
 
-    /// SHOW.
+    /// Returns the value that SHOW prints.
     pub fn show(&self, name: &str) -> Result<String> {
         match find(name) {
-            Some(index) => Ok(self.shown(index).to_owned()),
+            Some(index) => Ok(self.display_value(index).to_owned()),
             None => {
                 let name = name.to_ascii_lowercase();
                 match self.current.custom.get(&name) {
                     Some(value) => Ok(value.to_string()),
                     None if self.named.contains(&name) => Ok(String::new()),
-                    None => Err(unknown(&name)),
+                    None => Err(unknown_setting(&name)),
                 }
             }
         }
     }
 
-    /// What SHOW prints of a definition.
-    fn shown(&self, index: usize) -> &str {
-        let mode = Modes::unpack(self.modes.load(Ordering::Relaxed)).show(DEFINITIONS[index].name);
-        mode.unwrap_or(&self.current.known[index].text)
+    /// Returns the displayed value of the built-in setting at `index`.
+    fn display_value(&self, index: usize) -> &str {
+        let mode = TxnModes::unpack(self.modes.load(Ordering::Relaxed)).show(DEFINITIONS[index].name);
+        mode.unwrap_or(&self.current.builtin[index].text)
     }
 
-    /// The name as it is written in PostgreSQL's documentation: the column name of SHOW.
+    /// Returns the name as spelled in PostgreSQL's documentation. SHOW uses it as the column name.
     pub fn canonical_name(name: &str) -> &str {
         find(name).map_or(name, |index| DEFINITIONS[index].name)
     }
 
-    /// SHOW ALL: name, value, description.
+    /// Returns the rows of SHOW ALL: name, value and description.
     pub fn show_all(&self) -> impl Iterator<Item = (&'static str, &str, &'static str)> {
-        DEFINITIONS.iter().enumerate().map(|(index, d)| (d.name, self.shown(index), d.about))
+        DEFINITIONS.iter().enumerate().map(|(index, d)| (d.name, self.display_value(index), d.description))
     }
 
-    /// All settings as `pg_settings` shows them, each with its value now and after RESET: numbers are in their unit.
-    pub fn described(&self) -> impl Iterator<Item = (Described, String, String)> {
+    /// Returns every setting for `pg_settings`: metadata, current value and reset value. Numbers
+    /// are in the setting's unit.
+    pub fn describe_all(&self) -> impl Iterator<Item = (SettingInfo, String, String)> {
         DEFINITIONS.iter().enumerate().map(|(index, definition)| {
-            let described = definition.describe();
-            let number = |value: &Value| match described.kind {
+            let info = definition.describe();
+            let number = |value: &ParsedSetting| match info.kind {
                 "integer" => value.number.to_string(),
                 _ => value.text.to_string(),
             };
-            let mode = Modes::unpack(self.modes.load(Ordering::Relaxed)).show(definition.name);
-            let now = mode.map_or_else(|| number(&self.current.known[index]), str::to_owned);
-            let reset = number(&self.initial.known[index]);
-            (described, now, reset)
+            let mode = TxnModes::unpack(self.modes.load(Ordering::Relaxed)).show(definition.name);
+            let now = mode.map_or_else(|| number(&self.current.builtin[index]), str::to_owned);
+            let reset = number(&self.initial.builtin[index]);
+            (info, now, reset)
         })
     }
 
-    /// Reported settings and their values.
+    /// Returns the settings that are reported to the client, with their values.
     pub fn reported(&self) -> impl Iterator<Item = (&'static str, &str)> {
-        let all = DEFINITIONS.iter().zip(&self.current.known);
+        let all = DEFINITIONS.iter().zip(&self.current.builtin);
         all.filter(|(d, _)| d.reported).map(|(d, v)| (d.name, &*v.text))
     }
 
-    /// What a rollback returns to.
-    pub fn save(&self) -> Saved {
-        Saved { current: self.current.clone(), session: self.session.clone() }
+    /// Saves the current state for [`Settings::restore`].
+    pub fn save(&self) -> SavedSettings {
+        SavedSettings { current: self.current.clone(), session: self.session.clone() }
     }
 
-    /// Returns to a saved point.
-    pub fn restore(&mut self, saved: &Saved) {
+    pub fn restore(&mut self, saved: &SavedSettings) {
         if !Arc::ptr_eq(&self.current, &saved.current) || !Arc::ptr_eq(&self.session, &saved.session) {
             self.generation += 1;
             self.current = saved.current.clone();
@@ -401,7 +402,7 @@ impl Settings {
 
     /// Ends a routine's SET clause for `name`: restores its value from `saved`, unless the routine
     /// has changed the session value. Other settings keep their changes, as in PostgreSQL.
-    pub fn end_override(&mut self, name: &str, saved: &Saved) {
+    pub fn end_override(&mut self, name: &str, saved: &SavedSettings) {
         self.generation += 1;
         let current = Arc::make_mut(&mut self.current);
         let Some(index) = find(name) else {
@@ -412,8 +413,8 @@ impl Settings {
             }
             return;
         };
-        if self.session.known[index] == saved.session.known[index] {
-            current.known[index] = saved.current.known[index].clone();
+        if self.session.builtin[index] == saved.session.builtin[index] {
+            current.builtin[index] = saved.current.builtin[index].clone();
         }
         match DEFINITIONS[index].name {
             "session_authorization" => self.end_override("role", saved),
@@ -422,7 +423,7 @@ impl Settings {
         }
     }
 
-    /// The transaction ended well: SET LOCAL's values go.
+    /// Discards the SET LOCAL values at commit.
     pub fn commit(&mut self) {
         if !Arc::ptr_eq(&self.current, &self.session) {
             self.generation += 1;
@@ -430,44 +431,46 @@ impl Settings {
         }
     }
 
-    /// A boolean setting. Who asks here names one of the table, as it stands there: each message of a client does.
+    /// Returns a Boolean setting. This is on the path of every message, so `name` must be spelled
+    /// exactly as in the definitions.
     #[inline]
     pub fn flag(&self, name: &'static str) -> bool {
         self.number(name) != 0
     }
 
-    /// Whether a custom setting says no.
+    /// Returns whether a custom setting is set to false.
     pub fn is_off(&self, name: &str) -> bool {
         self.current.custom.get(name).is_some_and(|text| parse_bool(text) == Some(false))
     }
 
-    /// A number, in the setting's base unit.
+    /// Returns a numeric setting in its base unit.
     #[inline]
     pub fn number(&self, name: &'static str) -> i64 {
-        self.current.known[position(name)].number
+        self.current.builtin[position(name)].number
     }
 
-    /// A text.
+    /// Returns a setting as text.
     pub fn text(&self, name: &'static str) -> &str {
-        &self.current.known[POSITIONS[name]].text
+        &self.current.builtin[POSITIONS[name]].text
     }
 
-    /// A timeout; zero: none.
+    /// Returns a timeout setting, or `None` if it is 0.
     #[inline]
     pub fn timeout(&self, name: &'static str) -> Option<Duration> {
         let millis = self.number(name);
         (millis > 0).then(|| Duration::from_millis(millis as u64))
     }
 
-    /// The schemas of `search_path`, whether they exist or not.
+    /// Returns the schemas in `search_path`, whether or not they exist.
     pub fn search_path(&self, user: &str) -> Vec<String> {
         let names = split_names(self.text("search_path")).unwrap_or_default();
         names.into_iter().map(|n| if n == "$user" { user.to_owned() } else { n }).collect()
     }
 
-    /// What text input and output depend on.
+    /// Returns the settings that affect text input and output.
     pub fn text_context(&self) -> TextContext {
-        let (style, order) = self.text("DateStyle").split_once(", ").expect("it has both parts");
+        let (style, order) =
+            self.text("DateStyle").split_once(", ").expect("DateStyle has a style and an order");
         TextContext {
             time_zone: time_zone(self.text("TimeZone")).unwrap_or(jiff::tz::TimeZone::UTC),
             date_order: match order {
@@ -494,17 +497,18 @@ impl Settings {
     }
 }
 
-/// What sessions have in common until they change something.
-static DEFAULTS: LazyLock<Arc<Values>> = LazyLock::new(|| {
-    let known = DEFINITIONS.iter().map(|d| parse(d, d.default, true).expect("defaults are valid")).collect();
-    Arc::new(Values { known, custom: BTreeMap::new() })
+/// The default values, shared by all sessions until they change a setting.
+static DEFAULTS: LazyLock<Arc<SettingValues>> = LazyLock::new(|| {
+    let builtin =
+        DEFINITIONS.iter().map(|d| parse(d, d.default, true).expect("defaults are valid")).collect();
+    Arc::new(SettingValues { builtin, custom: BTreeMap::new() })
 });
 
-/// Positions in [`DEFINITIONS`] by the names that stand there.
+/// Maps each canonical name to its index in [`DEFINITIONS`].
 static POSITIONS: LazyLock<HashMap<&'static str, usize>> =
     LazyLock::new(|| DEFINITIONS.iter().enumerate().map(|(position, d)| (d.name, position)).collect());
 
-/// Settings that each message or transaction asks for.
+/// Settings that are read for every message or transaction.
 const FREQUENT: [&str; 10] = [
     "plan_cache_mode",
     "cairn.retry_conflicts",
@@ -518,20 +522,21 @@ const FREQUENT: [&str; 10] = [
     "default_transaction_deferrable",
 ];
 
-/// As [`POSITIONS`] has it. Which of the frequent ones a name is, the compiler finds out.
+/// Looks up a name in [`POSITIONS`]. For a frequent setting the compiler resolves the comparison,
+/// which avoids the hash lookup.
 #[inline(always)]
 fn position(name: &'static str) -> usize {
-    static OF_FREQUENT: LazyLock<[usize; FREQUENT.len()]> =
+    static FREQUENT_POSITIONS: LazyLock<[usize; FREQUENT.len()]> =
         LazyLock::new(|| FREQUENT.map(|name| POSITIONS[name]));
     match FREQUENT.iter().position(|frequent| *frequent == name) {
-        Some(at) => OF_FREQUENT[at],
+        Some(index) => FREQUENT_POSITIONS[index],
         None => POSITIONS[name],
     }
 }
 
 fn find(name: &str) -> Option<usize> {
     let name = match name {
-        // SET's special spellings.
+        // Special spellings in SET.
         "names" => "client_encoding",
         "time zone" => "TimeZone",
         name => name,
@@ -539,16 +544,19 @@ fn find(name: &str) -> Option<usize> {
     DEFINITIONS.iter().position(|d| d.name.eq_ignore_ascii_case(name))
 }
 
-/// The values that SET lists as one text. Each is one name of a list of names, whatever it contains, as in PostgreSQL.
+/// Joins the values of a SET into one string. For a list setting each value is quoted as one name,
+/// as in PostgreSQL.
 pub fn flatten(name: &str, values: &[String]) -> String {
     match find(name).map(|index| DEFINITIONS[index].kind) {
-        Some(Kind::List) => values.iter().map(|name| quote_identifier(name)).collect::<Vec<_>>().join(", "),
+        Some(SettingKind::List) => {
+            values.iter().map(|name| quote_identifier(name)).collect::<Vec<_>>().join(", ")
+        }
         _ => values.join(", "),
     }
 }
 
-/// The settings of PL/pgSQL, which nobody adds to.
-const OF_PLPGSQL: [&str; 5] =
+/// The valid names under the reserved prefix `plpgsql`.
+const PLPGSQL_SETTINGS: [&str; 5] =
     ["check_asserts", "extra_errors", "extra_warnings", "print_strict_params", "variable_conflict"];
 
 /// Fails with 0A000 if a PL/pgSQL parameter requests behaviour that is not implemented.
@@ -562,7 +570,7 @@ fn check_plpgsql_value(name: &str, value: &str) -> Result<()> {
     if is_supported { Ok(()) } else { Err(SqlError::unsupported(format!("{name} = {value}"))) }
 }
 
-/// Fails where the name of a custom setting is not made of identifiers.
+/// Fails if a custom setting's name is not made of identifiers, or uses a reserved prefix.
 fn check_custom_name(name: &str) -> Result<()> {
     let is_letter = |c: char| c.is_ascii_alphabetic() || c == '_' || !c.is_ascii();
     let is_part = |part: &str| {
@@ -570,7 +578,7 @@ fn check_custom_name(name: &str) -> Result<()> {
     };
     let detail = match name.split_once('.') {
         Some((prefix, rest)) if prefix.eq_ignore_ascii_case("plpgsql") => {
-            let is_known = OF_PLPGSQL.iter().any(|known| rest.eq_ignore_ascii_case(known));
+            let is_known = PLPGSQL_SETTINGS.iter().any(|builtin| rest.eq_ignore_ascii_case(builtin));
             (!is_known).then_some("\"plpgsql\" is a reserved prefix.")
         }
         // A misspelled parameter must not pass for a user-defined one.
@@ -586,21 +594,21 @@ fn cannot_change(name: &str, suffix: &str) -> SqlError {
     SqlError::new(SqlState(*b"55P02"), format!("parameter \"{name}\" cannot be changed{suffix}"))
 }
 
-/// The error for a name that no setting has.
-pub fn unknown(name: &str) -> SqlError {
-    if absent::is_setting(name) {
+/// Builds the error for an unknown setting.
+pub fn unknown_setting(name: &str) -> SqlError {
+    if unsupported::is_setting(name) {
         return SqlError::unsupported(format!("configuration parameter \"{name}\""));
     }
     SqlError::new(SqlState::UNDEFINED_OBJECT, format!("unrecognized configuration parameter \"{name}\""))
 }
 
-/// Whether a setting says who the session is.
-pub fn is_identity(name: &str) -> bool {
+/// Returns whether the setting is `role` or `session_authorization`.
+pub fn is_identity_setting(name: &str) -> bool {
     matches!(Settings::canonical_name(name), "role" | "session_authorization")
 }
 
-impl From<Modes> for TransactionModes {
-    fn from(modes: Modes) -> TransactionModes {
+impl From<TxnModes> for TransactionModes {
+    fn from(modes: TxnModes) -> TransactionModes {
         TransactionModes {
             isolation: Some(modes.isolation),
             read_only: Some(modes.read_only),

@@ -1,17 +1,18 @@
-//! Values of settings: how they are read and shown.
+//! Parsing and formatting of setting values.
 
 use std::sync::Arc;
 
-use super::definition::{Definition, HIDDEN, Kind, Unit};
+use super::definition::{HIDDEN_VALUES, SettingDefinition, SettingKind, Unit};
 use jiff::tz::TimeZone;
 
 use crate::types::encoding::Encoding;
 use crate::types::timezone;
 use crate::{Result, SqlError, SqlState};
 
-/// One value: as SHOW prints it and, for numbers and booleans, as a number in the base unit.
+/// A setting's value: the text that SHOW prints and, for numbers and Booleans, a number in the base
+/// unit.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Value {
+pub struct ParsedSetting {
     pub text: Arc<str>,
     pub number: i64,
 }
@@ -23,24 +24,29 @@ fn invalid(name: &str, text: &str) -> SqlError {
     )
 }
 
-/// Reads a value; `initial`: it is a default, which settings that cannot be set have, too.
-pub fn parse(definition: &Definition, text: &str, initial: bool) -> Result<Value> {
-    parse_after(definition, text, "", initial)
+/// Parses a value. `initial` marks a default, which is allowed even for a read-only setting.
+pub fn parse(definition: &SettingDefinition, text: &str, initial: bool) -> Result<ParsedSetting> {
+    parse_with_previous(definition, text, "", initial)
 }
 
-/// Reads a value that may leave parts of the one `before` as they are.
-pub fn parse_after(definition: &Definition, text: &str, before: &str, initial: bool) -> Result<Value> {
+/// Parses a value that may keep parts of the `before` value, as DateStyle does.
+pub fn parse_with_previous(
+    definition: &SettingDefinition,
+    text: &str,
+    before: &str,
+    initial: bool,
+) -> Result<ParsedSetting> {
     let name = definition.name;
-    let value = |text: &str, number: i64| Ok(Value { text: text.into(), number });
+    let value = |text: &str, number: i64| Ok(ParsedSetting { text: text.into(), number });
     match definition.kind {
-        Kind::Bool => match parse_bool(text) {
+        SettingKind::Bool => match parse_bool(text) {
             Some(v) => value(if v { "on" } else { "off" }, v as i64),
             None => Err(SqlError::new(
                 SqlState::INVALID_PARAMETER_VALUE,
                 format!("parameter \"{name}\" requires a Boolean value"),
             )),
         },
-        Kind::Int(min, max, unit) => {
+        SettingKind::Int(min, max, unit) => {
             let Some(number) = parse_number(text, unit) else {
                 let hint = match unit {
                     Unit::None => None,
@@ -75,9 +81,9 @@ pub fn parse_after(definition: &Definition, text: &str, before: &str, initial: b
                     ),
                 ));
             }
-            value(&show_number(number, unit), number)
+            value(&format_number(number, unit), number)
         }
-        Kind::Real(max) => match text.trim().parse::<f64>() {
+        SettingKind::Real(max) => match text.trim().parse::<f64>() {
             Ok(number) if (0.0..=max).contains(&number) => value(&number.to_string(), 0),
             Ok(number) if !number.is_nan() => {
                 let max = if max >= f64::MAX { "1.79769e+308".to_owned() } else { max.to_string() };
@@ -87,40 +93,40 @@ pub fn parse_after(definition: &Definition, text: &str, before: &str, initial: b
             }
             _ => Err(invalid(name, text)),
         },
-        Kind::Enum(values) | Kind::EnumBut(values, _) => {
+        SettingKind::Enum(values) | SettingKind::EnumExcept(values, _) => {
             let lower = text.to_ascii_lowercase();
-            // Booleans' other spellings are accepted where "on" is a value.
+            // Accept all Boolean spellings if the enum has "on" or "off".
             let lower = match parse_bool(&lower) {
                 Some(true) if values.contains(&"on") => "on".to_owned(),
                 Some(false) if values.contains(&"off") => "off".to_owned(),
                 _ => lower,
             };
-            if let Some((_, _, shown)) = HIDDEN.iter().find(|(n, v, _)| *n == name && *v == lower) {
+            if let Some((_, _, shown)) = HIDDEN_VALUES.iter().find(|(n, v, _)| *n == name && *v == lower) {
                 return value(shown, 0);
             }
             match values.iter().position(|v| *v == lower) {
-                Some(_) if matches!(definition.kind, Kind::EnumBut(_, refused) if refused == lower) => {
+                Some(_) if matches!(definition.kind, SettingKind::EnumExcept(_, refused) if refused == lower) => {
                     Err(SqlError::unsupported(format_args!("{name} = {text}")))
                 }
                 Some(position) => value(values[position], position as i64),
                 None => Err(invalid(name, text).hint(format!("Available values: {}.", values.join(", ")))),
             }
         }
-        Kind::Text | Kind::Role => value(text, 0),
-        Kind::List => {
+        SettingKind::Text | SettingKind::Role => value(text, 0),
+        SettingKind::List => {
             split_names(text).ok_or_else(|| invalid(name, text).detail("List syntax is invalid."))?;
             value(text, 0)
         }
-        Kind::TimeZone => match time_zone(text) {
+        SettingKind::TimeZone => match time_zone(text) {
             Some(zone) => value(&zone_name(&zone, text), 0),
             None => Err(invalid(name, text)),
         },
-        Kind::DateStyle => value(&date_style(text, before).ok_or_else(|| invalid(name, text))?, 0),
-        Kind::Encoding => match Encoding::named(text) {
+        SettingKind::DateStyle => value(&date_style(text, before).ok_or_else(|| invalid(name, text))?, 0),
+        SettingKind::Encoding => match Encoding::from_name(text) {
             Some(encoding) => value(encoding.name(), encoding as i64),
             None => Err(SqlError::unsupported(format_args!("client encoding \"{text}\""))),
         },
-        Kind::Only(only) => {
+        SettingKind::Only(only) => {
             let number = |text: &str| text.trim().parse::<f64>().ok();
             let same = text.eq_ignore_ascii_case(only)
                 || parse_bool(text).is_some_and(|v| (if v { "on" } else { "off" }) == only)
@@ -133,8 +139,8 @@ pub fn parse_after(definition: &Definition, text: &str, before: &str, initial: b
             let shown = if text.is_empty() { "''" } else { text };
             Err(SqlError::unsupported(format_args!("{name} = {shown}")))
         }
-        Kind::Fixed if initial => value(text, 0),
-        Kind::Fixed => Err(super::cannot_change(name, "")),
+        SettingKind::Fixed if initial => value(text, 0),
+        SettingKind::Fixed => Err(super::cannot_change(name, "")),
     }
 }
 
@@ -150,13 +156,13 @@ pub fn parse_bool(text: &str) -> Option<bool> {
     }
 }
 
-/// A number with an optional unit, in the base unit.
+/// Parses a number with an optional unit, and converts it to the base unit.
 fn parse_number(text: &str, unit: Unit) -> Option<i64> {
     let text = text.trim();
     let split = text.find(|c: char| c.is_ascii_alphabetic()).unwrap_or(text.len());
     let (number, suffix) = text.split_at(split);
     let number: f64 = number.trim().parse().ok()?;
-    // Factors to microseconds and to bytes.
+    // Conversion factors to microseconds and to bytes.
     let time = |s: &str| {
         Some(match s {
             "us" => 1.0,
@@ -195,8 +201,8 @@ fn parse_number(text: &str, unit: Unit) -> Option<i64> {
     value.is_finite().then(|| value.round() as i64)
 }
 
-/// As SHOW prints it: in the largest unit that divides the number.
-fn show_number(number: i64, unit: Unit) -> String {
+/// Formats a number as SHOW does, in the largest unit that divides it.
+fn format_number(number: i64, unit: Unit) -> String {
     let units: &[(&str, i64)] = match unit {
         Unit::None => &[],
         Unit::Seconds => &[("d", 86_400), ("h", 3600), ("min", 60), ("s", 1)],
@@ -219,7 +225,7 @@ fn show_number(number: i64, unit: Unit) -> String {
 pub fn time_zone(text: &str) -> Option<TimeZone> {
     let text = text.trim();
     if let Ok(hours) = text.parse::<f64>() {
-        // A bare number counts hours east of Greenwich.
+        // A plain number means hours east of Greenwich.
         return timezone::fixed((hours * 3600.0) as i32);
     }
     match text.to_ascii_lowercase().as_str() {
@@ -228,7 +234,8 @@ pub fn time_zone(text: &str) -> Option<TimeZone> {
     }
 }
 
-/// What SHOW calls a zone that was set as `text`. One that is only an offset goes by POSIX's rules: `<-08>+08`.
+/// Returns the name that SHOW prints for a zone set as `text`. A plain offset uses POSIX notation,
+/// such as `<-08>+08`.
 fn zone_name(zone: &TimeZone, text: &str) -> String {
     if let Some(name) = zone.iana_name() {
         return name.to_owned();
@@ -241,7 +248,8 @@ fn zone_name(zone: &TimeZone, text: &str) -> String {
     if offset < 0 { format!("<-{shown}>+{shown}") } else { format!("<+{shown}>-{shown}") }
 }
 
-/// The style in full, where `before` is the one in force: what is not named stays. `None`: it is no style, or several.
+/// Returns the full DateStyle, taking unspecified parts from `before`. Returns `None` for an
+/// invalid or conflicting specification.
 fn date_style(text: &str, before: &str) -> Option<String> {
     let (mut style, mut order) = (None, None);
     let choose = |chosen: &mut Option<&'static str>, value| match chosen.replace(value) {

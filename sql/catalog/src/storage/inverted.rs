@@ -1,9 +1,9 @@
-//! Inverted indexes (GIN): an entry for each *term* of a row's value, so that rows are found by what their documents and
-//! arrays contain.
+//! Inverted (GIN) indexes. A row has one entry for each *term* extracted from its value, so that
+//! rows can be found by the contents of their documents, arrays and texts.
 //!
-//! A term is short: what is longer is hashed. It may stand for more than what is looked for, so whoever finds a row by its
-//! terms looks at the value itself again. Each row with a value has the term [`ANY`], too, by which it is found when
-//! nothing more is known of it.
+//! Terms are short; long ones are replaced by a hash. Matching terms do not prove that a row
+//! matches, so a scan always rechecks the value. Every non-NULL value also has the term [`ANY`],
+//! which is searched if the query yields no more specific term.
 
 use std::collections::BTreeSet;
 
@@ -11,128 +11,131 @@ use cairn_kv::encoding::{self, Direction};
 use ring::digest::{Context, Digest, SHA256};
 
 use crate::catalog::{JSONB_PATH_OPS, TRIGRAM_OPS};
-use crate::func::trigram::{Trigram, of_pattern, trigrams};
+use crate::func::trigram::{Trigram, like_pattern_trigrams, trigrams};
 use crate::types::hstore::{Hstore, Pair};
-use crate::types::jsonb::{self, Node, Value};
+use crate::types::jsonb::{self, JsonbRef, JsonbValue};
 use crate::types::key::put_key;
-use crate::types::search::{Query, Vector};
+use crate::types::text_search::{TsQueryExpr, TsVectorData};
 use crate::types::{Datum, TypeKind};
 
-/// Longest term that is kept as it is.
-const LONGEST: usize = 96;
+/// Maximum length of a term that is stored without hashing.
+const MAX_TERM_BYTES: usize = 96;
 
-/// The term of every value.
+/// The term that every non-NULL value has. This and the following constants are the first byte of a
+/// term.
 const ANY: u8 = 0;
-/// A key of an object at the top, or a string of an array there: what `?` asks for.
+/// A top-level object key or array string, as tested by `?`.
 const KEY: u8 = 1;
-/// A scalar with the keys that lead to it. Arrays on the way do not count.
+/// A scalar with the path of object keys that leads to it. Arrays are not part of the path.
 const LEAF: u8 = 2;
-/// An element of an array.
+/// An array element.
 const ELEMENT: u8 = 3;
-/// Begins the hash of a long term.
+/// The hash of a long term.
 const HASH: u8 = 4;
-/// A word of a document for text search.
+/// A `tsvector` lexeme.
 const WORD: u8 = 5;
-/// Three letters of a text.
+/// A trigram of a text.
 const TRIGRAM: u8 = 6;
 
-/// What an index has of a value.
+/// The kind of terms that an index extracts from a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kept {
-    /// What it contains.
+pub enum TermKind {
+    /// The contained values only (`jsonb_path_ops`).
     Values,
-    /// Keys of documents, too.
+    /// The contained values and, for `jsonb`, the top-level keys.
     ValuesAndKeys,
-    /// Trigrams.
-    Letters,
-    /// Keys of hstores, and what they lead to.
-    Pairs,
-    /// The value itself, of this type: it contains nothing.
-    Whole(TypeKind),
+    Trigrams,
+    /// The keys and key-value pairs of an `hstore`.
+    HstorePairs,
+    /// The value itself, for a scalar of this type.
+    Scalar(TypeKind),
 }
 
-impl Kept {
-    /// By the name of an operator class, and the type.
-    pub fn of(class: Option<&str>, kind: TypeKind) -> Kept {
+impl TermKind {
+    /// Returns the term kind for an operator class and column type.
+    pub fn for_opclass(class: Option<&str>, kind: TypeKind) -> TermKind {
         match class {
-            _ if kind == TypeKind::Hstore => Kept::Pairs,
-            Some(JSONB_PATH_OPS) => Kept::Values,
-            Some(TRIGRAM_OPS | "gist_trgm_ops") => Kept::Letters,
+            _ if kind == TypeKind::Hstore => TermKind::HstorePairs,
+            Some(JSONB_PATH_OPS) => TermKind::Values,
+            Some(TRIGRAM_OPS | "gist_trgm_ops") => TermKind::Trigrams,
             _ if matches!(kind, TypeKind::Jsonb | TypeKind::TsVector) || kind.is_array() => {
-                Kept::ValuesAndKeys
+                TermKind::ValuesAndKeys
             }
-            _ => Kept::Whole(kind),
+            _ => TermKind::Scalar(kind),
         }
     }
 }
 
-/// Terms that a search looks for.
+/// The search strategy of an inverted index scan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Search {
-    /// `@>`: the value contains another one.
+pub enum SearchStrategy {
+    /// `@>`: contains another value.
     Contains,
-    /// `&&`: it has an element of another array.
+    /// `&&`: has an element in common with another array.
     Overlaps,
-    /// `?`: it has a key.
+    /// `?`: has a key.
     Key,
-    /// `?|`: it has one of some keys.
+    /// `?|`: has any of the keys.
     AnyKey,
-    /// `?&`: it has all of some keys.
+    /// `?&`: has all of the keys.
     AllKeys,
-    /// `= ANY (…)`: it has an element; `=`: it is this one.
+    /// `= ANY (...)` on an array, or `=` on a scalar.
     Element,
-    /// `@@`: it has the words of a query.
+    /// `@@`: matches a text search query.
     Matches,
-    /// `~~` and `~~*`: it matches a pattern.
+    /// `~~` (LIKE).
     Like,
-    /// See `Like`.
+    /// `~~*` (ILIKE).
     ILike,
 }
 
-impl Search {
-    /// The search that an operator behind an indexed column asks for.
-    pub fn of_operator(symbol: &str, column: TypeKind) -> Option<Search> {
+impl SearchStrategy {
+    /// Returns the strategy for an operator whose left operand is the indexed column.
+    pub fn for_operator(symbol: &str, column: TypeKind) -> Option<SearchStrategy> {
         Some(match (symbol, column.is_array()) {
-            ("@@", false) if column == TypeKind::TsVector => Search::Matches,
-            ("~~", false) => Search::Like,
-            ("~~*", false) => Search::ILike,
-            ("@>", _) | ("=", true) => Search::Contains,
-            ("&&", true) => Search::Overlaps,
-            ("?", false) => Search::Key,
-            ("?|", false) => Search::AnyKey,
-            ("?&", false) => Search::AllKeys,
+            ("@@", false) if column == TypeKind::TsVector => SearchStrategy::Matches,
+            ("~~", false) => SearchStrategy::Like,
+            ("~~*", false) => SearchStrategy::ILike,
+            ("@>", _) | ("=", true) => SearchStrategy::Contains,
+            ("&&", true) => SearchStrategy::Overlaps,
+            ("?", false) => SearchStrategy::Key,
+            ("?|", false) => SearchStrategy::AnyKey,
+            ("?&", false) => SearchStrategy::AllKeys,
             _ => return None,
         })
     }
 
-    /// Whether a row must have all the terms, not just one.
+    /// Returns true if a row must have all search terms, and false if one is enough.
     pub fn needs_all(self) -> bool {
-        matches!(self, Search::Contains | Search::AllKeys | Search::Like | Search::ILike)
+        matches!(
+            self,
+            SearchStrategy::Contains | SearchStrategy::AllKeys | SearchStrategy::Like | SearchStrategy::ILike
+        )
     }
 
-    /// Whether it asks for keys, not for what they lead to.
+    /// Returns true if the search is for keys and not for values.
     pub fn is_for_keys(self) -> bool {
-        matches!(self, Search::Key | Search::AnyKey | Search::AllKeys)
+        matches!(self, SearchStrategy::Key | SearchStrategy::AnyKey | SearchStrategy::AllKeys)
     }
 
-    /// Its operator.
+    /// Returns the operator symbol.
     pub fn symbol(self) -> &'static str {
         match self {
-            Search::Contains => "@>",
-            Search::Overlaps => "&&",
-            Search::Key => "?",
-            Search::AnyKey => "?|",
-            Search::AllKeys => "?&",
-            Search::Element => "=",
-            Search::Matches => "@@",
-            Search::Like => "~~",
-            Search::ILike => "~~*",
+            SearchStrategy::Contains => "@>",
+            SearchStrategy::Overlaps => "&&",
+            SearchStrategy::Key => "?",
+            SearchStrategy::AnyKey => "?|",
+            SearchStrategy::AllKeys => "?&",
+            SearchStrategy::Element => "=",
+            SearchStrategy::Matches => "@@",
+            SearchStrategy::Like => "~~",
+            SearchStrategy::ILike => "~~*",
         }
     }
 }
 
-fn short(term: Vec<u8>) -> Vec<u8> {
-    if term.len() <= LONGEST {
+fn hash_if_long(term: Vec<u8>) -> Vec<u8> {
+    if term.len() <= MAX_TERM_BYTES {
         return term;
     }
     hashed(&ring::digest::digest(&SHA256, &term))
@@ -143,7 +146,7 @@ fn hashed(digest: &Digest) -> Vec<u8> {
 }
 
 fn key_term(key: &str) -> Vec<u8> {
-    short([&[KEY], key.as_bytes()].concat())
+    hash_if_long([&[KEY], key.as_bytes()].concat())
 }
 
 fn pair_term((key, text): &Pair) -> Vec<u8> {
@@ -151,37 +154,37 @@ fn pair_term((key, text): &Pair) -> Vec<u8> {
     encoding::put_bytes(&mut term, key.as_bytes(), Direction::Asc);
     term.push(text.is_some().into());
     term.extend(text.iter().flat_map(|text| text.bytes()));
-    short(term)
+    hash_if_long(term)
 }
 
 fn word_term(word: &str) -> Vec<u8> {
-    short([&[WORD], word.as_bytes()].concat())
+    hash_if_long([&[WORD], word.as_bytes()].concat())
 }
 
 fn element_term(element: &Datum, kind: TypeKind) -> Vec<u8> {
     let mut term = vec![ELEMENT];
     put_key(&mut term, element, kind, Direction::Asc, false);
-    short(term)
+    hash_if_long(term)
 }
 
 fn trigram_terms(trigrams: BTreeSet<Trigram>) -> impl Iterator<Item = Vec<u8>> {
-    trigrams.into_iter().map(|letters| [&[TRIGRAM], String::from_iter(letters).as_bytes()].concat())
+    trigrams.into_iter().map(|trigram| [&[TRIGRAM], String::from_iter(trigram).as_bytes()].concat())
 }
 
-/// The terms of a value that is not NULL.
-pub fn terms(value: &Datum, kept: Kept) -> BTreeSet<Vec<u8>> {
+/// Extracts the terms of a non-NULL value.
+pub fn extract_terms(value: &Datum, term_kind: TermKind) -> BTreeSet<Vec<u8>> {
     let mut terms = BTreeSet::from([vec![ANY]]);
-    if let Kept::Whole(kind) = kept {
+    if let TermKind::Scalar(kind) = term_kind {
         terms.insert(element_term(value, kind));
         return terms;
     }
     match value {
         Datum::Jsonb(document) => {
             let root = document.root();
-            if kept == Kept::ValuesAndKeys {
-                terms.extend(keys(root).map(key_term));
+            if term_kind == TermKind::ValuesAndKeys {
+                terms.extend(top_level_keys(root).map(key_term));
             }
-            leaves(root, &mut vec![LEAF], None, &mut |term| {
+            for_each_leaf_term(root, &mut vec![LEAF], None, &mut |term| {
                 terms.insert(term);
             });
         }
@@ -189,13 +192,13 @@ pub fn terms(value: &Datum, kept: Kept) -> BTreeSet<Vec<u8>> {
             let elements = array.items.iter().filter(|element| !element.is_null());
             terms.extend(elements.map(|element| element_term(element, array.element)));
         }
-        Datum::Text(text) if kept == Kept::Letters => terms.extend(trigram_terms(trigrams(text))),
-        Datum::Text(pairs) if kept == Kept::Pairs => {
-            let of = Hstore::parse(pairs).unwrap_or_default();
-            terms.extend(of.pairs.iter().flat_map(|pair| [key_term(&pair.0), pair_term(pair)]));
+        Datum::Text(text) if term_kind == TermKind::Trigrams => terms.extend(trigram_terms(trigrams(text))),
+        Datum::Text(pairs) if term_kind == TermKind::HstorePairs => {
+            let hstore = Hstore::parse(pairs).unwrap_or_default();
+            terms.extend(hstore.pairs.iter().flat_map(|pair| [key_term(&pair.0), pair_term(pair)]));
         }
         Datum::Text(document) => {
-            let words = Vector::parse(document).unwrap_or_default();
+            let words = TsVectorData::parse(document).unwrap_or_default();
             terms.extend(words.0.iter().map(|lexeme| word_term(&lexeme.word)));
         }
         _ => {}
@@ -203,39 +206,47 @@ pub fn terms(value: &Datum, kept: Kept) -> BTreeSet<Vec<u8>> {
     terms
 }
 
-/// The texts that `?` finds.
-fn keys(root: Node<'_>) -> Box<dyn Iterator<Item = &str> + '_> {
+/// Returns the strings that the `?` operator tests.
+fn top_level_keys(root: JsonbRef<'_>) -> Box<dyn Iterator<Item = &str> + '_> {
     match root.value() {
-        Value::Object(object) => Box::new(object.iter().map(|(key, _)| key)),
-        Value::Array(array) => Box::new(array.iter().filter_map(Node::as_str)),
-        Value::String(text) => Box::new(std::iter::once(text)),
+        JsonbValue::Object(object) => Box::new(object.iter().map(|(key, _)| key)),
+        JsonbValue::Array(array) => Box::new(array.iter().filter_map(JsonbRef::as_str)),
+        JsonbValue::String(text) => Box::new(std::iter::once(text)),
         _ => Box::new(std::iter::empty()),
     }
 }
 
-/// `hash` is that of the path, where it is so long that every term with it is hashed: keys may be of megabytes, with as many
-/// values below them.
-fn leaves(node: Node<'_>, path: &mut Vec<u8>, hash: Option<&Context>, found: &mut dyn FnMut(Vec<u8>)) {
+/// Passes the term of each scalar under `node` to `found`. `hash` is the running hash of `path`,
+/// set once the path is so long that every term under it is hashed. This avoids rehashing the path
+/// for each scalar: a key can be megabytes long and have as many values under it.
+fn for_each_leaf_term(
+    node: JsonbRef<'_>,
+    path: &mut Vec<u8>,
+    hash: Option<&Context>,
+    found: &mut dyn FnMut(Vec<u8>),
+) {
     match node.value() {
-        Value::Object(object) => {
+        JsonbValue::Object(object) => {
             for (key, value) in object.iter() {
                 let length = path.len();
                 encoding::put_bytes(path, key.as_bytes(), Direction::Asc);
-                let longer = hash_of(path, length, hash);
-                leaves(value, path, longer.as_deref(), found);
+                let longer = path_hash(path, length, hash);
+                for_each_leaf_term(value, path, longer.as_deref(), found);
                 path.truncate(length);
             }
         }
-        Value::Array(array) => array.iter().for_each(|element| leaves(element, path, hash, found)),
-        _ => found(leaf(node, path, hash)),
+        JsonbValue::Array(array) => {
+            array.iter().for_each(|element| for_each_leaf_term(element, path, hash, found))
+        }
+        _ => found(leaf_term(node, path, hash)),
     }
 }
 
-fn leaf(node: Node<'_>, path: &[u8], hash: Option<&Context>) -> Vec<u8> {
+fn leaf_term(node: JsonbRef<'_>, path: &[u8], hash: Option<&Context>) -> Vec<u8> {
     let mut value = Vec::new();
     jsonb::put_key(node, &mut value);
     match hash {
-        None => short([path, value.as_slice()].concat()),
+        None => hash_if_long([path, value.as_slice()].concat()),
         Some(hash) => {
             let mut hash = hash.clone();
             hash.update(&value);
@@ -244,9 +255,10 @@ fn leaf(node: Node<'_>, path: &[u8], hash: Option<&Context>) -> Vec<u8> {
     }
 }
 
-/// The hash of a long path; `before` is that of its first `length` bytes.
-fn hash_of(path: &[u8], length: usize, before: Option<&Context>) -> Option<Box<Context>> {
-    if path.len() <= LONGEST {
+/// Returns the running hash of `path` if it is too long for a term. `before` is the hash of its
+/// first `length` bytes, if known.
+fn path_hash(path: &[u8], length: usize, before: Option<&Context>) -> Option<Box<Context>> {
+    if path.len() <= MAX_TERM_BYTES {
         return None;
     }
     let mut hash = match before {
@@ -261,29 +273,33 @@ fn hash_of(path: &[u8], length: usize, before: Option<&Context>) -> Option<Box<C
     Some(Box::new(hash))
 }
 
-/// Most terms of which rows must have all that are looked for: those left out are seen when rows are looked at.
-const MOST: usize = 3;
+/// Maximum number of terms in a search that requires all terms. The recheck enforces the omitted
+/// ones.
+const MAX_REQUIRED_TERMS: usize = 3;
 
-/// The terms of what is looked for, a value of type `kind`; without any, nothing can be found.
-pub fn wanted(value: &Datum, kind: TypeKind, search: Search) -> BTreeSet<Vec<u8>> {
+/// Returns the terms to search for, given a query value of type `kind`. An empty set means that
+/// nothing can match.
+pub fn extract_query_terms(value: &Datum, kind: TypeKind, search: SearchStrategy) -> BTreeSet<Vec<u8>> {
     let mut found: BTreeSet<Vec<u8>> = match (search, value) {
         (_, Datum::Null) => return BTreeSet::new(),
-        (Search::Contains | Search::Overlaps, value) => {
-            let kept = if kind == TypeKind::Hstore { Kept::Pairs } else { Kept::Values };
-            let mut found = terms(value, kept);
+        (SearchStrategy::Contains | SearchStrategy::Overlaps, value) => {
+            let term_kind = if kind == TypeKind::Hstore { TermKind::HstorePairs } else { TermKind::Values };
+            let mut found = extract_terms(value, term_kind);
             found.remove(&[ANY][..]);
             found
         }
-        (Search::Element, value) => BTreeSet::from([element_term(value, kind)]),
-        (Search::Matches, Datum::Text(query)) => match Query::parse(query) {
-            Ok(Some(query)) => match query.needed() {
+        (SearchStrategy::Element, value) => BTreeSet::from([element_term(value, kind)]),
+        (SearchStrategy::Matches, Datum::Text(query)) => match TsQueryExpr::parse(query) {
+            Ok(Some(query)) => match query.required_words() {
                 Some(words) => words.into_iter().map(word_term).collect(),
                 None => BTreeSet::from([vec![ANY]]),
             },
             _ => BTreeSet::new(),
         },
-        (Search::Like | Search::ILike, Datum::Text(pattern)) => trigram_terms(of_pattern(pattern)).collect(),
-        (Search::Key, Datum::Text(key)) => BTreeSet::from([key_term(key)]),
+        (SearchStrategy::Like | SearchStrategy::ILike, Datum::Text(pattern)) => {
+            trigram_terms(like_pattern_trigrams(pattern)).collect()
+        }
+        (SearchStrategy::Key, Datum::Text(key)) => BTreeSet::from([key_term(key)]),
         (_, Datum::Array(keys)) => keys.items.iter().filter_map(Datum::as_str).map(key_term).collect(),
         _ => BTreeSet::new(),
     };
@@ -291,11 +307,11 @@ pub fn wanted(value: &Datum, kind: TypeKind, search: Search) -> BTreeSet<Vec<u8>
         if found.is_empty() {
             return BTreeSet::from([vec![ANY]]);
         }
-        // The longest say most.
-        if found.len() > MOST {
+        // Keep the longest terms, which are probably the most selective.
+        if found.len() > MAX_REQUIRED_TERMS {
             let mut terms: Vec<Vec<u8>> = found.into_iter().collect();
             terms.sort_by_key(Vec::len);
-            found = terms.split_off(terms.len() - MOST).into_iter().collect();
+            found = terms.split_off(terms.len() - MAX_REQUIRED_TERMS).into_iter().collect();
         }
     }
     found

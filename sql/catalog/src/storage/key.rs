@@ -1,4 +1,5 @@
-//! Keys: datums in `cairn_kv::encoding`, behind an index's prefix.
+//! Index keys: an index prefix followed by datums in the order-preserving encoding of
+//! `cairn_kv::encoding`.
 
 use std::fmt::Write as _;
 
@@ -9,35 +10,35 @@ use crate::types::key::put_key;
 use crate::types::{Datum, Oid, TypeKind};
 use crate::{SqlError, SqlState};
 
-/// Length of an index's prefix.
+/// Length of an index prefix in bytes.
 pub const PREFIX_LEN: usize = 5;
 
-/// The prefix of all keys of an index.
+/// Returns the prefix of all keys of an index.
 pub fn index_prefix(index: Oid) -> [u8; PREFIX_LEN] {
     let [a, b, c, d] = index.to_be_bytes();
     [DATA, a, b, c, d]
 }
 
-/// The first key behind all keys of an index.
+/// Returns the exclusive upper bound of an index's keys.
 pub fn index_end(index: Oid) -> [u8; PREFIX_LEN] {
     index_prefix(index + 1)
 }
 
 pub use crate::types::key::{key_is_exact as is_exact, take_key as take_datum};
 
-/// Appends a datum. Integers of all widths encode alike, so a bound may be of another width than
-/// its column. NULL sorts first where `nulls_first`.
+/// Appends a datum. Integers of all widths have the same encoding, so a bound may differ in width
+/// from its column.
 pub fn put_datum(out: &mut Vec<u8>, datum: &Datum, kind: TypeKind, descending: bool, nulls_first: bool) {
     let direction = if descending { Direction::Desc } else { Direction::Asc };
     put_key(out, datum, kind, direction, nulls_first);
 }
 
-/// A stored key that does not decode.
+/// Converts a key decoding failure into a data corruption error.
 pub fn corrupt(error: cairn_kv::Error) -> SqlError {
     SqlError::new(SqlState::DATA_CORRUPTED, error.to_string())
 }
 
-/// A key in words, for `cairn debug`: `/data/16385/1/"abc"`.
+/// Formats a key for `cairn debug` and error messages, such as `/data/16385/1/"abc"`.
 pub fn describe_key(key: &[u8]) -> String {
     let mut out = String::new();
     let (Some((&space, rest)), true) = (key.split_first(), key.len() >= PREFIX_LEN) else {
@@ -50,7 +51,7 @@ pub fn describe_key(key: &[u8]) -> String {
         other => write!(out, "/{other:#04x}"),
     };
     let (id, mut rest) = rest.split_at(4);
-    let _ = write!(out, "/{}", u32::from_be_bytes(id.try_into().expect("split at four")));
+    let _ = write!(out, "/{}", u32::from_be_bytes(id.try_into().expect("the slice has 4 bytes")));
     while !rest.is_empty() {
         let _ = match encoding::take(&mut rest) {
             Ok(Element::Null) => write!(out, "/NULL"),

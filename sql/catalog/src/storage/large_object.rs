@@ -1,8 +1,9 @@
-//! Large objects: strings of bytes that are read and written in parts.
+//! Storage of large objects: byte strings that are read and written in parts.
 //!
-//! Those of a database lie like the entries of an index that has the database's OID, and go with it. An object is a row that
-//! says whose it is, and behind that its pages by number, of [`PAGE`] bytes each but for the last. One that was never written
-//! is not there, and has zeros.
+//! The objects of a database are stored like the entries of an index whose ID is derived from the
+//! database's OID, and are removed with the database. Each object has a metadata entry that holds
+//! its owner, followed by its pages in order. A page covers [`PAGE_BYTES`] bytes. Bytes that were
+//! never written are not stored and read as zeroes.
 
 use bytes::Bytes;
 use cairn_kv::encoding::{self, Direction};
@@ -13,66 +14,62 @@ use crate::catalog::FIRST_USER_OID;
 use crate::types::Oid;
 use crate::{Result, SqlError, SqlState};
 
-/// Bytes of a page.
-const PAGE: i64 = 32 << 10;
+const PAGE_BYTES: i64 = 32 << 10;
 
-/// In the place of a page's number: the object itself.
-const OWNER: i64 = -1;
+/// The page number under which an object's metadata entry is stored.
+const METADATA_PAGE: i64 = -1;
 
-/// Under what index the objects of a database lie. The OIDs of the first databases are ids of the catalog's own storage.
-pub fn home(database: Oid) -> Oid {
-    const FIRST: Oid = 8_000;
-    if database < FIRST_USER_OID { FIRST + database } else { database }
+/// Returns the index ID under which a database's large objects are stored. The OIDs of the built-in
+/// databases are offset, because they collide with the IDs of the system's own data.
+pub fn storage_index_id(database: Oid) -> Oid {
+    const BUILTIN_OFFSET: Oid = 8_000;
+    if database < FIRST_USER_OID { BUILTIN_OFFSET + database } else { database }
 }
 
-/// The large objects of a database, as a transaction sees them.
+/// Access to the large objects of a database within a transaction.
 pub struct LargeObjects<'a> {
-    /// The transaction.
     pub txn: &'a mut Txn,
-    /// The database.
     pub database: Oid,
 }
 
-/// Where reading goes on: the key of what comes next.
-pub type Place = Bytes;
+/// The key at which an iteration resumes.
+pub type ResumeKey = Bytes;
 
-/// Some bytes of an object, from a place on.
-pub type Part = (Oid, i64, Vec<u8>);
+/// A stored page: the object, the byte offset and the data.
+pub type ObjectPage = (Oid, i64, Vec<u8>);
 
 impl LargeObjects<'_> {
     fn key(&self, object: Oid, page: i64) -> Bytes {
-        let mut out = key::index_prefix(home(self.database)).to_vec();
+        let mut out = key::index_prefix(storage_index_id(self.database)).to_vec();
         encoding::put_i64(&mut out, object.into(), Direction::Asc);
         encoding::put_i64(&mut out, page, Direction::Asc);
         out.into()
     }
 
-    /// Who owns an object; `None`: there is none.
+    /// Returns the owner of an object, or `None` if it does not exist.
     pub async fn owner(&mut self, object: Oid) -> Result<Option<Oid>> {
-        let found = self.txn.get(&self.key(object, OWNER)).await?;
-        found.map(|value| owner_of(&value)).transpose()
+        let found = self.txn.get(&self.key(object, METADATA_PAGE)).await?;
+        found.map(|value| decode_owner(&value)).transpose()
     }
 
-    /// Makes an object; false: it is there already.
+    /// Creates an object. Returns false if it already exists.
     pub async fn create(&mut self, object: Oid, owner: Oid) -> Result<bool> {
-        if self.txn.is_taken(&self.key(object, OWNER)).await? {
+        if self.txn.is_duplicate_key(&self.key(object, METADATA_PAGE)).await? {
             return Ok(false);
         }
-        self.give(object, owner).await?;
+        self.set_owner(object, owner).await?;
         Ok(true)
     }
 
-    /// Gives an object to an owner.
-    pub async fn give(&mut self, object: Oid, owner: Oid) -> Result<()> {
-        let key = self.key(object, OWNER);
+    pub async fn set_owner(&mut self, object: Oid, owner: Oid) -> Result<()> {
+        let key = self.key(object, METADATA_PAGE);
         self.txn.get_newest(&key).await?;
         self.txn.put(key, Bytes::copy_from_slice(&owner.to_be_bytes())).await?;
         Ok(())
     }
 
-    /// Removes an object.
     pub async fn remove(&mut self, object: Oid) -> Result<()> {
-        self.remove_from(object, OWNER).await
+        self.remove_from(object, METADATA_PAGE).await
     }
 
     async fn remove_from(&mut self, object: Oid, page: i64) -> Result<()> {
@@ -98,7 +95,7 @@ impl LargeObjects<'_> {
         }
     }
 
-    /// How many bytes an object has.
+    /// Returns the size of an object in bytes.
     pub async fn length(&mut self, object: Oid) -> Result<i64> {
         let (mut last, mut failure) = (0, None);
         let mut scan = Scan { start: self.key(object, 0), end: self.key(object, i64::MAX), reverse: true };
@@ -106,8 +103,8 @@ impl LargeObjects<'_> {
             let next = self
                 .txn
                 .scan(&scan, &mut |key, value| {
-                    match place_of(key) {
-                        Ok((_, page)) => last = page * PAGE + value.len() as i64,
+                    match decode_page_key(key) {
+                        Ok((_, page)) => last = page * PAGE_BYTES + value.len() as i64,
                         Err(error) => failure = Some(error),
                     }
                     false
@@ -123,7 +120,7 @@ impl LargeObjects<'_> {
         }
     }
 
-    /// Bytes of an object from a place on: as many, or as there are.
+    /// Reads up to `count` bytes at offset `from`.
     pub async fn read(&mut self, object: Oid, from: i64, count: i64) -> Result<Vec<u8>> {
         let count = count.min(self.length(object).await?.saturating_sub(from));
         if count <= 0 {
@@ -132,16 +129,16 @@ impl LargeObjects<'_> {
         let (end, mut failure) = (from + count, None);
         let mut out = vec![0; count as usize];
         let mut scan = Scan {
-            start: self.key(object, from / PAGE),
-            end: self.key(object, (end - 1) / PAGE + 1),
+            start: self.key(object, from / PAGE_BYTES),
+            end: self.key(object, (end - 1) / PAGE_BYTES + 1),
             reverse: false,
         };
         loop {
             let next = self
                 .txn
                 .scan(&scan, &mut |key, value| {
-                    let begin = match place_of(key) {
-                        Ok((_, page)) => page * PAGE,
+                    let begin = match decode_page_key(key) {
+                        Ok((_, page)) => page * PAGE_BYTES,
                         Err(error) => {
                             failure = Some(error);
                             return false;
@@ -165,67 +162,69 @@ impl LargeObjects<'_> {
         }
     }
 
-    /// Puts bytes in the place of others, and behind them.
+    /// Writes `data` at offset `from`, extending the object if necessary.
     pub async fn write(&mut self, object: Oid, from: i64, data: &[u8]) -> Result<()> {
         let end = from + data.len() as i64;
-        let mut at = from;
-        while at < end {
-            let (page, first) = (at / PAGE, (at % PAGE) as usize);
-            let part = &data[(at - from) as usize..(end.min((page + 1) * PAGE) - from) as usize];
+        let mut offset = from;
+        while offset < end {
+            let (page, first) = (offset / PAGE_BYTES, (offset % PAGE_BYTES) as usize);
+            let part = &data[(offset - from) as usize..(end.min((page + 1) * PAGE_BYTES) - from) as usize];
             let key = self.key(object, page);
             let before = self.txn.get_newest(&key).await?;
-            let mut now = before.map_or_else(Vec::new, |value| value.to_vec());
-            now.resize(now.len().max(first + part.len()), 0);
-            now[first..first + part.len()].copy_from_slice(part);
-            self.txn.put(key, now.into()).await?;
-            at += part.len() as i64;
+            let mut contents = before.map_or_else(Vec::new, |value| value.to_vec());
+            contents.resize(contents.len().max(first + part.len()), 0);
+            contents[first..first + part.len()].copy_from_slice(part);
+            self.txn.put(key, contents.into()).await?;
+            offset += part.len() as i64;
         }
         Ok(())
     }
 
-    /// Gives an object another length.
+    /// Shortens or extends an object to `length` bytes.
     pub async fn truncate(&mut self, object: Oid, length: i64) -> Result<()> {
         let before = self.length(object).await?;
         if length > before {
             return self.write(object, length - 1, &[0]).await;
         }
-        let whole = (length + PAGE - 1) / PAGE;
-        self.remove_from(object, whole).await?;
+        let page_count = (length + PAGE_BYTES - 1) / PAGE_BYTES;
+        self.remove_from(object, page_count).await?;
         if length == 0 {
             return Ok(());
         }
-        // The last page says how long the object is, also one that was not written, or not as far.
-        let key = self.key(object, whole - 1);
+        // The last page determines the object's length, so write it even if it was missing or
+        // shorter.
+        let key = self.key(object, page_count - 1);
         let last = self.txn.get_newest(&key).await?;
         let mut last = last.map_or_else(Vec::new, |value| value.to_vec());
-        last.resize((length - (whole - 1) * PAGE) as usize, 0);
+        last.resize((length - (page_count - 1) * PAGE_BYTES) as usize, 0);
         self.txn.put(key, last.into()).await?;
         Ok(())
     }
 
-    /// Where the first object is.
-    pub fn begin(&self) -> Place {
-        self.key(0, OWNER)
+    /// Returns the position for starting an iteration.
+    pub fn first_key(&self) -> ResumeKey {
+        self.key(0, METADATA_PAGE)
     }
 
     fn end(&self) -> Bytes {
-        Bytes::copy_from_slice(&key::index_end(home(self.database)))
+        Bytes::copy_from_slice(&key::index_end(storage_index_id(self.database)))
     }
 
-    /// The next object and its owner, and where others are.
-    pub async fn next(&mut self, place: Place) -> Result<Option<(Oid, Oid, Place)>> {
-        let mut scan = Scan { start: place, end: self.end(), reverse: false };
+    /// Returns the next object, its owner, and the position at which to resume.
+    pub async fn next(&mut self, position: ResumeKey) -> Result<Option<(Oid, Oid, ResumeKey)>> {
+        let mut scan = Scan { start: position, end: self.end(), reverse: false };
         loop {
             let mut found = None;
             let next = self
                 .txn
                 .scan(&scan, &mut |key, value| {
-                    let place = place_of(key);
-                    if matches!(place, Ok((_, page)) if page != OWNER) {
-                        // Somebody wrote it while another one removed the object.
+                    let position = decode_page_key(key);
+                    if matches!(position, Ok((_, page)) if page != METADATA_PAGE) {
+                        // An orphaned page: one transaction wrote it while another removed the
+                        // object.
                         return true;
                     }
-                    found = Some(place.and_then(|(object, _)| Ok((object, owner_of(value)?))));
+                    found = Some(position.and_then(|(object, _)| Ok((object, decode_owner(value)?))));
                     false
                 })
                 .await?;
@@ -240,18 +239,18 @@ impl LargeObjects<'_> {
         }
     }
 
-    /// The next page, and where others are.
-    pub async fn next_page(&mut self, place: Place) -> Result<Option<(Part, Place)>> {
-        let mut scan = Scan { start: place, end: self.end(), reverse: false };
+    /// Returns the next page and the position at which to resume.
+    pub async fn next_page(&mut self, position: ResumeKey) -> Result<Option<(ObjectPage, ResumeKey)>> {
+        let mut scan = Scan { start: position, end: self.end(), reverse: false };
         loop {
             let (mut found, mut read) = (None, None);
             let next = self
                 .txn
                 .scan(&scan, &mut |key, value| {
-                    let place = place_of(key);
-                    let is_page = !matches!(place, Ok((_, OWNER)));
-                    found =
-                        is_page.then(|| place.map(|(object, page)| (object, page * PAGE, value.to_vec())));
+                    let position = decode_page_key(key);
+                    let is_page = !matches!(position, Ok((_, METADATA_PAGE)));
+                    found = is_page
+                        .then(|| position.map(|(object, page)| (object, page * PAGE_BYTES, value.to_vec())));
                     read = Some([key, &[0][..]].concat());
                     !is_page
                 })
@@ -269,12 +268,12 @@ fn malformed() -> SqlError {
     SqlError::new(SqlState::DATA_CORRUPTED, "a stored large object is malformed")
 }
 
-fn owner_of(value: &[u8]) -> Result<Oid> {
+fn decode_owner(value: &[u8]) -> Result<Oid> {
     value.try_into().map(Oid::from_be_bytes).map_err(|_| malformed())
 }
 
-/// The object and the page of a key.
-fn place_of(key: &[u8]) -> Result<(Oid, i64)> {
+/// Returns the object and page number of a key.
+fn decode_page_key(key: &[u8]) -> Result<(Oid, i64)> {
     let mut rest = &key[key::PREFIX_LEN..];
     let mut number = || encoding::take_i64(&mut rest).map_err(key::corrupt);
     let (object, page) = (number()?, number()?);

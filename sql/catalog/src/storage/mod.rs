@@ -1,56 +1,62 @@
-//! Where rows and index entries live: their keys and the format of a row.
+//! The key-value encoding of rows and index entries.
 //!
-//! An index's keys begin with [`DATA`] and the index's OID, four bytes big-endian; the encoded key
-//! columns follow. The entries of a table's primary index are its rows: the value is a [`row`]. A
-//! secondary entry's value is empty, or (unique, no NULLs: R2) the row's encoded primary key. An inverted index has an
-//! entry for each of a row's terms, a byte string that stands for the columns.
+//! Every key of an index starts with [`DATA`] and the index's OID (4 bytes, big-endian), followed
+//! by the encoded key columns.
+//!
+//! - The entries of a table's primary index are its rows. Their values use the [`row`] format.
+//! - A secondary index entry has an empty value. If the index is unique and the key has no NULLs,
+//!   the value is the row's encoded primary key instead (invariant `unique-key-lock`).
+//! - An inverted index has one entry for each term of a row. The term is a byte string that takes
+//!   the place of the key columns.
 
 use bytes::Bytes;
 
 use crate::types::Oid;
 
-pub mod entries;
-pub mod entry;
+pub mod entry_batch;
 pub mod inverted;
 pub mod key;
 pub mod large_object;
+pub mod layout;
 pub mod row;
 pub mod size;
 pub mod value;
 
-/// First byte of rows and index entries.
+/// Key prefix of rows and index entries.
 pub const DATA: u8 = 0x10;
-/// First byte of keys that only exist in the lock table, and stand for the existence of the key behind it, to which rows
-/// refer.
+/// Prefix of lock table keys that protect the existence of the key that follows, for foreign key
+/// checks. Such keys are never stored.
 pub const EXISTENCE_LOCK: u8 = 0x1f;
-/// Likewise: one for each catalog object. From here on requests queue ([`cairn_txn::DbConfig::objects`]).
+/// Prefix of lock table keys for catalog objects. Lock requests for keys from this prefix upward
+/// are queued ([`cairn_txn::DbConfig::object_keys_start`]).
 pub const OBJECT_LOCK: u8 = 0x20;
-/// First byte of lock-table keys that stand for names about to be created.
+/// Prefix of lock table keys that reserve names about to be created.
 pub const NAME_LOCK: u8 = 0x21;
-/// First byte of lock-table keys that stand for numbers that applications lock.
+/// Prefix of lock table keys for advisory locks.
 pub const ADVISORY_LOCK: u8 = 0x23;
 
-/// The lock-table key of those who announce something.
+/// The lock table key taken by transactions that send notifications (NOTIFY).
 pub const NOTIFY_LOCK: u8 = 0x24;
 
-/// First byte of lock-table keys that register exported snapshots.
+/// Prefix of lock table keys that register exported snapshots.
 pub const SNAPSHOT_LOCK: u8 = 0x28;
 
-/// Index ids of the catalog's own storage.
+/// Index IDs of the system's own data.
 pub mod ids {
-    /// Roles, by OID. Next to the descriptors: one span has both, whose changes are watched.
+    /// Roles, by OID. Adjacent to the descriptors, so that one span covers both for the catalog
+    /// version check.
     pub const ROLES: u32 = 0;
     /// Descriptors, by OID.
     pub const DESCRIPTORS: u32 = 1;
-    /// Counters: next OID, next row id block.
+    /// Counters for the next OID and the next block of row IDs.
     pub const COUNTERS: u32 = 2;
-    /// States of sequences, by [`crate::catalog::SequenceDesc::state`].
+    /// Sequence states, by [`crate::catalog::SequenceDesc::state_id`].
     pub const SEQUENCES: u32 = 3;
-    /// Index ids whose entries are to be removed in the background.
+    /// IDs of the indexes whose entries must be removed in the background.
     pub const GARBAGE: u32 = 4;
-    /// The cluster's nodes, by number.
+    /// The cluster's nodes, by ID.
     pub const NODES: u32 = 5;
-    /// Notifications, in their order ([`crate::notify`]).
+    /// Notifications, in order ([`crate::notify`]).
     pub const NOTIFICATIONS: u32 = 6;
     /// Activity counters, by table OID ([`crate::statistics`]).
     pub const TABLE_ACTIVITY: u32 = 8;
@@ -58,12 +64,12 @@ pub mod ids {
     pub const TABLE_STATISTICS: u32 = 9;
 }
 
-/// Largest encoded row or index key, bytes: a row must fit into one command (R8).
+/// Maximum size of an encoded row. A row must fit in one command (invariant `command-size-limit`).
 pub const MAX_VALUE_BYTES: usize = 3 << 20;
-/// Largest encoded key.
+/// Maximum size of an encoded key.
 pub const MAX_KEY_BYTES: usize = 64 << 10;
 
-/// Key in the lock table that stands for a catalog object.
+/// Returns the lock table key for a catalog object.
 pub fn object_lock(id: Oid) -> Bytes {
     let [a, b, c, d] = id.to_be_bytes();
     Bytes::copy_from_slice(&[OBJECT_LOCK, a, b, c, d])

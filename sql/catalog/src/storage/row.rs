@@ -1,26 +1,26 @@
-//! The format of a stored row.
+//! The encoding of a stored row.
 //!
-//! A row names its columns by attribute number, as PostgreSQL's tuples do: it holds the attributes
+//! As in a PostgreSQL tuple, columns are identified by attribute number. A row holds the attributes
 //! 1 to `natts` that existed when it was written. Columns added later are absent and read as
-//! [`ColumnDesc::missing`](crate::catalog::ColumnDesc); dropped ones are skipped. So a table's
-//! columns change without rewriting its rows. Attributes of the primary key whose key encoding is
-//! exact are not stored again.
+//! [`ColumnDesc::missing`](crate::catalog::ColumnDesc), and dropped ones are skipped. Columns can
+//! therefore be added and dropped without rewriting rows. Primary key attributes that can be
+//! decoded exactly from the key are not stored again.
 //!
 //! | bytes | content |
 //! |---|---|
-//! | 1 | format, [`FORMAT`] |
-//! | 1 | flags: 1 = there are NULLs, 2 = offsets are four bytes wide rather than two, 4 = the row tells its transaction |
+//! | 1 | format version, [`FORMAT`] |
+//! | 1 | flags: 1 = has a NULL bitmap, 2 = offsets are 4 bytes instead of 2, 4 = has a transaction ID |
 //! | 2 | `natts`, little-endian |
-//! | ⌈natts/8⌉, if there are NULLs | a set bit is a NULL |
-//! | fixed part | every stored attribute of fixed width at its place; zeroes where NULL |
-//! | offsets | for every stored attribute of variable width the end of its bytes in the rest |
-//! | rest | bytes of the attributes of variable width |
-//! | 4, if the row tells it | a number of the transaction that wrote it ([`crate::expr::EvalContext::xid`]) |
+//! | ⌈natts/8⌉, with flag 1 | NULL bitmap; a set bit is a NULL |
+//! | fixed part | each stored fixed-width attribute at a fixed offset; zeroes if NULL |
+//! | offsets | for each stored variable-width attribute, its end offset in the variable part |
+//! | variable part | the bytes of the variable-width attributes |
+//! | 4, with flag 4 | ID of the writing transaction ([`crate::expr::EvalContext::xid`]) |
 //!
-//! A column is found by arithmetic from its attribute number, without looking at the others.
+//! A column's position is computed from its attribute number, without decoding other columns.
 
 use super::key;
-use super::value::{bad_row, datum_of, fixed_size, put_fixed, put_variable};
+use super::value::{bad_row, decode_datum, fixed_size, put_fixed, put_variable};
 use crate::Result;
 use crate::catalog::{IndexColumn, TableDesc};
 use crate::types::{Datum, TypeKind};
@@ -30,87 +30,83 @@ pub const FORMAT: u8 = 1;
 
 const HAS_NULLS: u8 = 1;
 const WIDE: u8 = 2;
-/// Rows have it since there is `xmin`.
+/// Set in every row written since `xmin` was introduced.
 pub const HAS_XID: u8 = 4;
-/// What PostgreSQL shows for rows of which it has forgotten who wrote them.
-const FROZEN: u32 = 2;
-const HEADER: usize = 4;
+/// The `xmin` of rows without a transaction ID (PostgreSQL's `FrozenTransactionId`).
+const FROZEN_XID: u32 = 2;
+const HEADER_BYTES: usize = 4;
 
-/// Where an attribute is stored.
+/// The location of an attribute in a stored row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Place {
-    /// Only in the key: the n-th column of the primary index.
+pub enum AttributeLocation {
+    /// Only in the key, as the n-th column of the primary index.
     Key(usize),
-    /// In the fixed part at this offset.
+    /// In the fixed part, at this offset.
     Fixed(usize),
-    /// The n-th of variable width.
+    /// The n-th variable-width attribute.
     Variable(usize),
 }
 
-/// A column as [`RowReader`] finds it.
+/// The precomputed location of a column, for [`RowReader`].
 #[derive(Clone, Copy, Debug)]
-pub struct Slot {
+pub struct ColumnSlot {
     column: usize,
-    /// Attribute number less one.
-    number: usize,
-    place: Place,
-    /// In the fixed part.
+    /// The attribute number minus 1.
+    attribute: usize,
+    location: AttributeLocation,
+    /// The width of a fixed-width column, otherwise 0.
     width: usize,
 }
 
 #[derive(Clone, Debug)]
 struct Attribute {
     kind: TypeKind,
-    place: Place,
-    /// Position in `TableDesc::columns`; `None`: dropped.
+    location: AttributeLocation,
+    /// The position in `TableDesc::columns`, or `None` if the column was dropped.
     column: Option<usize>,
 }
 
-/// How a table's rows are laid out; derived from its descriptor.
+/// The row layout of a table, derived from its descriptor.
 #[derive(Clone, Debug)]
 pub struct RowLayout {
-    /// By attribute number less one.
+    /// Indexed by attribute number minus 1.
     attributes: Vec<Attribute>,
-    /// Width of the fixed part of a row of n attributes, by n.
+    /// Element n is the width of the fixed part of a row with n attributes.
     fixed_width: Vec<usize>,
-    /// Attributes of variable width in a row of n attributes, by n.
+    /// Element n is the number of variable-width attributes in a row with n attributes.
     variable_count: Vec<usize>,
-    /// By position in `TableDesc::columns`: attribute number less one.
+    /// For each position in `TableDesc::columns`, the attribute number minus 1.
     attribute_of: Vec<usize>,
-    /// By position: value where the row is older than the column.
+    /// For each column, its value in rows written before the column was added.
     missing: Vec<Datum>,
     /// Primary key columns.
     key: Vec<KeyColumn>,
 }
 
-/// An element of an index's key.
+/// An element of an index key.
 #[derive(Clone, Copy, Debug)]
 pub struct KeyColumn {
-    /// Position in `TableDesc::columns`; `None`: an expression, which there are none of in primary indexes.
+    /// The position in `TableDesc::columns`, or `None` for an expression. Primary indexes have no
+    /// expressions.
     pub column: Option<usize>,
-    /// Its type.
     pub kind: TypeKind,
-    /// DESC.
     pub descending: bool,
-    /// NULLS FIRST.
     pub nulls_first: bool,
 }
 
 impl KeyColumn {
-    /// An element as an index's descriptor has it.
     pub fn new(column: &IndexColumn, table: &TableDesc) -> KeyColumn {
         let IndexColumn { descending, nulls_first, .. } = *column;
         KeyColumn { column: column.column(), kind: column.ty(table).kind, descending, nulls_first }
     }
 
-    /// Its position, where it must be a column.
+    /// Returns the column's position. Panics if the element is an expression.
     pub fn position(&self) -> usize {
-        self.column.expect("the index is over columns alone")
+        self.column.expect("the index has no expressions")
     }
 }
 
 impl RowLayout {
-    /// The layout of a table.
     pub fn new(table: &TableDesc) -> RowLayout {
         let mut key: Vec<KeyColumn> = Vec::new();
         if let Some(primary) = table.indexes.first() {
@@ -133,18 +129,18 @@ impl RowLayout {
             let in_key = column
                 .and_then(|c| key.iter().position(|k| k.column == Some(c)))
                 .filter(|_| key::is_exact(kind));
-            let place = match (in_key, fixed_size(kind)) {
-                (Some(n), _) => Place::Key(n),
+            let location = match (in_key, fixed_size(kind)) {
+                (Some(n), _) => AttributeLocation::Key(n),
                 (None, Some(width)) => {
                     fixed += width;
-                    Place::Fixed(fixed - width)
+                    AttributeLocation::Fixed(fixed - width)
                 }
                 (None, None) => {
                     variable += 1;
-                    Place::Variable(variable - 1)
+                    AttributeLocation::Variable(variable - 1)
                 }
             };
-            attributes.push(Attribute { kind, place, column });
+            attributes.push(Attribute { kind, location, column });
             fixed_width.push(fixed);
             variable_count.push(variable);
         }
@@ -152,41 +148,41 @@ impl RowLayout {
         RowLayout { attributes, fixed_width, variable_count, attribute_of, missing, key }
     }
 
-    /// Number of the table's columns.
+    /// Returns the number of columns in the table.
     pub fn width(&self) -> usize {
         self.attribute_of.len()
     }
 
-    /// The primary key's columns.
+    /// Returns the primary key columns.
     pub fn key_columns(&self) -> &[KeyColumn] {
         &self.key
     }
 
-    /// Where a column (by position) is stored.
-    pub fn place(&self, column: usize) -> Place {
-        self.attributes[self.attribute_of[column]].place
+    /// Returns where the column at this position is stored.
+    pub fn location(&self, column: usize) -> AttributeLocation {
+        self.attributes[self.attribute_of[column]].location
     }
 
-    /// Finds a column, by position, for many rows.
-    pub fn slot(&self, column: usize) -> Slot {
-        let number = self.attribute_of[column];
-        let Attribute { kind, place, .. } = self.attributes[number];
-        Slot { column, number, place, width: fixed_size(kind).unwrap_or(0) }
+    /// Precomputes the location of a column, for reading it from many rows.
+    pub fn slot(&self, column: usize) -> ColumnSlot {
+        let attribute = self.attribute_of[column];
+        let Attribute { kind, location, .. } = self.attributes[attribute];
+        ColumnSlot { column, attribute, location, width: fixed_size(kind).unwrap_or(0) }
     }
 
-    /// Encodes a row, by position in `TableDesc::columns`, behind what `out` holds.
+    /// Appends the encoded value of a row, whose datums are in the order of `TableDesc::columns`.
     pub fn encode(&self, row: &[Datum], xid: u32, out: &mut Vec<u8>) -> Result<()> {
         let start = out.len();
         let natts = self.attributes.len();
         let stored = |a: &Attribute| match a.column {
-            Some(column) if !matches!(a.place, Place::Key(_)) => Some(&row[column]),
+            Some(column) if !matches!(a.location, AttributeLocation::Key(_)) => Some(&row[column]),
             _ => None,
         };
         let has_nulls = self.attributes.iter().any(|a| matches!(stored(a), Some(Datum::Null)));
         let fixed_width = self.fixed_width[natts];
         let variable_count = self.variable_count[natts];
         let bitmap = if has_nulls { natts.div_ceil(8) } else { 0 };
-        let fixed_start = start + HEADER + bitmap;
+        let fixed_start = start + HEADER_BYTES + bitmap;
         let offsets = fixed_start + fixed_width;
         out.extend_from_slice(&[FORMAT, HAS_XID | if has_nulls { HAS_NULLS } else { 0 }]);
         out.extend_from_slice(&(natts as u16).to_le_bytes());
@@ -196,16 +192,16 @@ impl RowLayout {
             let datum = stored(attribute).unwrap_or(&Datum::Null);
             let null = matches!(datum, Datum::Null);
             if null && has_nulls {
-                out[start + HEADER + number / 8] |= 1 << (number % 8);
+                out[start + HEADER_BYTES + number / 8] |= 1 << (number % 8);
             }
-            match attribute.place {
-                Place::Key(_) => {}
-                Place::Fixed(offset) if !null => {
+            match attribute.location {
+                AttributeLocation::Key(_) => {}
+                AttributeLocation::Fixed(offset) if !null => {
                     let at = fixed_start + offset;
                     put_fixed(datum, attribute.kind, out, at)?;
                 }
-                Place::Fixed(_) => {}
-                Place::Variable(n) => {
+                AttributeLocation::Fixed(_) => {}
+                AttributeLocation::Variable(n) => {
                     if !null {
                         put_variable(datum, out)?;
                     }
@@ -222,30 +218,30 @@ impl RowLayout {
         Ok(())
     }
 
-    /// Encodes anew with offsets of four bytes.
+    /// Encodes the row again from `start`, with 4-byte offsets.
     fn encode_wide(&self, row: &[Datum], xid: u32, out: &mut Vec<u8>, start: usize) -> Result<()> {
         out.truncate(start);
         let natts = self.attributes.len();
-        let offsets = start + HEADER + natts.div_ceil(8) + self.fixed_width[natts];
+        let offsets = start + HEADER_BYTES + natts.div_ceil(8) + self.fixed_width[natts];
         out.extend_from_slice(&[FORMAT, HAS_NULLS | WIDE | HAS_XID]);
         out.extend_from_slice(&(natts as u16).to_le_bytes());
         out.resize(offsets + 4 * self.variable_count[natts], 0);
         let data = out.len();
-        let fixed_start = start + HEADER + natts.div_ceil(8);
+        let fixed_start = start + HEADER_BYTES + natts.div_ceil(8);
         for (number, attribute) in self.attributes.iter().enumerate() {
             let datum = attribute.column.map_or(&Datum::Null, |c| &row[c]);
             let null = matches!(datum, Datum::Null);
             if null {
-                out[start + HEADER + number / 8] |= 1 << (number % 8);
+                out[start + HEADER_BYTES + number / 8] |= 1 << (number % 8);
             }
-            match attribute.place {
-                Place::Key(_) => {}
-                Place::Fixed(offset) => {
+            match attribute.location {
+                AttributeLocation::Key(_) => {}
+                AttributeLocation::Fixed(offset) => {
                     if !null {
                         put_fixed(datum, attribute.kind, out, fixed_start + offset)?;
                     }
                 }
-                Place::Variable(n) => {
+                AttributeLocation::Variable(n) => {
                     if !null {
                         crate::memory::check_copy(datum.heap_size())?;
                         put_variable(datum, out)?;
@@ -260,7 +256,7 @@ impl RowLayout {
         Ok(())
     }
 
-    /// Encodes a row's primary key behind what `out` holds (without the index's prefix).
+    /// Appends the encoded primary key of a row, without the index prefix.
     pub fn encode_key(&self, row: &[Datum], out: &mut Vec<u8>) -> Result<()> {
         for k in &self.key {
             let start = out.len();
@@ -270,19 +266,19 @@ impl RowLayout {
         Ok(())
     }
 
-    /// Decodes a whole row, by position in `TableDesc::columns`, from its key (behind the prefix)
-    /// and value.
+    /// Decodes a complete row from its key (without the prefix) and value, in the order of
+    /// `TableDesc::columns`.
     pub fn decode(&self, mut key: &[u8], value: &[u8], row: &mut Vec<Datum>) -> Result<()> {
         row.clear();
         let reader = RowReader::new(self, value)?;
         for column in 0..self.attribute_of.len() {
-            row.push(match self.place(column) {
-                Place::Key(_) => Datum::Null,
+            row.push(match self.location(column) {
+                AttributeLocation::Key(_) => Datum::Null,
                 _ => reader.datum(column)?,
             });
         }
         for k in &self.key {
-            if matches!(self.place(k.position()), Place::Key(_)) {
+            if matches!(self.location(k.position()), AttributeLocation::Key(_)) {
                 row[k.position()] = key::take_datum(&mut key, k.kind)?;
             } else {
                 cairn_kv::encoding::skip(&mut key).map_err(key::corrupt)?;
@@ -292,7 +288,7 @@ impl RowLayout {
     }
 }
 
-/// Reads single columns of one row's value.
+/// Reads individual columns from a row's encoded value.
 pub struct RowReader<'a> {
     layout: &'a RowLayout,
     value: &'a [u8],
@@ -305,7 +301,7 @@ pub struct RowReader<'a> {
 }
 
 impl<'a> RowReader<'a> {
-    /// Looks at a row's header.
+    /// Parses and validates the row header.
     #[inline]
     pub fn new(layout: &'a RowLayout, value: &'a [u8]) -> Result<RowReader<'a>> {
         let [format, flags, low, high, ..] = *value else {
@@ -318,8 +314,8 @@ impl<'a> RowReader<'a> {
         if natts > layout.attributes.len() {
             return Err(bad_row("it has more columns than its table"));
         }
-        let bitmap = (flags & HAS_NULLS != 0).then_some(HEADER);
-        let fixed = HEADER + if bitmap.is_some() { natts.div_ceil(8) } else { 0 };
+        let bitmap = (flags & HAS_NULLS != 0).then_some(HEADER_BYTES);
+        let fixed = HEADER_BYTES + if bitmap.is_some() { natts.div_ceil(8) } else { 0 };
         let offsets = fixed + layout.fixed_width[natts];
         let wide = flags & WIDE != 0;
         let data = offsets + layout.variable_count[natts] * if wide { 4 } else { 2 };
@@ -329,37 +325,38 @@ impl<'a> RowReader<'a> {
         Ok(RowReader { layout, value, natts, bitmap, fixed, offsets, data, wide })
     }
 
-    /// The bytes of a stored column; `None`: NULL. Not for columns that are only in the key, nor for those that the
-    /// row is too old to have ([`RowReader::missing`]).
+    /// Returns the bytes of a stored column, or `None` for NULL. Must not be used for a column that
+    /// is only in the key, or that was added after the row was written ([`RowReader::missing`]).
     #[inline]
-    pub fn bytes(&self, slot: Slot) -> Result<Option<&'a [u8]>> {
+    pub fn bytes(&self, slot: ColumnSlot) -> Result<Option<&'a [u8]>> {
         if let Some(bitmap) = self.bitmap
-            && self.value[bitmap + slot.number / 8] & (1 << (slot.number % 8)) != 0
+            && self.value[bitmap + slot.attribute / 8] & (1 << (slot.attribute % 8)) != 0
         {
             return Ok(None);
         }
-        match slot.place {
-            Place::Fixed(offset) => {
+        match slot.location {
+            AttributeLocation::Fixed(offset) => {
                 let at = self.fixed + offset;
                 Ok(Some(&self.value[at..at + slot.width]))
             }
-            Place::Variable(n) => {
+            AttributeLocation::Variable(n) => {
                 let start = if n == 0 { 0 } else { self.offset(n - 1) };
                 let end = self.offset(n);
                 let bytes = self.value.get(self.data + start..self.data + end);
                 bytes.map(Some).ok_or_else(|| bad_row("an offset lies outside"))
             }
-            Place::Key(_) => Err(bad_row("the column is stored in the key")),
+            AttributeLocation::Key(_) => Err(bad_row("the column is stored in the key")),
         }
     }
 
-    /// The value of a column that this row is too old to have.
+    /// Returns the column's default for old rows if the column was added after this row was
+    /// written.
     #[inline]
-    pub fn missing(&self, slot: Slot) -> Option<&'a Datum> {
-        (slot.number >= self.natts).then(|| &self.layout.missing[slot.column])
+    pub fn missing(&self, slot: ColumnSlot) -> Option<&'a Datum> {
+        (slot.attribute >= self.natts).then(|| &self.layout.missing[slot.column])
     }
 
-    /// A stored column, by position, as a datum.
+    /// Decodes the stored column at this position.
     pub fn datum(&self, column: usize) -> Result<Datum> {
         let slot = self.layout.slot(column);
         if let Some(missing) = self.missing(slot) {
@@ -367,7 +364,7 @@ impl<'a> RowReader<'a> {
         }
         match self.bytes(slot)? {
             None => Ok(Datum::Null),
-            Some(bytes) => datum_of(bytes, self.layout.attributes[slot.number].kind),
+            Some(bytes) => decode_datum(bytes, self.layout.attributes[slot.attribute].kind),
         }
     }
 
@@ -383,10 +380,10 @@ impl<'a> RowReader<'a> {
     }
 }
 
-/// `xmin` of a stored row.
+/// Returns the `xmin` of a stored row.
 pub fn xid_of(value: &[u8]) -> u32 {
     match value {
         [_, flags, .., a, b, c, d] if flags & HAS_XID != 0 => u32::from_le_bytes([*a, *b, *c, *d]),
-        _ => FROZEN,
+        _ => FROZEN_XID,
     }
 }

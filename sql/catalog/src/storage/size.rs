@@ -1,5 +1,7 @@
-//! What relations occupy, for `pg_relation_size` and its kin: approximate. Of ranges that have no replica here it is what their
-//! leaseholders have said of the newest entries in their files.
+//! Approximate relation sizes, for `pg_relation_size` and related functions.
+//!
+//! For a range without a local replica, the size is what its leaseholder has reported for the
+//! latest versions in its files.
 
 use cairn_kv::engine::Cf;
 use cairn_txn::Db;
@@ -7,18 +9,19 @@ use cairn_txn::Db;
 use super::key;
 use crate::types::Oid;
 
-/// Entries that are looked at one by one.
-const COUNTED: usize = 20_000;
+/// Maximum number of entries to measure individually.
+const MAX_SCANNED_ENTRIES: usize = 20_000;
 
-/// Bytes of an index's entries with their older versions. The engine knows the size of what is in its files; what is
-/// still in memory shows in a small index by its entries, and is neglected in a large one.
-pub fn of_index(db: &Db, index: Oid) -> cairn_kv::Result<u64> {
+/// Returns the size of an index, including old versions. The engine reports only data in files. To
+/// include data that is still in memory, the first entries are also measured directly, which covers
+/// a small index and is negligible for a large one.
+pub fn index_size(db: &Db, index: Oid) -> cairn_kv::Result<u64> {
     let (start, end) = (key::index_prefix(index), key::index_end(index));
-    let in_files = of_span(db, &start, &end)?;
+    let in_files = span_size(db, &start, &end)?;
     let mut iter = db.store().engine().iter(Cf::Data, &start, &end)?;
     iter.seek_to_first();
     let (mut count, mut bytes) = (0, 0);
-    while count < COUNTED
+    while count < MAX_SCANNED_ENTRIES
         && let Some((key, value)) = iter.entry()
     {
         bytes += (key.len() + value.len()) as u64;
@@ -29,16 +32,18 @@ pub fn of_index(db: &Db, index: Oid) -> cairn_kv::Result<u64> {
     Ok(in_files.max(bytes))
 }
 
-/// Bytes of the entries of a span with their older versions, without those still in memory.
-pub fn of_span(db: &Db, start: &[u8], end: &[u8]) -> cairn_kv::Result<u64> {
-    Ok(newest(db, start, end)? + db.store().engine().approximate_size(Cf::History, start, end)?)
+/// Returns the size of a span, including old versions but not data that is still in memory.
+pub fn span_size(db: &Db, start: &[u8], end: &[u8]) -> cairn_kv::Result<u64> {
+    Ok(latest_versions_size(db, start, end)?
+        + db.store().engine().approximate_size(Cf::History, start, end)?)
 }
 
-/// Bytes of an index's newest entries, without those still in memory: known at once.
-pub fn in_files(db: &Db, index: Oid) -> cairn_kv::Result<u64> {
-    newest(db, &key::index_prefix(index), &key::index_end(index))
+/// Returns the size of the latest versions of an index, excluding data that is still in memory.
+/// Needs no scan.
+pub fn index_size_in_files(db: &Db, index: Oid) -> cairn_kv::Result<u64> {
+    latest_versions_size(db, &key::index_prefix(index), &key::index_end(index))
 }
 
-fn newest(db: &Db, start: &[u8], end: &[u8]) -> cairn_kv::Result<u64> {
-    Ok(db.store().engine().approximate_size(Cf::Data, start, end)? + db.bytes_elsewhere(start, end))
+fn latest_versions_size(db: &Db, start: &[u8], end: &[u8]) -> cairn_kv::Result<u64> {
+    Ok(db.store().engine().approximate_size(Cf::Data, start, end)? + db.remote_bytes(start, end))
 }

@@ -1,14 +1,15 @@
-//! The stored bytes of a value by itself: in rows, temporary files and the catalog.
+//! The encoding of a single value, used in rows, temporary files and the catalog.
 //!
-//! Types of a fixed width are little-endian; which ones those are says [`fixed_size`]. [`datum_of`] reads a value, and
-//! [`push_of`] appends it to a column, without the detour of a datum where scans read many.
+//! Fixed-width types (see [`fixed_size`]) are little-endian. [`decode_datum`] decodes a value into
+//! a datum. [`appender_for`] returns a function that decodes directly into a column, which is
+//! faster for scans.
 
 use std::sync::Arc;
 
 use bigdecimal::BigDecimal;
 use num_bigint::BigInt;
 
-use crate::batch::{Column, Decimals, Values};
+use crate::batch::{Column, ColumnValues, Decimals};
 use crate::types::array::Dimension;
 use crate::types::bits::Bits;
 use crate::types::jsonb::Jsonb;
@@ -17,7 +18,7 @@ use crate::types::numeric::Numeric;
 use crate::types::{Array, Datum, Interval, Record, Repr, TypeKind, range, text_repr};
 use crate::{Result, SqlError, SqlState};
 
-/// Width of a type in the fixed part.
+/// Returns the width of a fixed-width type, or `None` for a variable-width one.
 pub fn fixed_size(kind: TypeKind) -> Option<usize> {
     Some(match kind.repr() {
         Repr::Bool | Repr::Char => 1,
@@ -25,7 +26,7 @@ pub fn fixed_size(kind: TypeKind) -> Option<usize> {
         Repr::Int4 | Repr::Float4 | Repr::Date | Repr::Oid => 4,
         Repr::TimeTz => 12,
         Repr::Int8
-        | Repr::Word
+        | Repr::Packed64
         | Repr::Float8
         | Repr::Time
         | Repr::Timestamp
@@ -36,7 +37,7 @@ pub fn fixed_size(kind: TypeKind) -> Option<usize> {
     })
 }
 
-/// Writes a value at its place in the fixed part.
+/// Writes a fixed-width value at offset `at`.
 pub(super) fn put_fixed(datum: &Datum, kind: TypeKind, out: &mut [u8], at: usize) -> Result<()> {
     let mut put = |bytes: &[u8]| {
         if Some(bytes.len()) != fixed_size(kind) {
@@ -72,7 +73,7 @@ pub(super) fn put_fixed(datum: &Datum, kind: TypeKind, out: &mut [u8], at: usize
     }
 }
 
-/// Appends the bytes of a value of variable width.
+/// Appends a variable-width value.
 pub(super) fn put_variable(datum: &Datum, out: &mut Vec<u8>) -> Result<()> {
     match datum {
         Datum::Text(v) => out.extend_from_slice(v.as_bytes()),
@@ -83,7 +84,7 @@ pub(super) fn put_variable(datum: &Datum, out: &mut Vec<u8>) -> Result<()> {
         Datum::Bits(v) => v.write_binary(out),
         Datum::Geometry(v) => v.iter().for_each(|number| out.extend_from_slice(&number.to_le_bytes())),
         Datum::Range(v) => range::encode(v, out, put_datum)?,
-        Datum::Multirange(v) => range::encode_many(&v.ranges, out, put_datum)?,
+        Datum::Multirange(v) => range::encode_multirange(&v.ranges, out, put_datum)?,
         Datum::Numeric(v) => match &**v {
             Numeric::NaN => out.push(0),
             Numeric::Infinity => out.push(1),
@@ -102,17 +103,19 @@ pub(super) fn put_variable(datum: &Datum, out: &mut Vec<u8>) -> Result<()> {
     Ok(())
 }
 
-/// Set in the count of an array's elements where its dimensions follow: their number, and each with length and lower bound.
-const SHAPED: u32 = 1 << 31;
+/// Flag in an array's element count. If set, the number of dimensions follows, and then the length
+/// and lower bound of each.
+const HAS_DIMENSIONS: u32 = 1 << 31;
 
-/// Element type, count, then for each element its length (all ones: NULL) and bytes.
+/// Appends an array: the element type, the count, and then each element's length (`u32::MAX` for
+/// NULL) and bytes.
 fn put_array(array: &Array, out: &mut Vec<u8>) -> Result<()> {
     out.extend_from_slice(&array.element.oid().to_le_bytes());
     let count = array.items.len() as u32;
     match &array.shape {
         None => out.extend_from_slice(&count.to_le_bytes()),
         Some(shape) => {
-            out.extend_from_slice(&(count | SHAPED).to_le_bytes());
+            out.extend_from_slice(&(count | HAS_DIMENSIONS).to_le_bytes());
             out.extend_from_slice(&(shape.len() as u32).to_le_bytes());
             for number in shape.iter().flat_map(|dimension| [dimension.length, dimension.lower]) {
                 out.extend_from_slice(&number.to_le_bytes());
@@ -125,7 +128,7 @@ fn put_array(array: &Array, out: &mut Vec<u8>) -> Result<()> {
         match item {
             Datum::Null => continue,
             item if fixed_size(array.element).is_some() => {
-                let width = fixed_size(array.element).expect("just matched");
+                let width = fixed_size(array.element).expect("the match guard checked the width");
                 out.resize(at + 4 + width, 0);
                 put_fixed(item, array.element, out, at + 4)?;
             }
@@ -137,16 +140,17 @@ fn put_array(array: &Array, out: &mut Vec<u8>) -> Result<()> {
     Ok(())
 }
 
-/// Set in the count of a record's fields where their names follow, as an array. Only temporary files have them: the type of a
-/// column tells them.
-const NAMED: u32 = 1 << 31;
+/// Flag in a record's field count. If set, an array of field names follows the fields. Only
+/// temporary files need this, because a column's type supplies the names.
+const HAS_FIELD_NAMES: u32 = 1 << 31;
 
-/// Count, then for each field its type (OID, partner's OID, representation), length (all ones: NULL) and bytes.
+/// Appends a record: the field count, and then each field's type (the OID and the two words of
+/// `TypeKind::to_stored`), length (`u32::MAX` for NULL) and bytes.
 fn put_record(record: &Record, out: &mut Vec<u8>) -> Result<()> {
-    let named = if record.names.is_some() { NAMED } else { 0 };
+    let named = if record.names.is_some() { HAS_FIELD_NAMES } else { 0 };
     out.extend_from_slice(&(record.fields.len() as u32 | named).to_le_bytes());
     for (kind, value) in &record.fields {
-        let (partner, representation) = kind.stored();
+        let (partner, representation) = kind.to_stored();
         for word in [kind.oid(), partner, representation, u32::MAX] {
             out.extend_from_slice(&word.to_le_bytes());
         }
@@ -161,13 +165,13 @@ fn put_record(record: &Record, out: &mut Vec<u8>) -> Result<()> {
 }
 
 /// Decodes the stored bytes of a value of type `kind`.
-pub fn datum_of(bytes: &[u8], kind: TypeKind) -> Result<Datum> {
+pub fn decode_datum(bytes: &[u8], kind: TypeKind) -> Result<Datum> {
     Ok(match kind.repr() {
         Repr::Bool => Datum::Bool(u8::from_le_bytes(fixed(bytes)?) != 0),
         Repr::Char => Datum::Char(u8::from_le_bytes(fixed(bytes)?)),
         Repr::Int2 => Datum::Int2(i16::from_le_bytes(fixed(bytes)?)),
         Repr::Int4 => Datum::Int4(i32::from_le_bytes(fixed(bytes)?)),
-        Repr::Int8 | Repr::Word => Datum::Int8(i64::from_le_bytes(fixed(bytes)?)),
+        Repr::Int8 | Repr::Packed64 => Datum::Int8(i64::from_le_bytes(fixed(bytes)?)),
         Repr::Float4 => Datum::Float4(f32::from_le_bytes(fixed(bytes)?)),
         Repr::Float8 => Datum::Float8(f64::from_le_bytes(fixed(bytes)?)),
         Repr::Date => Datum::Date(i32::from_le_bytes(fixed(bytes)?)),
@@ -195,105 +199,108 @@ pub fn datum_of(bytes: &[u8], kind: TypeKind) -> Result<Datum> {
                 months: (all >> 96) as i32,
             })
         }
-        text_repr!() => Datum::Text(text_of(bytes)?.into()),
+        text_repr!() => Datum::Text(decode_text(bytes)?.into()),
         Repr::Inet => Datum::Inet(Inet::from_bytes(bytes).ok_or_else(|| bad_row("an address is malformed"))?),
         Repr::MacAddr => {
             Datum::MacAddr(bytes.try_into().map_err(|_| bad_row("an address has the wrong width"))?)
         }
         Repr::Bits => Datum::Bits(Arc::new(Bits::read_binary(bytes)?)),
         Repr::Range => {
-            let range = range::decode(bytes, range::values_of(kind), datum_of)?;
+            let range = range::decode(bytes, range::subtype_of(kind), decode_datum)?;
             Datum::Range(Arc::new(range.ok_or_else(|| bad_row("a range is malformed"))?))
         }
         Repr::Multirange => {
-            let ranges = range::decode_many(bytes, range::values_of(kind), datum_of)?;
+            let ranges = range::decode_multirange(bytes, range::subtype_of(kind), decode_datum)?;
             Datum::Multirange(Arc::new(ranges.ok_or_else(|| bad_row("a multirange is malformed"))?))
         }
         Repr::Jsonb => {
             Datum::Jsonb(Jsonb::from_stored(bytes).ok_or_else(|| bad_row("a jsonb is malformed"))?)
         }
         Repr::Bytea => Datum::Bytea(bytes.into()),
-        Repr::Numeric => Datum::Numeric(Arc::new(numeric_of(bytes)?)),
-        Repr::Record => Datum::Record(Arc::new(record_of(bytes)?)),
-        // In temporary files.
+        Repr::Numeric => Datum::Numeric(Arc::new(decode_numeric(bytes)?)),
+        Repr::Record => Datum::Record(Arc::new(decode_record(bytes)?)),
+        // Occurs only in temporary files.
         Repr::Pseudo if kind == TypeKind::Void => Datum::text(""),
-        Repr::Array | Repr::Pseudo => Datum::Array(Arc::new(array_of(bytes, kind)?)),
+        Repr::Array | Repr::Pseudo => Datum::Array(Arc::new(decode_array(bytes, kind)?)),
     })
 }
 
-/// The bytes of a value of a fixed width.
+/// Converts the bytes of a fixed-width value to an array, checking the width.
 fn fixed<const WIDTH: usize>(bytes: &[u8]) -> Result<[u8; WIDTH]> {
     bytes.try_into().map_err(|_| bad_row("a value has the wrong width"))
 }
 
-/// Appends the stored bytes of a value to a column of its type.
-pub type Push = fn(&mut Column, &[u8]) -> Result<()>;
+/// A function that decodes stored bytes and appends the value to a column.
+pub type ColumnAppender = fn(&mut Column, &[u8]) -> Result<()>;
 
-/// What appends values of a type. Texts are to be checked when all are there ([`check`]).
-pub fn push_of(kind: TypeKind) -> Push {
+/// Returns the appender for a type. It does not validate text; the caller must call
+/// [`validate_column`] on the finished column.
+pub fn appender_for(kind: TypeKind) -> ColumnAppender {
     match Column::new(kind, 0).values() {
-        Values::I32(_) => |column, bytes| {
+        ColumnValues::I32(_) => |column, bytes| {
             column.push_i32(i32::from_le_bytes(fixed(bytes)?));
             Ok(())
         },
-        Values::I64(_) => |column, bytes| {
+        ColumnValues::I64(_) => |column, bytes| {
             column.push_i64(i64::from_le_bytes(fixed(bytes)?));
             Ok(())
         },
-        Values::F64(_) => |column, bytes| {
+        ColumnValues::F64(_) => |column, bytes| {
             column.push_f64(f64::from_le_bytes(fixed(bytes)?));
             Ok(())
         },
-        Values::Decimal(_) => |column, bytes| {
-            match scaled_of(bytes) {
+        ColumnValues::Decimal(_) => |column, bytes| {
+            match decode_scaled(bytes) {
                 Some((digits, scale)) => column.push_decimal(digits, scale),
-                None => column.push(&datum_of(bytes, TypeKind::Numeric)?),
+                None => column.push(&decode_datum(bytes, TypeKind::Numeric)?),
             }
             Ok(())
         },
-        Values::Text(_) => |column, bytes| {
+        ColumnValues::Text(_) => |column, bytes| {
             column.push_unchecked(bytes);
             Ok(())
         },
-        Values::Bytea(_) => |column, bytes| {
+        ColumnValues::Bytea(_) => |column, bytes| {
             column.push_bytes(bytes);
             Ok(())
         },
         _ => |column, bytes| {
-            column.push(&datum_of(bytes, column.kind())?);
+            column.push(&decode_datum(bytes, column.kind())?);
             Ok(())
         },
     }
 }
 
-/// Fails where the bytes that a column was made of are none of its type's: texts are looked at together.
-pub fn check(column: &Column) -> Result<()> {
-    if column.is_valid() { Ok(()) } else { Err(not_text()) }
+/// Fails if a decoded text column is not valid UTF-8. Validating the whole column at once is
+/// faster.
+pub fn validate_column(column: &Column) -> Result<()> {
+    if column.is_valid_utf8() { Ok(()) } else { Err(invalid_utf8()) }
 }
 
-/// Stored text; it is checked, since disks lie.
-fn text_of(bytes: &[u8]) -> Result<&str> {
-    std::str::from_utf8(bytes).map_err(|_| not_text())
+/// Decodes stored text. It is validated, because the data on disk may be corrupt.
+fn decode_text(bytes: &[u8]) -> Result<&str> {
+    std::str::from_utf8(bytes).map_err(|_| invalid_utf8())
 }
 
-fn not_text() -> SqlError {
+fn invalid_utf8() -> SqlError {
     bad_row("text is not UTF-8")
 }
 
-/// Digits and scale of a stored numeric, where it is finite and has few of either.
+/// Returns the digits and scale of a stored numeric, if it is finite and fits the compact
+/// representation.
 #[inline]
-pub fn scaled_of(bytes: &[u8]) -> Option<(i64, u32)> {
+pub fn decode_scaled(bytes: &[u8]) -> Option<(i64, u32)> {
     let [3, a, b, c, d, int @ ..] = bytes else { return None };
     let scale = u32::from_le_bytes([*a, *b, *c, *d]);
     let (1..=8, 0..=Decimals::MAX_SCALE) = (int.len(), scale) else { return None };
-    // The sign is that of the last byte stored.
+    // Sign-extend from the last stored byte.
     let negative = int[int.len() - 1] >> 7 == 1;
     let mut all = [if negative { 0xff } else { 0 }; 8];
     all[..int.len()].copy_from_slice(int);
     Some((i64::from_le_bytes(all), scale))
 }
 
-fn numeric_of(bytes: &[u8]) -> Result<Numeric> {
+fn decode_numeric(bytes: &[u8]) -> Result<Numeric> {
     Ok(match bytes {
         [0] => Numeric::NaN,
         [1] => Numeric::Infinity,
@@ -306,58 +313,64 @@ fn numeric_of(bytes: &[u8]) -> Result<Numeric> {
     })
 }
 
-fn word(bytes: &mut &[u8]) -> Result<u32> {
+fn take_u32(bytes: &mut &[u8]) -> Result<u32> {
     let (first, rest) = bytes.split_first_chunk().ok_or_else(|| bad_row("a value is too short"))?;
     *bytes = rest;
     Ok(u32::from_le_bytes(*first))
 }
 
-/// Takes a length and a value of so many bytes; all ones are NULL.
+/// Reads a length-prefixed value. A length of `u32::MAX` means NULL.
 fn take_item(bytes: &mut &[u8], kind: TypeKind) -> Result<Datum> {
-    let length = word(bytes)?;
+    let length = take_u32(bytes)?;
     if length == u32::MAX {
         return Ok(Datum::Null);
     }
     let (item, rest) =
         bytes.split_at_checked(length as usize).ok_or_else(|| bad_row("a value is too short"))?;
     *bytes = rest;
-    datum_of(item, kind)
+    decode_datum(item, kind)
 }
 
-fn record_of(mut bytes: &[u8]) -> Result<Record> {
-    let count = word(&mut bytes)?;
+fn decode_record(mut bytes: &[u8]) -> Result<Record> {
+    let count = take_u32(&mut bytes)?;
     let mut fields = Vec::new();
-    for _ in 0..count & !NAMED {
-        let (oid, partner, representation) = (word(&mut bytes)?, word(&mut bytes)?, word(&mut bytes)?);
-        let kind = TypeKind::restore(oid, partner, representation);
+    for _ in 0..count & !HAS_FIELD_NAMES {
+        let (oid, partner, representation) =
+            (take_u32(&mut bytes)?, take_u32(&mut bytes)?, take_u32(&mut bytes)?);
+        let kind = TypeKind::from_stored(oid, partner, representation);
         let kind = kind.ok_or_else(|| bad_row("the type of a field is unknown"))?;
         fields.push((kind, take_item(&mut bytes, kind)?));
     }
-    let names = if count & NAMED != 0 { Some(Arc::new(array_of(bytes, TypeKind::TextArray)?)) } else { None };
+    let names = if count & HAS_FIELD_NAMES != 0 {
+        Some(Arc::new(decode_array(bytes, TypeKind::TextArray)?))
+    } else {
+        None
+    };
     Ok(Record::new(fields, names))
 }
 
-fn array_of(mut bytes: &[u8], kind: TypeKind) -> Result<Array> {
-    let oid = word(&mut bytes)?;
-    // What the column says holds; a polymorphic one leaves it to the array.
+fn decode_array(mut bytes: &[u8], kind: TypeKind) -> Result<Array> {
+    let oid = take_u32(&mut bytes)?;
+    // The column's element type takes precedence. The stored one is used only for a polymorphic
+    // column.
     let element = kind.element().or_else(|| TypeKind::from_oid(oid));
     let element = element.ok_or_else(|| bad_row("an array's element type is unknown"))?;
-    let count = word(&mut bytes)?;
+    let count = take_u32(&mut bytes)?;
     let mut shape = Vec::new();
-    if count & SHAPED != 0 {
-        for _ in 0..word(&mut bytes)? {
-            let (length, lower) = (word(&mut bytes)? as i32, word(&mut bytes)? as i32);
+    if count & HAS_DIMENSIONS != 0 {
+        for _ in 0..take_u32(&mut bytes)? {
+            let (length, lower) = (take_u32(&mut bytes)? as i32, take_u32(&mut bytes)? as i32);
             shape.push(Dimension { length, lower });
         }
     }
     let mut items = Vec::new();
-    for _ in 0..count & !SHAPED {
+    for _ in 0..count & !HAS_DIMENSIONS {
         items.push(take_item(&mut bytes, element)?);
     }
-    Ok(Array::shaped(element, items, &shape))
+    Ok(Array::with_shape(element, items, &shape))
 }
 
-/// The error for a row that is none.
+/// Returns the error for a malformed stored row.
 pub(super) fn bad_row(why: &'static str) -> SqlError {
     SqlError::new(SqlState::DATA_CORRUPTED, format!("stored row is malformed: {why}"))
 }
@@ -366,14 +379,14 @@ fn wrong_datum(kind: TypeKind, datum: &Datum) -> SqlError {
     SqlError::new(SqlState::INTERNAL, format!("cannot store {datum:?} in a column of type {kind:?}"))
 }
 
-/// The stored bytes of a value by itself: [`datum_of`] reads them.
-pub fn bytes_of(datum: &Datum, kind: TypeKind) -> Result<Vec<u8>> {
+/// Encodes a value. [`decode_datum`] is the inverse.
+pub fn encode_datum(datum: &Datum, kind: TypeKind) -> Result<Vec<u8>> {
     let mut out = Vec::new();
     put_datum(datum, kind, &mut out)?;
     Ok(out)
 }
 
-/// Appends the stored bytes of a value.
+/// Appends an encoded value.
 pub fn put_datum(datum: &Datum, kind: TypeKind, out: &mut Vec<u8>) -> Result<()> {
     match fixed_size(kind) {
         Some(width) => {

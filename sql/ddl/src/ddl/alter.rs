@@ -1,39 +1,40 @@
 //! ALTER TABLE and ALTER INDEX.
 //!
-//! The actions of a statement are done in PostgreSQL's order, not in their own: first what drops something, then other types,
-//! new columns, constraints, and the rest. Each sees what those before it have made.
+//! As in PostgreSQL's `tablecmds.c`, a statement's actions run in passes instead of in the order
+//! written: drops, type changes, new columns, NOT NULL, constraints, defaults, and then the rest.
+//! Each action sees the effects of the earlier ones.
 
 use std::sync::Arc;
 
 use super::column::{column_position, duplicate_column, remove_column};
-use super::inheritance::is_for_child;
-use super::partition::FINALIZE;
-use super::rewrite::NewValues;
-use super::table::{late_key, multiple_primary_keys};
-use super::{Ddl, not_a};
+use super::inheritance::applies_to_child;
+use super::partition::FINALIZE_HINT;
+use super::rewrite::RewriteValues;
+use super::table::{deferred_key, multiple_primary_keys};
+use super::{Ddl, wrong_object_type};
 use crate::ast::{
-    self, AlterAction, AlterSequence, AlterTable, AlterWord, Constraint, Ident, KeyConstraint, ObjectName,
-    SequenceChange,
+    self, AlterAction, AlterObjectKind, AlterSequence, AlterTable, Constraint, Ident, KeyConstraint,
+    ObjectName, SequenceChange,
 };
 use crate::bind::check_column_name;
-use crate::catalog::storage_option::{Storage, changed, without};
+use crate::catalog::storage_option::{OptionTarget, apply_reset, apply_set};
 use crate::catalog::{IndexDesc, IndexMethod, RelationKind, ReplicaIdentity, TableDesc};
 use crate::types::Oid;
 use crate::{Result, SqlError, SqlState};
 
-/// When an action is done.
+/// The pass in which an action runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Pass {
+enum AlterPass {
     Drops,
     Types,
     Columns,
     NotNull,
     Constraints,
-    Values,
-    Rest,
+    Defaults,
+    Misc,
 }
 
-fn pass(action: &AlterAction) -> Pass {
+fn pass(action: &AlterAction) -> AlterPass {
     use AlterAction as A;
     match action {
         A::DropColumn { .. }
@@ -41,12 +42,12 @@ fn pass(action: &AlterAction) -> Pass {
         | A::DropIdentity { .. }
         | A::DropExpression { .. }
         | A::SetDefault { default: None, .. }
-        | A::SetNotNull { not_null: false, .. } => Pass::Drops,
-        A::SetType { .. } => Pass::Types,
-        A::AddColumn { .. } => Pass::Columns,
-        A::SetNotNull { .. } => Pass::NotNull,
-        A::AddConstraint(_) => Pass::Constraints,
-        A::SetDefault { .. } | A::AddIdentity { .. } => Pass::Values,
+        | A::SetNotNull { not_null: false, .. } => AlterPass::Drops,
+        A::SetType { .. } => AlterPass::Types,
+        A::AddColumn { .. } => AlterPass::Columns,
+        A::SetNotNull { .. } => AlterPass::NotNull,
+        A::AddConstraint(_) => AlterPass::Constraints,
+        A::SetDefault { .. } | A::AddIdentity { .. } => AlterPass::Defaults,
         A::ValidateConstraint(_)
         | A::AlterConstraint { .. }
         | A::RenameTable(_)
@@ -59,7 +60,7 @@ fn pass(action: &AlterAction) -> Pass {
         | A::ClusterOn(_)
         | A::Cluster(_)
         | A::SetUnlogged(_)
-        | A::SwitchTriggers(_)
+        | A::SetTriggerState(_)
         | A::RowSecurity(_)
         | A::ReplicaIdentity(_)
         | A::OwnerTo(_)
@@ -68,21 +69,21 @@ fn pass(action: &AlterAction) -> Pass {
         | A::NoInherit(_)
         | A::AttachPartition { .. }
         | A::DetachPartition { .. }
-        | A::AttachIndex(_) => Pass::Rest,
+        | A::AttachIndex(_) => AlterPass::Misc,
     }
 }
 
-/// Whether the fields that rows have change.
-fn changes_rows(action: &AlterAction) -> bool {
+/// Returns whether an action removes a field from the row type or changes a field's type.
+fn changes_row_type(action: &AlterAction) -> bool {
     matches!(action, AlterAction::DropColumn { .. } | AlterAction::SetType { .. })
 }
 
 impl Ddl<'_> {
-    /// ALTER TABLE, and ALTER INDEX.
+    /// Executes ALTER TABLE or ALTER INDEX.
     pub async fn alter_table(&mut self, alter: &AlterTable) -> Result<()> {
-        self.may_look_in(alter.name.schema.as_deref())?;
+        self.check_schema_usage(alter.name.schema.as_deref())?;
         let found = self.find(&alter.name);
-        let is_index = alter.word == AlterWord::Index;
+        let is_index = alter.object_kind == AlterObjectKind::Index;
         if found.is_none() && (is_index || self.find_index(&alter.name).is_some()) {
             return self.alter_index(alter).await;
         }
@@ -91,52 +92,55 @@ impl Ddl<'_> {
             return Ok(());
         }
         if is_index && !matches!(alter.actions.as_slice(), [AlterAction::RenameTable(_)]) {
-            return Err(not_a("index", &alter.name.name));
+            return Err(wrong_object_type("index", &alter.name.name));
         }
         if let Some(found) = found {
-            let (word, kind) = match alter.word {
-                AlterWord::View => ("view", Some(RelationKind::View)),
-                AlterWord::MaterializedView => ("materialized view", Some(RelationKind::MaterializedView)),
-                AlterWord::Table | AlterWord::Index | AlterWord::Cluster => ("table", None),
+            let (noun, kind) = match alter.object_kind {
+                AlterObjectKind::View => ("view", Some(RelationKind::View)),
+                AlterObjectKind::MaterializedView => {
+                    ("materialized view", Some(RelationKind::MaterializedView))
+                }
+                AlterObjectKind::Table | AlterObjectKind::Index | AlterObjectKind::Cluster => ("table", None),
             };
-            // Columns are renamed by any of the words.
+            // RENAME COLUMN is accepted regardless of the relation kind that the statement names.
             let renames_column = matches!(alter.actions.as_slice(), [AlterAction::RenameColumn { .. }]);
             if !renames_column && kind.is_some_and(|kind| kind != found.kind) {
-                return Err(not_a(word, &found.name));
+                return Err(wrong_object_type(noun, &found.name));
             }
             if matches!(found.kind, RelationKind::View | RelationKind::MaterializedView) {
-                self.must_own(&found)?;
+                self.check_owner(&found)?;
                 return self.alter_view(alter, found.id).await;
             }
         }
-        if let Some(change) = self.change_of_sequence(alter) {
+        if let Some(change) = self.as_sequence_change(alter) {
             let (name, if_exists) = (alter.name.clone(), alter.if_exists);
             return self.alter_sequence(&AlterSequence { name, if_exists, change }).await;
         }
         let table = self.lock_table(&alter.name).await?;
-        self.must_own(&table)?;
-        if table.is_leaving {
+        self.check_owner(&table)?;
+        if table.detach_pending {
             let message = format!("cannot alter partition \"{}\" with an incomplete detach", table.name);
-            return Err(SqlError::new(SqlState::OBJECT_NOT_IN_STATE, message).hint(FINALIZE));
+            return Err(SqlError::new(SqlState::OBJECT_NOT_IN_STATE, message).hint(FINALIZE_HINT));
         }
-        // CLUSTER locks those below that it writes anew.
-        let only = alter.name.only || alter.word == AlterWord::Cluster;
+        // CLUSTER itself locks the partitions that it rewrites.
+        let only = alter.name.only || alter.object_kind == AlterObjectKind::Cluster;
         for action in &alter.actions {
-            self.check_heritage(&table, action, only)?;
+            self.check_inheritance_rules(&table, action, only)?;
         }
         let table = table.id;
-        let below = if only { None } else { Some(self.lock_below(table).await?) };
-        let below = below.as_deref();
-        if alter.actions.iter().any(changes_rows) {
-            for table in [table].iter().chain(below.unwrap_or_default()) {
-                self.check_copies(&self.locked(*table))?;
+        let descendants = if only { None } else { Some(self.lock_descendants(table).await?) };
+        let descendants = descendants.as_deref();
+        if alter.actions.iter().any(changes_row_type) {
+            for table in [table].iter().chain(descendants.unwrap_or_default()) {
+                self.check_row_type_unused(&self.locked(*table))?;
             }
         }
-        let of = |wanted: Pass| alter.actions.iter().filter(move |action| pass(action) == wanted);
-        for action in of(Pass::Drops) {
-            self.alter_with(table, action, below).await?;
+        let actions_in =
+            |wanted_pass: AlterPass| alter.actions.iter().filter(move |action| pass(action) == wanted_pass);
+        for action in actions_in(AlterPass::Drops) {
+            self.alter_recursive(table, action, descendants).await?;
         }
-        let types = of(Pass::Types).filter_map(|action| match action {
+        let types = actions_in(AlterPass::Types).filter_map(|action| match action {
             AlterAction::SetType { column, ty, collation, using } => {
                 Some((column, ty, collation.as_ref().map(|name| name.name.as_str()), using.as_ref()))
             }
@@ -144,11 +148,11 @@ impl Ddl<'_> {
         });
         let types: Vec<_> = types.collect();
         if !types.is_empty() {
-            for table in [table].iter().chain(below.unwrap_or_default()) {
+            for table in [table].iter().chain(descendants.unwrap_or_default()) {
                 self.change_types(*table, &types).await?;
             }
         }
-        let columns = of(Pass::Columns).filter_map(|action| match action {
+        let columns = actions_in(AlterPass::Columns).filter_map(|action| match action {
             AlterAction::AddColumn { column, if_not_exists } => Some((&**column, *if_not_exists)),
             _ => None,
         });
@@ -157,42 +161,49 @@ impl Ddl<'_> {
             [] => Vec::new(),
             columns => self.add_columns(table, columns).await?,
         };
-        for action in of(Pass::NotNull) {
-            self.alter_with(table, action, below).await?;
+        for action in actions_in(AlterPass::NotNull) {
+            self.alter_recursive(table, action, descendants).await?;
         }
-        constraints.extend(of(Pass::Constraints).filter_map(|action| match action {
+        constraints.extend(actions_in(AlterPass::Constraints).filter_map(|action| match action {
             AlterAction::AddConstraint(constraint) => Some(constraint),
             _ => None,
         }));
-        // Others may refer to the keys.
+        // Add keys first, because foreign keys in the same statement may reference them.
         constraints.sort_by_key(|constraint| !matches!(constraint, Constraint::Key(_)));
         for constraint in constraints {
             self.add_constraint(&self.locked(table), constraint, only).await?;
         }
-        for action in of(Pass::Values).chain(of(Pass::Rest)) {
-            self.alter_with(table, action, below).await?;
+        for action in actions_in(AlterPass::Defaults).chain(actions_in(AlterPass::Misc)) {
+            self.alter_recursive(table, action, descendants).await?;
         }
         Ok(())
     }
 
-    /// An action, with what it does to the tables `below`; `None`: ONLY was said.
-    async fn alter_with(&mut self, table: Oid, action: &AlterAction, below: Option<&[Oid]>) -> Result<()> {
-        Box::pin(self.alter(table, action, below.is_none())).await?;
-        for child in below.unwrap_or_default() {
-            if is_for_child(action, &self.locked(*child)) {
-                Box::pin(self.alter(*child, action, true)).await?;
+    /// Executes an action on a table and, where it applies, on the descendants `descendants`.
+    /// `None` means ONLY.
+    async fn alter_recursive(
+        &mut self,
+        table: Oid,
+        action: &AlterAction,
+        descendants: Option<&[Oid]>,
+    ) -> Result<()> {
+        Box::pin(self.alter_one(table, action, descendants.is_none())).await?;
+        for child in descendants.unwrap_or_default() {
+            if applies_to_child(action, &self.locked(*child)) {
+                Box::pin(self.alter_one(*child, action, true)).await?;
             }
         }
         Ok(())
     }
 
-    /// The newest version of an object that this transaction has locked.
+    /// Returns the newest descriptor of an object that this transaction has locked.
     pub(super) fn locked(&self, id: Oid) -> Arc<TableDesc> {
-        self.catalog().get(id).expect("it is locked").clone()
+        self.catalog().get(id).expect("a locked object exists").clone()
     }
 
-    /// An action that is done by itself.
-    async fn alter(&mut self, table: Oid, action: &AlterAction, only: bool) -> Result<()> {
+    /// Executes an action on one table. Actions that are batched by `alter_table` must not be
+    /// passed.
+    async fn alter_one(&mut self, table: Oid, action: &AlterAction, only: bool) -> Result<()> {
         let table = self.locked(table);
         match action {
             AlterAction::DropColumn { name, if_exists, cascade } => {
@@ -244,23 +255,23 @@ impl Ddl<'_> {
                 self.rename_constraint(&table, &from.name, &to.name).await
             }
             AlterAction::SetOptions(options) => {
-                let options = changed(Storage::Table, &table.options, options)?;
+                let options = apply_set(OptionTarget::Table, &table.options, options)?;
                 self.put(TableDesc { options, ..(*table).clone() }).await.map(|_| ())
             }
             AlterAction::ResetOptions(names) => {
-                let options = without(&table.options, names);
+                let options = apply_reset(&table.options, names);
                 self.put(TableDesc { options, ..(*table).clone() }).await.map(|_| ())
             }
             AlterAction::ClusterOn(index) => self.cluster_on(&table, index.as_ref()).await,
             AlterAction::Cluster(index) => Box::pin(self.cluster(&table, index.as_ref())).await,
             AlterAction::SetUnlogged(unlogged) => self.set_unlogged(&table, *unlogged).await,
-            AlterAction::SwitchTriggers(switch) => self.switch_triggers(&table, switch, only).await,
+            AlterAction::SetTriggerState(switch) => self.set_trigger_states(&table, switch, only).await,
             AlterAction::RowSecurity(change) => self.set_row_security(&table, *change).await,
             AlterAction::ReplicaIdentity(identity) => self.set_replica_identity(&table, identity).await,
             AlterAction::OwnerTo(role) => self.set_owner(&table, role).await,
             AlterAction::SetSchema(schema) => self.set_schema(&table, schema).await,
             AlterAction::Inherit(parent) => self.inherit(&table, parent).await,
-            AlterAction::NoInherit(parent) => self.leave_parent(&table, parent).await,
+            AlterAction::NoInherit(parent) => self.no_inherit(&table, parent).await,
             AlterAction::AttachPartition { name, values } => {
                 Box::pin(self.attach_partition(&table, name, values)).await
             }
@@ -268,9 +279,9 @@ impl Ddl<'_> {
                 Box::pin(self.detach_partition(&table, name, *concurrently, *finalize)).await
             }
             AlterAction::SetType { .. } | AlterAction::AddColumn { .. } | AlterAction::AddConstraint(_) => {
-                unreachable!("those are done together")
+                unreachable!("alter_table executes these actions in batches")
             }
-            AlterAction::AttachIndex(_) => unreachable!("that is for indexes"),
+            AlterAction::AttachIndex(_) => unreachable!("only ALTER INDEX has this action"),
         }
     }
 
@@ -278,8 +289,9 @@ impl Ddl<'_> {
         self.notice(SqlState::SUCCESS, format!("relation \"{}\" does not exist, skipping", name.name));
     }
 
-    /// What ALTER TABLE does to a sequence, which it may rename and give away.
-    fn change_of_sequence(&self, alter: &AlterTable) -> Option<SequenceChange> {
+    /// If ALTER TABLE names a sequence, returns the equivalent ALTER SEQUENCE action, if there is
+    /// one.
+    fn as_sequence_change(&self, alter: &AlterTable) -> Option<SequenceChange> {
         self.find(&alter.name).filter(|found| found.kind == RelationKind::Sequence)?;
         match alter.actions.as_slice() {
             [AlterAction::RenameTable(to)] => Some(SequenceChange::RenameTo(to.clone())),
@@ -296,14 +308,18 @@ impl Ddl<'_> {
                 self.skip_relation(&alter.name);
                 return Ok(());
             }
-            return Err(self.undefined(&alter.name));
+            return Err(self.undefined_relation(&alter.name));
         };
-        self.must_own_index(&self.locked(table), &alter.name.name)?;
+        self.check_index_owner(&self.locked(table), &alter.name.name)?;
         for action in &alter.actions {
             let mut new = (*self.locked(table)).clone();
-            let position = new.indexes.iter().position(|index| index.id == id).expect("it is locked");
+            let position = new
+                .indexes
+                .iter()
+                .position(|index| index.id == id)
+                .expect("the index of a locked table exists");
             let index = &mut new.indexes[position];
-            let storage = Storage::Index(index.method.name());
+            let storage = OptionTarget::Index(index.method.name());
             match action {
                 AlterAction::RenameTable(to) => {
                     let from = index.name.clone();
@@ -311,9 +327,9 @@ impl Ddl<'_> {
                     continue;
                 }
                 AlterAction::SetOptions(options) => {
-                    index.options = changed(storage, &index.options, options)?
+                    index.options = apply_set(storage, &index.options, options)?
                 }
-                AlterAction::ResetOptions(names) => index.options = without(&index.options, names),
+                AlterAction::ResetOptions(names) => index.options = apply_reset(&index.options, names),
                 AlterAction::AttachIndex(part) => {
                     self.attach_index(table, id, part).await?;
                     continue;
@@ -325,16 +341,16 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// Finds an index and locks its table; returns both ids.
+    /// Finds an index and locks its table. Returns the OIDs of the table and the index.
     pub(super) async fn lock_index(&mut self, name: &ObjectName) -> Result<Option<(Oid, Oid)>> {
-        self.may_look_in(name.schema.as_deref())?;
+        self.check_schema_usage(name.schema.as_deref())?;
         while let Some((found, position)) = self.find_index(name) {
             let id = found.indexes[position].id;
-            self.must_own_index(&found, &name.name)?;
+            self.check_index_owner(&found, &name.name)?;
             if let Some(table) = self.lock(found.id).await?
                 && table.indexes.get(position).is_some_and(|index| index.id == id && index.name == name.name)
             {
-                self.check_idle(&table)?;
+                self.check_no_pending_events(&table)?;
                 return Ok(Some((table.id, id)));
             }
         }
@@ -355,7 +371,7 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// ADD CONSTRAINT. `only`: partitions get no part of its index.
+    /// Executes ADD CONSTRAINT. With `only`, no indexes are created on the partitions.
     pub(super) async fn add_constraint(
         &mut self,
         table: &Arc<TableDesc>,
@@ -365,7 +381,7 @@ impl Ddl<'_> {
         let key = match constraint {
             Constraint::Key(key) => key,
             Constraint::Check(check) => {
-                let check = self.bind(|binder| binder.new_check(check, &table.name, &table.columns))?;
+                let check = self.bind(|binder| binder.bind_new_check(check, &table.name, &table.columns))?;
                 return self.add_check(table, &check).await;
             }
             Constraint::ForeignKey(key) => return self.add_foreign_key(table, key, false).await,
@@ -374,7 +390,7 @@ impl Ddl<'_> {
                     self.check_constraint_name(table, &name.name)?;
                 }
                 let index = self.exclusion_index(table, exclusion).await?;
-                self.check_unique(table, &index)?;
+                self.check_partitioned_unique(table, &index)?;
                 return self.add_index(table, index).await;
             }
         };
@@ -382,7 +398,7 @@ impl Ddl<'_> {
             return Err(multiple_primary_keys(&table.name));
         }
         let adopted = match &key.using_index {
-            Some(index) => Some(self.adoptable(table, key, index)?),
+            Some(index) => Some(self.check_using_index(table, key, index)?),
             None => {
                 self.bind(|binder| binder.check_key(key, &table.columns))?;
                 None
@@ -401,62 +417,71 @@ impl Ddl<'_> {
             true => self.primary_index(&mut new, key).await?,
             false => self.unique_index(table, key).await?,
         };
-        self.check_unique(table, &index)?;
+        self.check_partitioned_unique(table, &index)?;
         index.is_incomplete =
             only && table.is_partitioned() && self.catalog().children(table.id).next().is_some();
         let id = index.id;
         new.indexes.push(index);
         let position = new.indexes.len() - 1;
         Box::pin(self.add_key(table, new, position)).await?;
-        if only || !table.is_partitioned() { Ok(()) } else { Box::pin(self.spread(table.id, id)).await }
+        if only || !table.is_partitioned() {
+            Ok(())
+        } else {
+            Box::pin(self.clone_to_partitions(table.id, id)).await
+        }
     }
 
-    /// Fills the index at `position` of the new version, which is a key, and stores that.
+    /// Builds the key index at `position` in the new descriptor, and stores the descriptor.
     async fn add_key(&mut self, old: &TableDesc, mut new: TableDesc, position: usize) -> Result<()> {
         if new.indexes[position].primary_key && new.indexes[position].unique {
-            // The rows go into it, and have no id of their own any more.
+            // The index becomes the primary index, so the table is rewritten without the hidden row
+            // id.
             let hidden = new.columns.iter().position(|column| column.hidden);
-            remove_column(&mut new, hidden.expect("there is no primary key"));
+            remove_column(&mut new, hidden.expect("a table without a primary key has a hidden row id"));
             new.indexes[0] = new.indexes.remove(position);
-            return self.rewrite(old, new, &NewValues::default()).await.map(|_| ());
+            return self.rewrite(old, new, &RewriteValues::default()).await.map(|_| ());
         }
-        self.build(old, &new, &[position], &NewValues::default()).await?;
+        self.build_indexes(old, &new, &[position], &RewriteValues::default()).await?;
         self.put(new).await.map(|_| ())
     }
 
-    /// The index that ADD CONSTRAINT … USING INDEX names, if it will do.
-    fn adoptable(&self, table: &TableDesc, key: &KeyConstraint, name: &Ident) -> Result<usize> {
-        let refused = |state, message: String| Err(SqlError::new(state, message).at(key.position));
+    /// Checks that the index named in ADD CONSTRAINT … USING INDEX is suitable, and returns its
+    /// position.
+    fn check_using_index(&self, table: &TableDesc, key: &KeyConstraint, name: &Ident) -> Result<usize> {
+        let rejection = |state, message: String| Err(SqlError::new(state, message).at(key.position));
         if table.is_partitioned() {
             let what = "ALTER TABLE / ADD CONSTRAINT USING INDEX is not supported on partitioned tables";
             return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, what));
         }
-        let named = &name.name;
+        let index_name = &name.name;
         let catalog = self.catalog();
-        let Some((owner, position)) = catalog.find_index(table.schema, named) else {
-            return refused(SqlState::UNDEFINED_OBJECT, format!("index \"{named}\" does not exist"));
+        let Some((owner, position)) = catalog.find_index(table.schema, index_name) else {
+            return rejection(SqlState::UNDEFINED_OBJECT, format!("index \"{index_name}\" does not exist"));
         };
         let index = &owner.indexes[position];
         if index.constraint {
-            let message = format!("index \"{named}\" is already associated with a constraint");
-            return refused(SqlState::OBJECT_NOT_IN_STATE, message);
+            let message = format!("index \"{index_name}\" is already associated with a constraint");
+            return rejection(SqlState::OBJECT_NOT_IN_STATE, message);
         }
         if owner.id != table.id {
-            let message = format!("index \"{named}\" does not belong to table \"{}\"", table.name);
-            return refused(SqlState::OBJECT_NOT_IN_STATE, message);
+            let message = format!("index \"{index_name}\" does not belong to table \"{}\"", table.name);
+            return rejection(SqlState::OBJECT_NOT_IN_STATE, message);
         }
         if index.is_incomplete {
-            return refused(SqlState::OBJECT_NOT_IN_STATE, format!("index \"{named}\" is not valid"));
+            return rejection(SqlState::OBJECT_NOT_IN_STATE, format!("index \"{index_name}\" is not valid"));
         }
         let unsorted = index.columns.iter().position(|column| column.descending || column.nulls_first);
         let message = match unsorted {
-            _ if !index.unique => format!("\"{named}\" is not a unique index"),
+            _ if !index.unique => format!("\"{index_name}\" is not a unique index"),
             _ if index.columns.iter().any(|column| column.expression().is_some()) => {
-                format!("index \"{named}\" contains expressions")
+                format!("index \"{index_name}\" contains expressions")
             }
-            _ if index.predicate.is_some() => format!("\"{named}\" is a partial index"),
+            _ if index.predicate.is_some() => format!("\"{index_name}\" is a partial index"),
             Some(at) => {
-                format!("index \"{named}\" column number {} does not have default sorting behavior", at + 1)
+                format!(
+                    "index \"{index_name}\" column number {} does not have default sorting behavior",
+                    at + 1
+                )
             }
             None => return Ok(position),
         };
@@ -465,7 +490,7 @@ impl Ddl<'_> {
             .at(key.position))
     }
 
-    /// ADD CONSTRAINT … USING INDEX.
+    /// Executes ADD CONSTRAINT … USING INDEX.
     async fn adopt_index(
         &mut self,
         table: &Arc<TableDesc>,
@@ -486,10 +511,10 @@ impl Ddl<'_> {
         let index = &mut new.indexes[position];
         (index.constraint, index.primary_key) = (true, key.primary_key);
         if key.deferrable {
-            // Its entries are others then.
-            (index.unique, index.late) = (false, late_key(key));
+            // A deferrable key needs a non-unique index, whose entries are encoded differently.
+            (index.unique, index.deferred_key) = (false, deferred_key(key));
             self.drop_index_data(index.id).await?;
-            self.renew_index(&mut new, position).await?;
+            self.assign_new_index_id(&mut new, position).await?;
         } else if !key.primary_key {
             return self.put(new).await.map(|_| ());
         }
@@ -500,7 +525,8 @@ impl Ddl<'_> {
         self.add_key(&table, new, position).await
     }
 
-    /// CLUSTER: which index was meant is remembered, and rows without a primary key are put in its order.
+    /// Executes CLUSTER. Records the index, and rewrites the table in its order if the table has no
+    /// primary key.
     async fn cluster(&mut self, table: &TableDesc, name: Option<&Ident>) -> Result<()> {
         if name.is_some() {
             self.cluster_on(table, name).await?;
@@ -510,8 +536,8 @@ impl Ddl<'_> {
             let message = format!("there is no previously clustered index for table \"{}\"", table.name);
             return Err(SqlError::new(SqlState::UNDEFINED_OBJECT, message));
         };
-        let (mut left, mut stays) = (vec![(table, position)], false);
-        while let Some((table, position)) = left.pop() {
+        let (mut pending, mut kept_order) = (vec![(table, position)], false);
+        while let Some((table, position)) = pending.pop() {
             let index = &table.indexes[position];
             if index.is_incomplete {
                 let message = format!("cannot cluster on invalid index \"{}\"", index.name);
@@ -520,32 +546,33 @@ impl Ddl<'_> {
             if table.is_partitioned() {
                 let catalog = self.catalog();
                 for child in catalog.children(table.id) {
-                    let part = child.indexes.iter().position(|own| own.parent == Some(index.id));
-                    // Others' partitions are passed over.
+                    let part =
+                        child.indexes.iter().position(|child_index| child_index.parent == Some(index.id));
+                    // Skip partitions that other roles own.
                     let part = part.filter(|_| child.is_partitioned() || self.owns(child));
-                    left.extend(part.map(|part| (child.clone(), part)));
+                    pending.extend(part.map(|part| (child.clone(), part)));
                 }
             } else if position > 0 {
-                let may_move = table.indexes[0].name.is_empty();
-                stays |= !may_move;
-                if may_move && let Some(old) = self.lock(table.id).await? {
-                    self.check_idle(&old)?;
-                    self.rewrite(&old, (*old).clone(), &NewValues::in_order_of(position)).await?;
+                let can_reorder = table.indexes[0].name.is_empty();
+                kept_order |= !can_reorder;
+                if can_reorder && let Some(old) = self.lock(table.id).await? {
+                    self.check_no_pending_events(&old)?;
+                    self.rewrite(&old, (*old).clone(), &RewriteValues::in_order_of(position)).await?;
                 }
             }
         }
-        if stays {
+        if kept_order {
             self.notice(SqlState::SUCCESS, "rows stay in the order of their primary key".into());
         }
         Ok(())
     }
 
-    /// CLUSTER ON, and SET WITHOUT CLUSTER.
+    /// Executes CLUSTER ON or SET WITHOUT CLUSTER.
     async fn cluster_on(&mut self, table: &TableDesc, name: Option<&Ident>) -> Result<()> {
         let mut new = table.clone();
-        let chosen = name.map(|name| index_of(table, name)).transpose()?;
+        let chosen = name.map(|name| index_position(table, name)).transpose()?;
         if let Some(index) = chosen.map(|position| &table.indexes[position]) {
-            let refused = match index {
+            let rejection = match index {
                 IndexDesc { method: IndexMethod::BTree, predicate: None, .. } => None,
                 IndexDesc { method: IndexMethod::BTree, name, .. } => {
                     Some(format!("cannot cluster on partial index \"{name}\""))
@@ -554,7 +581,7 @@ impl Ddl<'_> {
                     "cannot cluster on index \"{name}\" because access method does not support clustering"
                 )),
             };
-            if let Some(message) = refused {
+            if let Some(message) = rejection {
                 return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));
             }
         }
@@ -565,7 +592,7 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// REPLICA IDENTITY.
+    /// Executes REPLICA IDENTITY.
     async fn set_replica_identity(
         &mut self,
         table: &TableDesc,
@@ -576,7 +603,7 @@ impl Ddl<'_> {
             ast::ReplicaIdentity::Full => ReplicaIdentity::Full,
             ast::ReplicaIdentity::Nothing => ReplicaIdentity::Nothing,
             ast::ReplicaIdentity::Index(name) => {
-                let index = &table.indexes[index_of(table, name)?];
+                let index = &table.indexes[index_position(table, name)?];
                 check_replica_identity(table, index)?;
                 ReplicaIdentity::Index(index.id)
             }
@@ -586,7 +613,7 @@ impl Ddl<'_> {
     }
 }
 
-fn index_of(table: &TableDesc, name: &Ident) -> Result<usize> {
+fn index_position(table: &TableDesc, name: &Ident) -> Result<usize> {
     table.indexes.iter().position(|index| index.name == name.name).ok_or_else(|| {
         let message = format!("index \"{}\" for table \"{}\" does not exist", name.name, table.name);
         SqlError::new(SqlState::UNDEFINED_OBJECT, message)
@@ -595,9 +622,9 @@ fn index_of(table: &TableDesc, name: &Ident) -> Result<usize> {
 
 fn check_replica_identity(table: &TableDesc, index: &IndexDesc) -> Result<()> {
     let name = &index.name;
-    let nullable = index.positions().map(|at| &table.columns[at]).find(|column| !column.not_null);
+    let nullable = index.positions().map(|position| &table.columns[position]).find(|column| !column.not_null);
     let (state, message) = match nullable {
-        _ if !index.is_called_unique() => (
+        _ if !index.is_declared_unique() => (
             SqlState::WRONG_OBJECT_TYPE,
             format!("cannot use non-unique index \"{name}\" as replica identity"),
         ),

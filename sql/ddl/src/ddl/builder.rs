@@ -1,10 +1,16 @@
-//! Filling indexes that nobody reads yet.
+//! Bulk loading of indexes that no other transaction reads yet.
+//!
+//! [`IndexBuilder`] builds indexes from a stream of rows, for CREATE INDEX and table rewrites.
+//! [`BulkLoader`] loads new rows into a table that the same transaction has created.
+//!
+//! Entries are encoded and sorted in *parts* on background tasks. The parts that fit in memory form
+//! a *run*, which is merged and written in *chunks* of one command each.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_kv::effects::Load;
+use cairn_kv::effects::BulkLoad;
 use cairn_txn::{Txn, TxnError};
 use tokio::sync::oneshot;
 
@@ -13,118 +19,123 @@ use super::index::begin_building;
 use crate::batch::Batch;
 use crate::catalog::TableDesc;
 use crate::exec::ExecEnv;
-use crate::exec::bulk::FEW;
-use crate::exec::load::{CHUNK_BYTES, Filling, Loading, UNDER_WAY, load};
-use crate::exec::node::Building;
+use crate::exec::bulk::BULK_THRESHOLD_ROWS;
+use crate::exec::load::{BulkLoader, CHUNK_BYTES, LoadReceiver, MAX_IN_FLIGHT, spawn_load};
+use crate::exec::node::IndexBuildGuard;
 use crate::exec::writer::describe_key;
 use crate::expr::{EvalContext, SessionView};
 use crate::interrupt;
-use crate::storage::entries::{Entries, Entry, Merge, Sorted};
-use crate::storage::entry::TableLayout;
+use crate::storage::entry_batch::{BatchEntry, EntryBatch, EntryMerge, SortedEntries};
 use crate::storage::key::PREFIX_LEN;
+use crate::storage::layout::TableLayout;
 use crate::types::{Datum, Oid, TextContext};
 use crate::{Result, SqlError, SqlState};
 
-/// Rows and their bytes that make a part: so few are sorted within the processor's cache.
+/// Row and byte limits of a part. A part is small enough to be sorted within the CPU cache.
 const PART_ROWS: usize = 32_768;
 const PART_BYTES: usize = 8 << 20;
 
-/// How many times the bytes of a row its entries in an inverted index may well take, as each term comes with the row's key.
-const TERMS: usize = 32;
+/// Estimated ratio of the size of a row's inverted index entries to the size of the row. It is
+/// large because each term repeats the row's key.
+const INVERTED_EXPANSION: usize = 32;
 
-/// Some indexes of a table being filled. Their entries are made and sorted in parts, by other tasks while more rows are read;
-/// as many as memory allows are merged, and written chunk by chunk in the background.
-pub struct Builder<'a> {
+/// Builds some indexes of a table. Background tasks encode and sort the entries in parts while more
+/// rows are read. When the memory limit is reached, the parts are merged and written in chunks,
+/// also in the background.
+pub struct IndexBuilder<'a> {
     node: &'a Arc<ExecEnv>,
     table: &'a TableDesc,
-    filled: Arc<Filled>,
-    /// Tells the sorting tasks of cancellation.
+    encoder: Arc<EntryEncoder>,
+    /// Lets the sort tasks check for cancellation.
     session: Arc<dyn SessionView>,
     destination: Destination,
-    /// Bytes to collect.
+    /// Memory limit for a run, in bytes.
     memory: usize,
-    /// Whether an index is unique.
+    /// Whether any of the indexes is unique.
     unique: bool,
-    /// Bytes of rows that make a part.
+    /// Size of the input rows at which a part is started, in bytes.
     part_bytes: usize,
-    /// Rows that make the next part.
+    /// The rows for the next part.
     next: Vec<Batch>,
     next_rows: usize,
     next_bytes: usize,
-    /// Rows taken since a run was written. Tags are their numbers.
-    taken: u64,
-    /// Parts at work, oldest first.
-    sorting: VecDeque<oneshot::Receiver<Result<Sorted>>>,
-    parts: Vec<Sorted>,
-    /// Of the parts and the rows.
+    /// Number of rows in the current run that have been handed to sort tasks. An entry's tag is its
+    /// row's number in the run.
+    run_rows: u64,
+    /// Parts being sorted, oldest first.
+    sorting: VecDeque<oneshot::Receiver<Result<SortedEntries>>>,
+    parts: Vec<SortedEntries>,
+    /// Memory used by `parts` and `rows`.
     bytes: usize,
-    /// The rows, for messages, where an index is unique and the rows themselves are not among the entries.
+    /// The rows of the current run, for reporting duplicate keys. Kept only if an index is unique
+    /// and the primary index, which would contain them, is not being built.
     rows: Option<Vec<Batch>>,
-    /// Runs handed over.
+    /// Number of runs whose writing has started.
     runs: usize,
-    /// What is being written, oldest first.
-    under_way: VecDeque<UnderWay>,
-    /// For messages.
+    /// Chunks being written, oldest first.
+    in_flight: VecDeque<InFlightChunk>,
+    /// For formatting error messages.
     text: Arc<TextContext>,
 }
 
-/// How a [`Builder`] writes index entries.
+/// How a [`IndexBuilder`] writes index entries.
 pub enum Destination {
     /// As bulk loads outside the transaction, which only later snapshots see. The marks keep the
     /// garbage collector away from the indexes until all loads have ended.
-    Load(Vec<Arc<Building>>),
+    Load(Vec<Arc<IndexBuildGuard>>),
     /// As writes of the transaction. This is slower, but it sees them at its current snapshot.
     Transaction,
 }
 
-/// The indexes, and what their entries are made of.
-struct Filled {
+/// Encodes rows as entries of the indexes being built. Shared with the sort tasks.
+struct EntryEncoder {
     layout: TableLayout,
     positions: Vec<usize>,
-    /// The columns of the table that batches have, by position.
+    /// The table position of each column in the input batches.
     columns: Vec<usize>,
-    /// What the rows tell of the transaction.
+    /// The transaction id to store in the rows.
     xid: u32,
 }
 
-/// Sorted entries, with the rows they are of if those are kept.
-struct Run {
-    parts: Vec<Sorted>,
+/// Sorted index entries, with their source rows if those are kept.
+struct SortedRun {
+    parts: Vec<SortedEntries>,
     rows: Option<Vec<Batch>>,
 }
 
 /// A chunk being written.
-struct UnderWay {
-    run: Arc<Run>,
-    outcome: Loading,
+struct InFlightChunk {
+    run: Arc<SortedRun>,
+    outcome: LoadReceiver,
 }
 
-/// Begins to fill indexes.
+/// Starts loading a table, and marks its indexes as being built.
 pub async fn begin_filling(
     node: &Arc<ExecEnv>,
     txn: &mut Txn,
     changes: &mut SchemaChanges,
     table: &TableDesc,
-) -> Result<Filling> {
+) -> Result<BulkLoader> {
     let ids: Vec<Oid> = table.indexes.iter().map(|index| index.id).collect();
     let is_marked = |id: &Oid| changes.building.iter().any(|mark| mark.index() == *id);
-    // Those that are marked this transaction has taken off the list: another one would wait for it.
+    // This transaction has already deleted the marked indexes from the garbage list. Listing them
+    // again, in a separate transaction, would wait for this one.
     let unmarked: Vec<Oid> = ids.iter().copied().filter(|id| !is_marked(id)).collect();
     begin_building(node, txn, changes, &unmarked).await?;
     txn.expect_loads();
     let building = changes.building.iter().filter(|mark| ids.contains(&mark.index())).cloned().collect();
-    Ok(Filling::new(node.clone(), building))
+    Ok(BulkLoader::new(node.clone(), building))
 }
 
-/// Writes entries packed by [`Merge::pack`] in a transaction. With `may_exist`, fails with
+/// Writes entries packed by [`EntryMerge::pack`] in a transaction. With `may_exist`, fails with
 /// [`TxnError::Exists`] if the transaction has already written one of the keys.
 async fn insert(txn: &mut Txn, entries: Bytes, may_exist: bool) -> std::result::Result<(), TxnError> {
     let mut writes = Vec::new();
-    Load { ts: 0, entries }.for_each(|key, value| {
+    BulkLoad { ts: 0, entries }.for_each(|key, value| {
         writes.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
         Ok(())
     })?;
-    if may_exist || writes.len() >= FEW as usize {
+    if may_exist || writes.len() >= BULK_THRESHOLD_ROWS as usize {
         return txn.insert_new(writes).await;
     }
     for (key, value) in writes {
@@ -133,9 +144,9 @@ async fn insert(txn: &mut Txn, entries: Bytes, may_exist: bool) -> std::result::
     Ok(())
 }
 
-impl<'a> Builder<'a> {
-    /// Fills the indexes at `positions` of `table`, using so many bytes of memory. Rows come with some of the table's
-    /// `columns`.
+impl<'a> IndexBuilder<'a> {
+    /// Creates a builder for the indexes at `positions` in `table`, with a limit of `memory` bytes.
+    /// Input batches contain the table columns listed in `columns`.
     pub fn new(
         node: &'a Arc<ExecEnv>,
         table: &'a TableDesc,
@@ -143,16 +154,16 @@ impl<'a> Builder<'a> {
         destination: Destination,
         memory: usize,
         eval: &EvalContext,
-    ) -> Builder<'a> {
+    ) -> IndexBuilder<'a> {
         let unique = positions.iter().any(|position| table.indexes[*position].unique);
         let is_inverted = positions.iter().any(|position| table.indexes[*position].is_inverted());
-        let part_bytes = PART_BYTES.min(memory / 4) / if is_inverted { TERMS } else { 1 };
+        let part_bytes = PART_BYTES.min(memory / 4) / if is_inverted { INVERTED_EXPANSION } else { 1 };
         let rows = (unique && !positions.contains(&0)).then(Vec::new);
         let (layout, positions, columns) = (TableLayout::new(table), positions.to_vec(), columns.to_vec());
-        Builder {
+        IndexBuilder {
             node,
             table,
-            filled: Arc::new(Filled { layout, positions, columns, xid: eval.xid() }),
+            encoder: Arc::new(EntryEncoder { layout, positions, columns, xid: eval.xid() }),
             destination,
             memory,
             unique,
@@ -160,21 +171,21 @@ impl<'a> Builder<'a> {
             next: Vec::new(),
             next_rows: 0,
             next_bytes: 0,
-            taken: 0,
+            run_rows: 0,
             sorting: VecDeque::new(),
             parts: Vec::new(),
             bytes: 0,
             rows,
             runs: 0,
-            under_way: VecDeque::new(),
+            in_flight: VecDeque::new(),
             text: eval.text.clone(),
             session: eval.session.clone(),
         }
     }
 
-    /// Takes rows.
+    /// Adds a batch of rows.
     pub async fn add(&mut self, txn: &mut Txn, batch: Batch) -> Result<()> {
-        if self.filled.positions.is_empty() {
+        if self.encoder.positions.is_empty() {
             return Ok(());
         }
         let bytes = batch.memory();
@@ -186,85 +197,91 @@ impl<'a> Builder<'a> {
         self.next_bytes += bytes;
         self.next.push(batch);
         if self.next_rows >= PART_ROWS || self.next_bytes >= self.part_bytes {
-            self.sort();
-            if self.sorting.len() > UNDER_WAY {
+            self.spawn_sort();
+            if self.sorting.len() > MAX_IN_FLIGHT {
                 self.take_part().await?;
             }
             if self.bytes >= self.memory {
-                self.write(txn).await?;
+                self.write_run(txn).await?;
             }
         }
         Ok(())
     }
 
-    /// Writes what is left and waits until all is written.
+    /// Writes the remaining entries and waits for all writes.
     pub async fn finish(mut self, txn: &mut Txn) -> Result<()> {
-        self.write(txn).await?;
+        self.write_run(txn).await?;
         if matches!(self.destination, Destination::Transaction) {
             // The rest of the statement may read the entries.
-            txn.step();
+            txn.advance_command();
         }
-        self.settle_all().await
+        self.wait_for_all().await
     }
 
-    /// Has entries made of the rows at hand, and sorted, away from the workers: terms of long texts take their time.
-    fn sort(&mut self) {
-        let (batches, first) = (std::mem::take(&mut self.next), self.taken);
-        self.taken += self.next_rows as u64;
+    /// Starts encoding and sorting the buffered rows as one part. This runs on a blocking thread,
+    /// because extracting terms from long texts is slow.
+    fn spawn_sort(&mut self) {
+        let (batches, first) = (std::mem::take(&mut self.next), self.run_rows);
+        self.run_rows += self.next_rows as u64;
         (self.next_rows, self.next_bytes) = (0, 0);
         let (sender, outcome) = oneshot::channel();
-        let (filled, session) = (self.filled.clone(), self.session.clone());
+        let (encoder, session) = (self.encoder.clone(), self.session.clone());
         let sort = move || {
             let source = Box::new(move || session.check_cancel());
-            // Whoever asked may be gone.
-            let _ = sender.send(interrupt::catch_on_worker(source, || filled.sort(&batches, first)));
+            // The builder may have been dropped.
+            let _ = sender.send(interrupt::catch_on_worker(source, || encoder.sort(&batches, first)));
         };
         let runtime = self.node.db().store().env().runtime.clone();
-        let away = runtime.clone();
-        let sort = async move { away.blocking("entries of an index", Box::new(sort)).await };
-        runtime.spawn("entries of an index", Box::pin(sort));
+        let blocking_runtime = runtime.clone();
+        let sort = async move { blocking_runtime.blocking("index sort", Box::new(sort)).await };
+        runtime.spawn("index sort", Box::pin(sort));
         self.sorting.push_back(outcome);
     }
 
-    /// Waits for the oldest part at work.
+    /// Waits for the oldest part that is being sorted.
     async fn take_part(&mut self) -> Result<()> {
         let Some(outcome) = self.sorting.pop_front() else { return Ok(()) };
-        let part = outcome.await.map_err(|_| stopping())??;
+        let part = outcome.await.map_err(|_| node_stopping_error())??;
         self.bytes += part.bytes();
         self.parts.push(part);
         Ok(())
     }
 
-    /// Hands what was collected over to be written.
-    async fn write(&mut self, txn: &mut Txn) -> Result<()> {
+    /// Merges the collected parts into a run and starts writing it.
+    async fn write_run(&mut self, txn: &mut Txn) -> Result<()> {
         if !self.next.is_empty() {
-            self.sort();
+            self.spawn_sort();
         }
         while !self.sorting.is_empty() {
             self.take_part().await?;
         }
-        let run =
-            Run { parts: std::mem::take(&mut self.parts), rows: self.rows.as_mut().map(std::mem::take) };
-        (self.bytes, self.taken) = (0, 0);
-        // Its keys are looked for among those of the runs before.
-        let others = self.unique && self.runs > 0;
-        if others {
-            self.settle_all().await?;
+        let run = SortedRun {
+            parts: std::mem::take(&mut self.parts),
+            rows: self.rows.as_mut().map(std::mem::take),
+        };
+        (self.bytes, self.run_rows) = (0, 0);
+        // For uniqueness, this run's keys are checked against the earlier runs, which must be fully
+        // written first.
+        let may_exist = self.unique && self.runs > 0;
+        if may_exist {
+            self.wait_for_all().await?;
         }
         self.runs += 1;
         let run = Arc::new(run);
-        let mut merge = Merge::new(&run.parts);
-        while let Some(entries) = merge.pack(CHUNK_BYTES).map_err(|entry| self.duplicate(entry, &run))? {
-            while self.under_way.len() >= UNDER_WAY {
-                self.settle().await?;
+        let mut merge = EntryMerge::new(&run.parts);
+        while let Some(entries) =
+            merge.pack(CHUNK_BYTES).map_err(|entry| self.duplicate_key_error(entry, &run))?
+        {
+            while self.in_flight.len() >= MAX_IN_FLIGHT {
+                self.wait_for_oldest().await?;
             }
             match &self.destination {
                 Destination::Load(building) => {
-                    let outcome = load(self.node, building.clone(), entries, others, None);
-                    self.under_way.push_back(UnderWay { run: run.clone(), outcome });
+                    let outcome = spawn_load(self.node, building.clone(), entries, may_exist, None);
+                    self.in_flight.push_back(InFlightChunk { run: run.clone(), outcome });
                 }
                 Destination::Transaction => {
-                    let written = Box::pin(insert(txn, entries, others)).await;
+                    let written = Box::pin(insert(txn, entries, may_exist)).await;
                     written.map_err(|error| self.write_error(error, &run))?;
                 }
             }
@@ -272,34 +289,35 @@ impl<'a> Builder<'a> {
         Ok(())
     }
 
-    async fn settle_all(&mut self) -> Result<()> {
-        while !self.under_way.is_empty() {
-            self.settle().await?;
+    async fn wait_for_all(&mut self) -> Result<()> {
+        while !self.in_flight.is_empty() {
+            self.wait_for_oldest().await?;
         }
         Ok(())
     }
 
-    /// Waits for the oldest chunk under way.
-    async fn settle(&mut self) -> Result<()> {
-        let Some(UnderWay { run, outcome }) = self.under_way.pop_front() else { return Ok(()) };
-        outcome.await.map_err(|_| stopping())?.map_err(|error| self.write_error(error, &run))
+    /// Waits for the oldest chunk in flight.
+    async fn wait_for_oldest(&mut self) -> Result<()> {
+        let Some(InFlightChunk { run, outcome }) = self.in_flight.pop_front() else { return Ok(()) };
+        outcome.await.map_err(|_| node_stopping_error())?.map_err(|error| self.write_error(error, &run))
     }
 
     /// Converts an error from writing entries of `run`.
-    fn write_error(&self, error: TxnError, run: &Run) -> SqlError {
+    fn write_error(&self, error: TxnError, run: &SortedRun) -> SqlError {
         let TxnError::Exists { key } = &error else { return error.into() };
-        let entry = run.parts.iter().find_map(|part| part.find(key)).expect("it is one of the keys");
-        self.duplicate(entry, run)
+        let entry =
+            run.parts.iter().find_map(|part| part.find(key)).expect("the duplicate key belongs to this run");
+        self.duplicate_key_error(entry, run)
     }
 
-    /// The row that an entry is of.
-    fn row(&self, entry: &Entry, run: &Run) -> Option<Vec<Datum>> {
+    /// Returns the row from which an entry was built.
+    fn row(&self, entry: &BatchEntry, run: &SortedRun) -> Option<Vec<Datum>> {
         if let Some(rows) = &run.rows {
             let mut number = entry.tag as usize;
             for batch in rows {
                 if number < batch.rows {
                     let mut row = vec![Datum::Null; self.table.columns.len()];
-                    self.filled.read(batch, number, &mut row);
+                    self.encoder.read(batch, number, &mut row);
                     return Some(row);
                 }
                 number -= batch.rows;
@@ -310,14 +328,14 @@ impl<'a> Builder<'a> {
             let mut entries = part.entries().iter();
             let stored = entries.find(|other| other.index() == 0 && other.tag == entry.tag)?;
             let (key, mut row) = (&part.key(stored)[PREFIX_LEN..], Vec::new());
-            self.filled.layout.row.decode(key, part.value(stored), &mut row).ok()?;
+            self.encoder.layout.row.decode(key, part.value(stored), &mut row).ok()?;
             Some(row)
         })
     }
 
-    fn duplicate(&self, entry: &Entry, run: &Run) -> SqlError {
+    fn duplicate_key_error(&self, entry: &BatchEntry, run: &SortedRun) -> SqlError {
         let index = &self.table.indexes[entry.index()];
-        let excludes = index.late.is_some_and(|late| late.exclusion);
+        let excludes = index.deferred_key.is_some_and(|deferred_key| deferred_key.exclusion);
         let mut error = match excludes {
             true => SqlError::new(
                 SqlState::EXCLUSION_VIOLATION,
@@ -329,10 +347,10 @@ impl<'a> Builder<'a> {
             ),
         };
         if let Some(row) = self.row(entry, run) {
-            let key = describe_key(self.table, &self.filled.layout, entry.index(), &row, &self.text);
-            let what =
+            let key = describe_key(self.table, &self.encoder.layout, entry.index(), &row, &self.text);
+            let problem =
                 if excludes { format!("conflicts with key {key}") } else { "is duplicated".to_owned() };
-            error = error.detail(format!("Key {key} {what}."));
+            error = error.detail(format!("Key {key} {problem}."));
         }
         let fields = error.fields_mut();
         fields.schema = self.text.schema_name(self.table.schema);
@@ -342,20 +360,22 @@ impl<'a> Builder<'a> {
     }
 }
 
-impl Filled {
-    /// Puts row `number` of a batch into its columns of a row.
+impl EntryEncoder {
+    /// Copies row `number` of a batch into the corresponding columns of `row`.
     fn read(&self, batch: &Batch, number: usize, row: &mut [Datum]) {
         for (column, values) in self.columns.iter().zip(&batch.columns) {
             row[*column] = values.get(number);
         }
     }
 
-    /// The entries of some rows, numbered from `first` on.
-    fn sort(&self, batches: &[Batch], first: u64) -> Result<Sorted> {
+    /// Encodes and sorts the entries for some rows, which are tagged with numbers starting at
+    /// `first`.
+    fn sort(&self, batches: &[Batch], first: u64) -> Result<SortedEntries> {
         let rows: usize = batches.iter().map(|batch| batch.rows).sum();
         let (count, bytes) = (rows * self.positions.len(), batches.iter().map(Batch::memory).sum::<usize>());
-        // Keys have a prefix, and rows the columns that make them unique.
-        let mut entries = Entries::with_room(count, bytes + count * 32);
+        // Allow 32 extra bytes per entry for the key prefix and the columns that make the key
+        // unique.
+        let mut entries = EntryBatch::with_capacity(count, bytes + count * 32);
         let mut row = vec![Datum::Null; self.layout.row.width()];
         let mut tag = first;
         for batch in batches {
@@ -369,6 +389,6 @@ impl Filled {
     }
 }
 
-fn stopping() -> SqlError {
+fn node_stopping_error() -> SqlError {
     TxnError::Unavailable("the node is stopping".into()).into()
 }

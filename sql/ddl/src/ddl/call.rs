@@ -1,4 +1,4 @@
-//! Users' functions that a schema change calls, for the rows that it looks at or writes anew.
+//! Evaluates expressions that call user-defined functions while DDL validates or rewrites rows.
 
 use std::sync::Arc;
 
@@ -6,8 +6,8 @@ use cairn_txn::Txn;
 
 use super::{Ddl, SchemaChanges};
 use crate::exec::RoutineInvoker;
-use crate::expr::course::{Course, Wanted};
-use crate::expr::{Called, EvalContext, Program};
+use crate::expr::memo::{EvalMemo, EvalRequest};
+use crate::expr::{EvalContext, Program, ResolvedRoutine};
 use crate::types::Datum;
 use crate::{Result, SqlError};
 
@@ -18,33 +18,34 @@ pub trait DdlRoutineInvoker: RoutineInvoker {
 }
 
 impl Ddl<'_> {
-    /// The value of an expression that may call users' functions.
+    /// Evaluates an expression that may call user-defined functions or use sequences.
     pub(super) async fn evaluate(&mut self, program: &Program, row: &[Datum]) -> Result<Datum> {
         if !program.calls_routines() && program.sequences().is_empty() {
             return program.eval_row(self.eval, row);
         }
-        let course = Arc::new(Course::default());
-        let eval = EvalContext { course: Some(course.clone()), ..self.eval.clone() };
+        let memo = Arc::new(EvalMemo::default());
+        let eval = EvalContext { memo: Some(memo.clone()), ..self.eval.clone() };
         loop {
             eval.reserve_sequences(program.sequences(), 1).await?;
-            course.begin();
+            memo.rewind();
             let value = program.eval_row(&eval, row);
-            match course.wanted() {
+            match memo.take_request() {
                 None => return value,
-                Some(Wanted::Routine(called, args)) => course.meet(self.call(called, args).await?),
-                Some(Wanted::Subquery { .. }) => unreachable!("only Conditional has subqueries"),
+                Some(EvalRequest::Routine(routine, args)) => memo.save(self.call(routine, args).await?),
+                Some(EvalRequest::Subquery { .. }) => unreachable!("only Conditional has subqueries"),
             }
         }
     }
 
-    /// It runs on the session, which has the transaction and its changes meanwhile.
-    async fn call(&mut self, called: Arc<Called>, args: Vec<Datum>) -> Result<Datum> {
+    /// Calls a user-defined function on the session. The transaction and its catalog changes are
+    /// lent to the session for the call.
+    async fn call(&mut self, routine: Arc<ResolvedRoutine>, args: Vec<Datum>) -> Result<Datum> {
         let Some(session) = &mut self.session else {
-            return Err(SqlError::unsupported("a call of a user's function here"));
+            return Err(SqlError::unsupported("calling a user-defined function in this context"));
         };
         let session = session.get_mut();
         session.exchange_with(self.txn, self.changes);
-        let value = session.call_function(called, args).await;
+        let value = session.call_function(routine, args).await;
         session.exchange_with(self.txn, self.changes);
         value
     }

@@ -1,19 +1,20 @@
-//! CREATE and DROP CAST.
+//! CREATE CAST and DROP CAST.
 //!
-//! A cast lies in no schema, and belongs to who owns one of its types.
+//! A cast has no schema and no owner of its own. Managing it requires ownership of its source or
+//! target type.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::Ddl;
-use crate::ast::{CastBy, CastContext, CreateCast, DropCast, TypeName};
+use crate::ast::{CastContext, CastMethodSpec, CreateCast, DropCast, TypeName};
 use crate::bind::Binder;
 use crate::catalog::cache::CatalogView;
 use crate::catalog::dependency::ObjectRef;
 use crate::catalog::{Catalog, RelationKind, TableDesc, cast, oids};
 use crate::func::cast::all_casts;
 use crate::plan::PlanSettings;
-use crate::role::denied;
+use crate::role::permission_denied;
 use crate::types::TypeKind;
 use crate::{Result, SqlError, SqlState};
 
@@ -31,12 +32,12 @@ fn has_stored_text(object: &TableDesc) -> bool {
 }
 
 impl Ddl<'_> {
-    /// `type integer to type text`, of a cast.
-    fn shown_types(&self, [from, to]: [TypeKind; 2]) -> String {
+    /// Formats a cast's types for messages: `type integer to type text`.
+    fn format_cast_types(&self, [from, to]: [TypeKind; 2]) -> String {
         format!("type {} to type {}", self.eval.text.type_name(from), self.eval.text.type_name(to))
     }
 
-    /// Fails unless the current role may do what the owner of one of a cast's types may.
+    /// Checks that the current role has the owner's privileges on the source or target type.
     pub(super) fn must_own_types(&self, types: [TypeKind; 2]) -> Result<()> {
         let catalog = self.catalog();
         let owns = |kind: TypeKind| {
@@ -48,23 +49,23 @@ impl Ddl<'_> {
             return Ok(());
         }
         let [from, to] = types.map(|kind| self.eval.text.type_name(kind));
-        Err(denied(format!("must be owner of type {from} or type {to}")))
+        Err(permission_denied(format!("must be owner of type {from} or type {to}")))
     }
 
-    /// CREATE CAST.
+    /// Executes CREATE CAST.
     pub async fn create_cast(&mut self, create: &CreateCast) -> Result<()> {
-        let types = self.bind(|binder| binder.types_of_cast(&create.from, &create.to))?;
+        let types = self.bind(|binder| binder.cast_types(&create.from, &create.to))?;
         self.must_own_types(types)?;
-        if create.by == CastBy::Nothing {
-            self.acting.must_be_superuser("must be superuser to create a cast WITHOUT FUNCTION")?;
+        if create.method == CastMethodSpec::Binary {
+            self.acting.require_superuser("must be superuser to create a cast WITHOUT FUNCTION")?;
         }
-        let cast = self.bind(|binder| binder.new_cast(create, types))?;
+        let cast = self.bind(|binder| binder.bind_create_cast(create, types))?;
         let database = self.catalog().database;
         let [from, to] = types;
         self.lock_name(database, &format!("cast {} {}", from.oid(), to.oid())).await?;
-        let is_builtin = all_casts().any(|(known, made, _)| [known, made] == types);
+        let is_builtin = all_casts().any(|(source, target, _)| [source, target] == types);
         if is_builtin || self.catalog().cast(from, to).is_some() {
-            let message = format!("cast from {} already exists", self.shown_types(types));
+            let message = format!("cast from {} already exists", self.format_cast_types(types));
             return Err(SqlError::new(SqlState::DUPLICATE_OBJECT, message));
         }
         if cast.context == CastContext::Implicit || crate::func::cast(from, to).is_some() {
@@ -80,10 +81,10 @@ impl Ddl<'_> {
             cast: Some(cast),
             ..TableDesc::default()
         };
-        self.may_use(&desc)?;
+        self.check_dependency_privileges(&desc)?;
         let mut after = (*self.catalog()).clone();
         after.put(Arc::new(desc.clone()));
-        self.check_kept_by_casts(after, &|_| true)?;
+        self.check_cast_change(after, &|_| true)?;
         self.put(desc).await?;
         Ok(())
     }
@@ -99,52 +100,58 @@ impl Ddl<'_> {
         pending.retain(|id| catalog.get(*id).is_some_and(|ty| self.owns(ty)));
         let mut visited = BTreeSet::new();
         while let Some(id) = pending.pop() {
-            let Some(user) = catalog.get(id).filter(|_| visited.insert(id)) else { continue };
-            if has_stored_text(user) && !self.owns(user) {
-                let user = self.names().describe(&ObjectRef::whole(id));
-                let message = format!("permission denied to create a cast from {}", self.shown_types(types));
-                return Err(denied(message)
-                    .detail(format!("The cast could change the meaning of {user}, which another role owns."))
+            let Some(dependent) = catalog.get(id).filter(|_| visited.insert(id)) else { continue };
+            if has_stored_text(dependent) && !self.owns(dependent) {
+                let dependent = self.catalog_view().describe(&ObjectRef::whole(id));
+                let message =
+                    format!("permission denied to create a cast from {}", self.format_cast_types(types));
+                return Err(permission_denied(message)
+                    .detail(format!(
+                        "The cast could change the meaning of {dependent}, which another role owns."
+                    ))
                     .hint("Create the cast as a member of that role or as a superuser."));
             }
-            pending.extend(catalog.users_of(id));
+            pending.extend(catalog.dependents_of(id));
         }
         Ok(())
     }
 
-    /// Fails where a table keeps what expressions come to that would be something else with the casts of another catalog: their
-    /// texts name types, and no casts.
-    pub(super) fn check_kept_by_casts(
+    /// Fails if a table's stored expressions would bind differently with the casts of the catalog
+    /// `after`. Their text names types but not casts, so index entries and generated values would
+    /// become inconsistent. Only tables for which `is_kept` is true are checked.
+    pub(super) fn check_cast_change(
         &self,
         after: Catalog,
-        stays: &dyn Fn(&TableDesc) -> bool,
+        is_kept: &dyn Fn(&TableDesc) -> bool,
     ) -> Result<()> {
-        let before = self.names();
+        let before = self.catalog_view();
         let after = CatalogView { catalog: Arc::new(after), search_path: before.search_path.clone() };
         let settings = PlanSettings { text: self.eval.text.clone(), ..PlanSettings::default() };
-        let anew = |view: &CatalogView, table: &TableDesc| {
-            Binder::new(view, &settings, &[]).expressions_anew(table).ok()
+        let rebind = |view: &CatalogView, table: &TableDesc| {
+            Binder::new(view, &settings, &[]).rebind_table_expressions(table).ok()
         };
         let changes = |table: &&Arc<TableDesc>| {
             table.row_expressions().next().is_some()
-                && stays(table)
-                && anew(&before, table) != anew(&after, table)
+                && is_kept(table)
+                && rebind(&before, table) != rebind(&after, table)
         };
         let Some(table) = before.catalog.tables().find(changes) else { return Ok(()) };
-        let message = format!("changing a cast by which table \"{}\" keeps values", table.name);
+        let message =
+            format!("changing a cast that is used to compute stored values of table \"{}\"", table.name);
         let hint = "Drop the indexes and generated columns that use it first.";
         Err(SqlError::unsupported(message).hint(hint))
     }
 
-    /// The user's cast between two types.
-    pub(super) fn named_cast(&self, from: &TypeName, to: &TypeName, drops: bool) -> Result<Arc<TableDesc>> {
-        let types = self.bind(|binder| binder.types_of_cast(from, to))?;
+    /// Finds the user-defined cast between two types. `drops` selects the error for a built-in
+    /// cast.
+    pub(super) fn find_cast(&self, from: &TypeName, to: &TypeName, drops: bool) -> Result<Arc<TableDesc>> {
+        let types = self.bind(|binder| binder.cast_types(from, to))?;
         let [from, to] = types;
         if let Some(found) = self.catalog().cast(from, to) {
             return Ok(found.clone());
         }
-        if !all_casts().any(|(known, made, _)| [known, made] == types) {
-            let message = format!("cast from {} does not exist", self.shown_types(types));
+        if !all_casts().any(|(source, target, _)| [source, target] == types) {
+            let message = format!("cast from {} does not exist", self.format_cast_types(types));
             return Err(SqlError::new(SqlState::UNDEFINED_OBJECT, message));
         }
         if !drops {
@@ -156,16 +163,16 @@ impl Ddl<'_> {
         Err(SqlError::new(SqlState::DEPENDENT_OBJECTS, message))
     }
 
-    /// DROP CAST.
+    /// Executes DROP CAST.
     pub async fn drop_cast(&mut self, drop: &DropCast) -> Result<()> {
-        let found = match self.named_cast(&drop.from, &drop.to, true) {
+        let found = match self.find_cast(&drop.from, &drop.to, true) {
             Err(error) if drop.if_exists && error.state() == SqlState::UNDEFINED_OBJECT => {
                 self.notice(SqlState::SUCCESS, format!("{}, skipping", error.message()));
                 return Ok(());
             }
             found => found?,
         };
-        let cast = found.cast.as_ref().expect("it is one");
+        let cast = found.cast.as_ref().expect("the descriptor is a cast");
         self.must_own_types([cast.from, cast.to])?;
         self.drop_objects(&[ObjectRef::whole(found.id)], drop.cascade).await
     }

@@ -1,46 +1,46 @@
-//! Columns of tables that are there: new ones, other types, and what ALTER COLUMN changes besides.
+//! ALTER TABLE actions on columns: ADD COLUMN, DROP COLUMN and ALTER COLUMN.
 
 use std::sync::Arc;
 
 use super::Ddl;
-use super::rewrite::NewValues;
-use super::table::check_count;
+use super::rewrite::RewriteValues;
+use super::table::check_column_count;
 use crate::ast::{self, ColumnDef, Constraint, Expr, Ident, TypeName};
-use crate::bind::{Retype, Retyped, check_column_name};
+use crate::bind::{BoundTypeChanges, ColumnTypeChange, check_column_name};
 use crate::catalog::dependency::{ObjectRef, Part};
-use crate::catalog::storage_option::{Storage, changed, without};
+use crate::catalog::storage_option::{OptionTarget, apply_reset, apply_set};
 use crate::catalog::{ForeignKeyDesc, IndexKey, TableDesc};
 use crate::expr::Program;
-use crate::system::natural_storage;
+use crate::system::default_storage;
 use crate::types::{Oid, Type, TypeKind};
 use crate::{Result, SqlError, SqlState};
 
-/// Most of what SET STATISTICS takes.
+/// Maximum target for SET STATISTICS.
 const MAX_STATISTICS: i64 = 10_000;
 
 impl Ddl<'_> {
-    /// ADD COLUMN, of one or more at once, so that rows are written anew once at most. Returns their constraints, which are
-    /// still to be added.
+    /// Executes all ADD COLUMN actions of a statement together, so that the table is rewritten at
+    /// most once. Returns the columns' constraints, which the caller must add.
     pub(super) async fn add_columns<'a>(
         &mut self,
         table: Oid,
         added: &[(&'a ColumnDef, bool)],
     ) -> Result<Vec<&'a Constraint>> {
         let old = self.locked(table);
-        if old.of.is_some() {
+        if old.of_type.is_some() {
             return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, "cannot add column to typed table"));
         }
         let (mut defined, mut constraints) = (Vec::<ColumnDef>::new(), Vec::new());
         for (column, if_not_exists) in added {
             let name = &column.name.name;
-            let is_there = old.columns.iter().any(|other| other.name == *name);
-            if is_there && *if_not_exists {
+            let exists = old.columns.iter().any(|other| other.name == *name);
+            if exists && *if_not_exists {
                 let message =
                     format!("column \"{name}\" of relation \"{}\" already exists, skipping", old.name);
                 self.notice(SqlState::DUPLICATE_COLUMN, message);
                 continue;
             }
-            if is_there || defined.iter().any(|other| other.name.name == *name) {
+            if exists || defined.iter().any(|other| other.name.name == *name) {
                 return Err(duplicate_column(name, &old.name));
             }
             check_column_name(name)?;
@@ -50,10 +50,10 @@ impl Ddl<'_> {
         if defined.is_empty() {
             return Ok(constraints);
         }
-        check_count(old.columns.len() + defined.len())?;
+        check_column_count(old.columns.len() + defined.len())?;
         let columns =
-            self.bind(|binder| binder.new_columns(&old.name, &old.columns, &defined, old.next_attnum))?;
-        let (mut new, mut drawn) = ((*old).clone(), Vec::new());
+            self.bind(|binder| binder.bind_column_defs(&old.name, &old.columns, &defined, old.next_attnum))?;
+        let (mut new, mut sequences) = ((*old).clone(), Vec::new());
         for column in &columns {
             let kind = column.ty.kind;
             if kind.element().unwrap_or(kind).oid() == table {
@@ -61,64 +61,67 @@ impl Ddl<'_> {
                 return Err(SqlError::new(SqlState::INVALID_TABLE_DEFINITION, message));
             }
             let sequence = self.push_column(&mut new, column).await?;
-            drawn.extend(sequence.map(|sequence| (column.name.clone(), sequence)));
+            sequences.extend(sequence.map(|sequence| (column.name.clone(), sequence)));
         }
-        self.put_columns(&old, new, &drawn).await?;
+        self.put_columns(&old, new, &sequences).await?;
         let names: Vec<String> = columns.into_iter().map(|column| column.name).collect();
-        self.spread_columns(table, &names, &drawn).await?;
+        self.propagate_columns(table, &names, &sequences).await?;
         Ok(constraints)
     }
 
-    /// Stores a table with new columns, the last ones, which every row gets. `drawn`: those that get values of sequences that
-    /// expressions do not know yet.
+    /// Stores a descriptor that has new columns at the end, and gives existing rows their values.
+    ///
+    /// `sequences` maps column names to newly created sequences that supply their values.
+    /// Expressions cannot use those sequences yet.
     pub(super) async fn put_columns(
         &mut self,
         old: &TableDesc,
         mut new: TableDesc,
-        drawn: &[(String, Arc<TableDesc>)],
+        sequences: &[(String, Arc<TableDesc>)],
     ) -> Result<()> {
         if new.columns.len() > old.columns.len() {
-            self.check_copies(old)?;
+            self.check_row_type_unused(old)?;
         }
-        let mut values = NewValues::default();
+        let mut values = RewriteValues::default();
         for (position, column) in new.columns.iter().enumerate().skip(old.columns.len()) {
-            if let Some((_, sequence)) = drawn.iter().find(|(name, _)| *name == column.name) {
-                values.draw(position, column.ty.kind, sequence.clone());
+            if let Some((_, sequence)) = sequences.iter().find(|(name, _)| *name == column.name) {
+                values.fill_from_sequence(position, column.ty.kind, sequence.clone());
             }
         }
-        // What is generated comes behind what it is generated from.
+        // Compute generated columns after the columns that they use.
         let (generated, plain): (Vec<usize>, Vec<usize>) =
-            (old.columns.len()..new.columns.len()).partition(|at| new.columns[*at].generated.is_some());
+            (old.columns.len()..new.columns.len()).partition(|index| new.columns[*index].generated.is_some());
         for position in plain {
-            if !drawn.iter().any(|(name, _)| *name == new.columns[position].name) {
+            if !sequences.iter().any(|(name, _)| *name == new.columns[position].name) {
                 self.fill_column(&mut new, position, &mut values).await?;
             }
         }
         if !generated.is_empty() {
-            self.bind(|binder| binder.bind_expressions(&new))?;
+            self.bind(|binder| binder.bind_table_expressions(&new))?;
         }
         for position in generated {
-            let expression = new.columns[position].generated.as_ref().and_then(|g| g.over(&new));
-            values.compute(position, &expression.expect("it was bound"))?;
+            let expression = new.columns[position].generated.as_ref().and_then(|g| g.to_scalar(&new));
+            values.compute(position, &expression.expect("the expression was bound above"))?;
         }
         if !values.is_empty() {
             self.rewrite(old, new, &values).await?;
             return Ok(());
         }
         if new.columns[old.columns.len()..].iter().any(|column| column.not_null && column.missing.is_none()) {
-            // There must be no rows.
-            self.build(old, &new, &[], &values).await?;
+            // A NOT NULL column without a value is allowed only if the table is empty.
+            self.build_indexes(old, &new, &[], &values).await?;
         }
         self.put(new).await?;
         Ok(())
     }
 
-    /// What rows get in a new column by its default: the same value all, if that is one for all.
+    /// Determines a new column's value in existing rows from its default. A non-volatile default is
+    /// evaluated once and stored in the descriptor, which avoids a rewrite.
     async fn fill_column(
         &mut self,
         table: &mut TableDesc,
         position: usize,
-        values: &mut NewValues,
+        values: &mut RewriteValues,
     ) -> Result<()> {
         let value = self.bind(|binder| binder.default_value(table, position))?;
         if !value.is_volatile() {
@@ -127,7 +130,8 @@ impl Ddl<'_> {
                     table.columns[position].missing = Some(value).filter(|value| !value.is_null());
                     return Ok(());
                 }
-                // Its domain may refuse it, which matters where there are rows.
+                // The value may violate the column's domain, which is an error only if the table
+                // has rows.
                 Err(_) if table.columns[position].domain.is_some() => {}
                 Err(error) => return Err(error),
             }
@@ -135,7 +139,7 @@ impl Ddl<'_> {
         values.compute(position, &value)
     }
 
-    /// ALTER COLUMN … TYPE, of one or more at once.
+    /// Executes all ALTER COLUMN … TYPE actions of a statement together.
     pub(super) async fn change_types(
         &mut self,
         table: Oid,
@@ -144,26 +148,32 @@ impl Ddl<'_> {
         let old = self.locked(table);
         let mut retypes = Vec::with_capacity(changes.len());
         for &(column, ty, collation, using) in changes {
-            retypes.push(Retype { column: column_position(&old, &column.name)?, ty, collation, using });
+            retypes.push(ColumnTypeChange {
+                column: column_position(&old, &column.name)?,
+                ty,
+                collation,
+                using,
+            });
         }
-        let Retyped { table: mut new, values } = self.bind(|binder| binder.retyped(&old, &retypes))?;
+        let BoundTypeChanges { table: mut new, values } =
+            self.bind(|binder| binder.bind_type_changes(&old, &retypes))?;
         let attnums: Vec<i16> = retypes.iter().map(|change| old.columns[change.column].attnum).collect();
-        self.check_users(&old, &attnums)?;
-        let is_over = |columns: &[i16]| columns.iter().any(|attnum| attnums.contains(attnum));
-        // Foreign keys from and to the columns, with their tables.
+        self.check_retype_dependents(&old, &attnums)?;
+        let uses_changed = |columns: &[i16]| columns.iter().any(|attnum| attnums.contains(attnum));
+        // The foreign keys from and to the columns, each with its referencing table.
         let mut keys: Vec<(Oid, ForeignKeyDesc)> = Vec::new();
         for child in new.referenced_by.iter().chain([&new.id]) {
             let Some(child) = self.lock(*child).await? else { continue };
-            let is_own = child.id == new.id;
+            let is_same_table = child.id == new.id;
             for key in &child.foreign_keys {
-                let is_touched =
-                    is_own && is_over(&key.columns) || key.table == new.id && is_over(&key.referenced);
-                if !is_touched || keys.iter().any(|(_, other)| other.id == key.id) {
+                let is_affected = is_same_table && uses_changed(&key.columns)
+                    || key.table == new.id && uses_changed(&key.referenced);
+                if !is_affected || keys.iter().any(|(_, other)| other.id == key.id) {
                     continue;
                 }
                 let parent = if key.table == new.id { None } else { self.lock(key.table).await? };
                 let parent = parent.as_deref().unwrap_or(&new);
-                let columns = (if is_own { &new } else { &*child }, key.columns.as_slice());
+                let columns = (if is_same_table { &new } else { &*child }, key.columns.as_slice());
                 self.check_key_types(&key.name, columns, (parent, &key.referenced))?;
                 keys.push((child.id, key.clone()));
             }
@@ -173,18 +183,18 @@ impl Ddl<'_> {
             return Ok(());
         }
         new.stats = None;
-        let mut converted = NewValues::default();
+        let mut converted = RewriteValues::default();
         for (column, value) in &values {
             converted.convert(*column, value)?;
         }
         let new = self.rewrite(&old, new, &converted).await?;
-        for check in new.checks.iter().filter(|check| check.validated && is_over(&check.columns)) {
+        for check in new.checks.iter().filter(|check| check.validated && uses_changed(&check.columns)) {
             self.check_rows(&new, &check.name).await?;
         }
         for (child, key) in keys.into_iter().filter(|(_, key)| key.validated) {
             self.check_references(&self.locked(child), key.id).await?;
         }
-        for Retype { column, .. } in &retypes {
+        for ColumnTypeChange { column, .. } in &retypes {
             if let Some(sequence) = self.identity_sequence(&new, *column).await? {
                 let ty = Some(new.columns[*column].ty.kind);
                 self.change_sequence(&sequence, ty, &ast::SequenceOptions::default()).await?;
@@ -193,35 +203,37 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// Fails where what cannot follow uses columns that are to get another type.
-    fn check_users(&self, table: &TableDesc, columns: &[i16]) -> Result<()> {
-        let names = self.names();
-        for (user, needed) in names.catalog.dependencies() {
-            let Part::Column(attnum) = needed.on.part else { continue };
-            if needed.on.object != table.id || !columns.contains(&attnum) {
+    /// Fails if a view, rule, trigger, policy or routine uses a column whose type is to change.
+    fn check_retype_dependents(&self, table: &TableDesc, columns: &[i16]) -> Result<()> {
+        let names = self.catalog_view();
+        for (dependent, dependency) in names.catalog.dependencies() {
+            let Part::Column(attnum) = dependency.referenced.part else { continue };
+            if dependency.referenced.object != table.id || !columns.contains(&attnum) {
                 continue;
             }
-            let is_view = names.catalog.get(user.object).is_some_and(|user| user.view.is_some());
-            let is_routine = names.catalog.get(user.object).is_some_and(|user| user.routine.is_some());
-            let (used, what) = match user.part {
-                Part::Trigger(_) => ("in a trigger definition", names.describe(&user)),
-                Part::Policy(_) => ("in a policy definition", names.describe(&user)),
-                Part::Rule(_) => ("by a view or rule", names.describe(&user)),
-                Part::Whole if is_routine => ("by a function or procedure", names.describe(&user)),
+            let is_view =
+                names.catalog.get(dependent.object).is_some_and(|dependent| dependent.view.is_some());
+            let is_routine =
+                names.catalog.get(dependent.object).is_some_and(|dependent| dependent.routine.is_some());
+            let (used, description) = match dependent.part {
+                Part::Trigger(_) => ("in a trigger definition", names.describe(&dependent)),
+                Part::Policy(_) => ("in a policy definition", names.describe(&dependent)),
+                Part::Rule(_) => ("by a view or rule", names.describe(&dependent)),
+                Part::Whole if is_routine => ("by a function or procedure", names.describe(&dependent)),
                 Part::Whole if is_view => {
-                    ("by a view or rule", format!("rule _RETURN on {}", names.describe(&user)))
+                    ("by a view or rule", format!("rule _RETURN on {}", names.describe(&dependent)))
                 }
                 _ => continue,
             };
-            let column = table.position_of(attnum).map_or("", |at| &table.columns[at].name);
+            let column = table.position_of(attnum).map_or("", |index| &table.columns[index].name);
             let message = format!("cannot alter type of a column used {used}");
             return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message)
-                .detail(format!("{what} depends on column \"{column}\"")));
+                .detail(format!("{description} depends on column \"{column}\"")));
         }
         Ok(())
     }
 
-    /// DROP COLUMN.
+    /// Executes DROP COLUMN.
     pub(super) async fn drop_column(
         &mut self,
         table: &TableDesc,
@@ -243,24 +255,24 @@ impl Ddl<'_> {
             let inherited = child.columns[column_position(child, name).ok()?].inherited;
             Some(inherited).filter(|inherited| inherited.is_inherited())
         };
-        let (losing, kept) = self.heirs(table.id, only, &found);
-        for (child, inherited) in kept {
+        let (dropping, retained) = self.plan_inherited_drop(table.id, only, &found);
+        for (child, inherited) in retained {
             let mut child = (*self.locked(child)).clone();
             let position = column_position(&child, name)?;
             child.columns[position].inherited = inherited;
             self.put(child).await?;
         }
-        let mut gone =
+        let mut dropped =
             vec![ObjectRef { object: table.id, part: Part::Column(table.columns[position].attnum) }];
-        for object in losing {
+        for object in dropping {
             let child = self.locked(object);
             let attnum = child.columns[column_position(&child, name)?].attnum;
-            gone.push(ObjectRef { object, part: Part::Column(attnum) });
+            dropped.push(ObjectRef { object, part: Part::Column(attnum) });
         }
-        self.drop_objects(&gone, cascade).await
+        self.drop_objects(&dropped, cascade).await
     }
 
-    /// SET and DROP DEFAULT.
+    /// Executes SET DEFAULT or DROP DEFAULT.
     pub(super) async fn set_default(
         &mut self,
         table: &TableDesc,
@@ -273,9 +285,9 @@ impl Ddl<'_> {
             (found.identity.is_some(), "an identity", "IDENTITY"),
             (found.generated.is_some(), "a generated", "EXPRESSION"),
         ];
-        if let Some((_, what, drop)) = special.into_iter().find(|(is_it, ..)| *is_it) {
+        if let Some((_, description, drop)) = special.into_iter().find(|(is_it, ..)| *is_it) {
             let message =
-                format!("column \"{}\" of relation \"{}\" is {what} column", column.name, table.name);
+                format!("column \"{}\" of relation \"{}\" is {description} column", column.name, table.name);
             let error = SqlError::new(SqlState::SYNTAX_ERROR, message);
             let hint = format!("Use ALTER TABLE ... ALTER COLUMN ... DROP {drop} instead.");
             return Err(if default.is_none() { error.hint(hint) } else { error });
@@ -290,7 +302,7 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// SET and DROP NOT NULL.
+    /// Executes SET NOT NULL or DROP NOT NULL.
     pub(super) async fn set_not_null(
         &mut self,
         table: &TableDesc,
@@ -311,14 +323,14 @@ impl Ddl<'_> {
         let mut changed = table.clone();
         changed.columns[position].not_null = not_null;
         if not_null && !table.columns[position].not_null {
-            // Looks at every row without building anything.
-            self.build(table, &changed, &[], &NewValues::default()).await?;
+            // Validate every row without building any index.
+            self.build_indexes(table, &changed, &[], &RewriteValues::default()).await?;
         }
         self.put(changed).await?;
         Ok(())
     }
 
-    /// DROP EXPRESSION.
+    /// Executes DROP EXPRESSION.
     pub(super) async fn drop_expression(
         &mut self,
         table: &TableDesc,
@@ -341,7 +353,7 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// SET STATISTICS, STORAGE, COMPRESSION and (…).
+    /// Executes SET STATISTICS, SET STORAGE, SET COMPRESSION, SET (…) or RESET (…).
     pub(super) async fn set_column_storage(
         &mut self,
         table: &TableDesc,
@@ -350,7 +362,7 @@ impl Ddl<'_> {
     ) -> Result<()> {
         let mut new = table.clone();
         let column = &mut new.columns[column_position(table, &column.name)?];
-        let kept = &mut column.storage;
+        let retained = &mut column.storage;
         match storage {
             ast::ColumnStorage::Statistics(target) => {
                 if *target < -1 {
@@ -361,25 +373,25 @@ impl Ddl<'_> {
                     let message = format!("lowering statistics target to {MAX_STATISTICS}");
                     self.notice(SqlState(*b"01000"), message);
                 }
-                kept.statistics =
+                retained.statistics =
                     u32::try_from(*target).ok().map(|target| target.min(MAX_STATISTICS as u32) as i32);
             }
-            ast::ColumnStorage::Storage(name) => kept.storage = Some(storage_named(name, column.ty)?),
+            ast::ColumnStorage::Storage(name) => retained.storage = Some(parse_storage(name, column.ty)?),
             ast::ColumnStorage::Compression(name) => {
-                kept.compression = compression_named(name, column.ty)?;
+                retained.compression = parse_compression(name, column.ty)?;
             }
             ast::ColumnStorage::Set(options) => {
-                kept.options = changed(Storage::Column, &kept.options, options)?
+                retained.options = apply_set(OptionTarget::Column, &retained.options, options)?
             }
-            ast::ColumnStorage::Reset(names) => kept.options = without(&kept.options, names),
+            ast::ColumnStorage::Reset(names) => retained.options = apply_reset(&retained.options, names),
         }
         self.put(new).await?;
         Ok(())
     }
 }
 
-/// `attstorage` of a name.
-fn storage_named(name: &str, ty: Type) -> Result<u8> {
+/// Parses a storage mode into its `attstorage` letter.
+fn parse_storage(name: &str, ty: Type) -> Result<u8> {
     let storage = match name.to_ascii_lowercase().as_str() {
         "plain" => b'p',
         "external" => b'e',
@@ -397,8 +409,8 @@ fn storage_named(name: &str, ty: Type) -> Result<u8> {
     Ok(storage)
 }
 
-/// `attcompression` of a name; `None`: the default.
-fn compression_named(name: &str, ty: Type) -> Result<Option<u8>> {
+/// Parses a compression method into its `attcompression` letter. `None` means the default.
+fn parse_compression(name: &str, ty: Type) -> Result<Option<u8>> {
     if name == "default" {
         return Ok(None);
     }
@@ -417,24 +429,25 @@ fn compression_named(name: &str, ty: Type) -> Result<Option<u8>> {
 }
 
 fn is_always_plain(kind: TypeKind) -> bool {
-    natural_storage(kind) == b'p'
+    default_storage(kind) == b'p'
 }
 
-/// Takes a column out of the list; indexes' positions behind it move.
+/// Removes a column from the descriptor, and adjusts the column positions in indexes and in the
+/// partition key.
 pub(super) fn remove_column(table: &mut TableDesc, position: usize) {
     table.columns.remove(position);
     let moved = |other: usize| if other > position { other - 1 } else { other };
     table.indexes.iter_mut().for_each(|index| index.map_columns(moved));
-    for part in table.partitioned.iter_mut().flat_map(|key| &mut key.columns) {
+    for part in table.partition_key.iter_mut().flat_map(|key| &mut key.columns) {
         if let IndexKey::Column(other) = &mut part.key {
             *other = moved(*other);
         }
     }
-    // Statistics go by position.
+    // Statistics are indexed by column position.
     table.stats = None;
 }
 
-/// Where a table has the column of this name.
+/// Returns the position of the column with this name. Fails if there is none.
 pub fn column_position(table: &TableDesc, name: &str) -> Result<usize> {
     table.columns.iter().position(|c| c.name == name && !c.hidden).ok_or_else(|| {
         SqlError::new(

@@ -1,4 +1,5 @@
-//! CHECK constraints of tables: adding them, with a look at the rows that are there, and dropping them.
+//! Adds, validates, renames and drops table constraints, in particular CHECK constraints. Also
+//! provides the table scan with which DDL validates existing rows.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -12,42 +13,44 @@ use crate::bind::Binder;
 use crate::catalog::dependency::{ObjectRef, Part};
 use crate::catalog::{CheckDesc, TableDesc};
 use crate::expr::Program;
-use crate::plan::needs::Needs;
+use crate::plan::privileges::RequiredPrivileges;
 use crate::plan::{NewCheck, PlanSettings};
-use crate::storage::entry::TableLayout;
 use crate::storage::key::{self, PREFIX_LEN};
+use crate::storage::layout::TableLayout;
 use crate::types::Datum;
 use crate::{Result, SqlError, SqlState};
 
-/// Rows of a locked table being read, chunk by chunk: all that are committed, whatever the snapshot.
-pub(super) struct Rows {
+/// A chunked scan of a locked table. It reads the latest committed rows, regardless of the
+/// transaction's snapshot.
+pub(super) struct LatestRowScan {
     layout: TableLayout,
-    left: Option<Scan>,
-    /// As of when.
-    pub at: Timestamp,
+    remaining: Option<Scan>,
+    /// The timestamp at which the scan reads.
+    pub read_ts: Timestamp,
 }
 
-impl Rows {
-    /// All rows of a table.
-    pub async fn of(table: &TableDesc, txn: &mut Txn) -> Result<Rows> {
+impl LatestRowScan {
+    /// Starts a scan of the whole table.
+    pub async fn new(table: &TableDesc, txn: &mut Txn) -> Result<LatestRowScan> {
         let layout = TableLayout::new(table);
-        let left = Some(Scan {
+        let remaining = Some(Scan {
             start: Bytes::copy_from_slice(&layout.primary().prefix),
             end: Bytes::copy_from_slice(&key::index_end(layout.primary().id)),
             reverse: false,
         });
-        Ok(Rows { layout, left, at: txn.newest().await? })
+        Ok(LatestRowScan { layout, remaining, read_ts: txn.latest_timestamp().await? })
     }
 
     /// Returns whether the latest rows of a locked table differ from those in the transaction's
     /// snapshot. Scans the table twice, and holds one chunk of each scan in memory.
     pub async fn changed_since_snapshot(table: &TableDesc, txn: &mut Txn) -> Result<bool> {
-        let (mut latest, mut seen) = (Rows::of(table, txn).await?, Rows::of(table, txn).await?);
-        seen.at = txn.read_ts().await?;
-        let (mut latest_rows, mut seen_rows) = (VecDeque::new(), VecDeque::new());
+        let (mut latest, mut snapshot) =
+            (LatestRowScan::new(table, txn).await?, LatestRowScan::new(table, txn).await?);
+        snapshot.read_ts = txn.read_ts().await?;
+        let (mut latest_rows, mut snapshot_rows) = (VecDeque::new(), VecDeque::new());
         loop {
             let row = latest.next_encoded(txn, &mut latest_rows).await?;
-            if row != seen.next_encoded(txn, &mut seen_rows).await? {
+            if row != snapshot.next_encoded(txn, &mut snapshot_rows).await? {
                 return Ok(true);
             }
             if row.is_none() {
@@ -62,42 +65,42 @@ impl Rows {
         txn: &mut Txn,
         buffer: &mut VecDeque<(Bytes, Bytes)>,
     ) -> Result<Option<(Bytes, Bytes)>> {
-        while let Some(scan) = self.left.take_if(|_| buffer.is_empty()) {
-            let before = txn.look_at(self.at, false);
+        while let Some(scan) = self.remaining.take_if(|_| buffer.is_empty()) {
+            let before = txn.begin_latest_read(self.read_ts, false);
             let next = txn
                 .scan(&scan, &mut |key, value| {
                     buffer.push_back((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
                     true
                 })
                 .await;
-            txn.look_back(before);
-            self.left = next?.map(|start| Scan { start, ..scan });
+            txn.end_latest_read(before);
+            self.remaining = next?.map(|start| Scan { start, ..scan });
         }
         Ok(buffer.pop_front())
     }
 
-    /// Whether there is one.
-    pub async fn has_some(mut self, txn: &mut Txn) -> Result<bool> {
-        let mut has_some = false;
-        while let Some(scan) = self.left.take().filter(|_| !has_some) {
-            let before = txn.look_at(self.at, false);
+    /// Returns whether the table has at least one row.
+    pub async fn has_any(mut self, txn: &mut Txn) -> Result<bool> {
+        let mut has_any = false;
+        while let Some(scan) = self.remaining.take().filter(|_| !has_any) {
+            let before = txn.begin_latest_read(self.read_ts, false);
             let next = txn
                 .scan(&scan, &mut |_, _| {
-                    has_some = true;
+                    has_any = true;
                     false
                 })
                 .await;
-            txn.look_back(before);
-            self.left = next?.map(|start| Scan { start, ..scan });
+            txn.end_latest_read(before);
+            self.remaining = next?.map(|start| Scan { start, ..scan });
         }
-        Ok(has_some)
+        Ok(has_any)
     }
 
-    /// The next ones; `None` at the end.
+    /// Returns the next chunk of rows, or `None` at the end.
     pub async fn next(&mut self, txn: &mut Txn) -> Result<Option<Vec<Vec<Datum>>>> {
-        let Some(scan) = self.left.take() else { return Ok(None) };
+        let Some(scan) = self.remaining.take() else { return Ok(None) };
         let (mut rows, mut failure) = (Vec::new(), None);
-        let before = txn.look_at(self.at, false);
+        let before = txn.begin_latest_read(self.read_ts, false);
         let next = txn
             .scan(&scan, &mut |key, value| {
                 let mut row = Vec::new();
@@ -108,18 +111,18 @@ impl Rows {
                 failure.is_none()
             })
             .await;
-        txn.look_back(before);
+        txn.end_latest_read(before);
         let next = next?;
         if let Some(error) = failure {
             return Err(error);
         }
-        self.left = next.map(|start| Scan { start, ..scan });
+        self.remaining = next.map(|start| Scan { start, ..scan });
         Ok(Some(rows))
     }
 }
 
 impl Ddl<'_> {
-    /// Fails where a table has a constraint of this name.
+    /// Fails if the table already has a constraint with this name.
     pub(super) fn check_constraint_name(&self, table: &TableDesc, name: &str) -> Result<()> {
         if table.has_constraint(name) {
             let message = format!("constraint \"{name}\" for relation \"{}\" already exists", table.name);
@@ -128,13 +131,15 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// Gives a table a CHECK constraint, which rows that are there may violate.
+    /// Adds a CHECK constraint to a descriptor without validating existing rows. Returns the
+    /// constraint's name.
     pub(super) async fn push_check(&mut self, table: &mut TableDesc, new: &NewCheck) -> Result<String> {
         let mut columns = Vec::with_capacity(new.columns.len());
         for (attnum, name) in &new.columns {
-            // It was bound before the table was locked.
-            if table.position_of(*attnum).is_none_or(|at| table.columns[at].name != *name) {
-                return Err(changed_meanwhile(table));
+            // The constraint was bound before the table was locked, so the columns may have
+            // changed.
+            if table.position_of(*attnum).is_none_or(|position| table.columns[position].name != *name) {
+                return Err(concurrently_altered(table));
             }
             columns.push(*attnum);
         }
@@ -148,7 +153,7 @@ impl Ddl<'_> {
                     [(_, column)] => std::slice::from_ref(column),
                     _ => &[],
                 };
-                self.free_constraint_name(table, column, "check")
+                self.choose_constraint_name(table, column, "check")
             }
         };
         table.checks.push(CheckDesc {
@@ -163,16 +168,18 @@ impl Ddl<'_> {
         Ok(name)
     }
 
-    /// ALTER TABLE … ADD CHECK.
+    /// Executes ALTER TABLE … ADD CHECK.
     pub(super) async fn add_check(&mut self, table: &TableDesc, new: &NewCheck) -> Result<()> {
         let mut changed = table.clone();
-        // One that it inherits becomes its own, too.
-        let same = changed.checks.iter_mut().find(|own| {
-            own.inherited.only && Some(&own.name) == new.name.as_ref() && own.condition == new.condition
+        // An identical inherited constraint is merged with the new local definition.
+        let same = changed.checks.iter_mut().find(|existing| {
+            existing.inherited.inherited_only
+                && Some(&existing.name) == new.name.as_ref()
+                && existing.condition == new.condition
         });
-        if let Some(own) = same {
-            own.inherited.only = table.is_partition();
-            let name = own.name.clone();
+        if let Some(existing) = same {
+            existing.inherited.inherited_only = table.is_partition();
+            let name = existing.name.clone();
             self.notice_merged(&name);
             self.put(changed).await?;
             return Ok(());
@@ -182,17 +189,17 @@ impl Ddl<'_> {
             self.check_rows(&changed, &name).await?;
         }
         self.put(changed).await?;
-        if new.no_inherit { Ok(()) } else { self.spread_check(table.id, &name).await }
+        if new.no_inherit { Ok(()) } else { self.propagate_check(table.id, &name).await }
     }
 
-    /// ALTER TABLE … VALIDATE CONSTRAINT.
+    /// Executes ALTER TABLE … VALIDATE CONSTRAINT.
     pub(super) async fn validate_constraint(&mut self, table: &Arc<TableDesc>, name: &str) -> Result<()> {
         if let Some(position) = table.foreign_keys.iter().position(|key| key.name == name) {
             let key = &table.foreign_keys[position];
             if key.validated {
                 return Ok(());
             }
-            // Against changes of what is referred to.
+            // Lock the referenced table, so that its rows cannot change during validation.
             if key.table != table.id {
                 self.lock(key.table).await?;
             }
@@ -210,7 +217,7 @@ impl Ddl<'_> {
                 );
                 return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, message));
             }
-            return Err(no_constraint(name, table));
+            return Err(undefined_constraint(name, table));
         };
         if table.checks[position].validated {
             return Ok(());
@@ -222,25 +229,25 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// Binds something by the catalog as this transaction sees it.
+    /// Runs `bind` with a binder for this transaction's catalog.
     pub(super) fn bind<T>(&self, bind: impl FnOnce(&mut Binder<'_>) -> Result<T>) -> Result<T> {
-        let view = self.names();
+        let view = self.catalog_view();
         let settings = PlanSettings { text: self.eval.text.clone(), ..PlanSettings::default() };
         let mut binder = Binder::new(&view, &settings, &[]);
         let bound = bind(&mut binder)?;
-        // It may be about to run for all rows.
-        binder.needs.check_functions(&view.catalog, self.acting.current.id)?;
+        // Check EXECUTE privileges, because the result may be evaluated for every row.
+        binder.required_privileges.check_functions(&view.catalog, self.acting.current.id)?;
         Ok(bound)
     }
 
-    /// Looks whether all rows satisfy one of the table's CHECK constraints.
+    /// Verifies that all rows satisfy the named CHECK constraint.
     pub(super) async fn check_rows(&mut self, table: &TableDesc, name: &str) -> Result<()> {
-        let condition = self.bind(|binder| binder.check(table, name))?;
-        let mut needs = Needs::default();
-        needs.add_functions(0, &condition);
-        needs.check(&self.catalog(), self.acting.current.id)?;
+        let condition = self.bind(|binder| binder.bind_table_check(table, name))?;
+        let mut required = RequiredPrivileges::default();
+        required.add_functions(0, &condition);
+        required.check(&self.catalog(), self.acting.current.id)?;
         let condition = Program::compile(&condition)?;
-        let mut rows = Rows::of(table, self.txn).await?;
+        let mut rows = LatestRowScan::new(table, self.txn).await?;
         while let Some(chunk) = rows.next(self.txn).await? {
             for row in chunk {
                 if matches!(self.evaluate(&condition, &row).await?, Datum::Bool(false)) {
@@ -260,7 +267,7 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// ALTER TABLE … DROP CONSTRAINT.
+    /// Executes ALTER TABLE … DROP CONSTRAINT.
     pub(super) async fn drop_constraint(
         &mut self,
         table: &TableDesc,
@@ -268,28 +275,30 @@ impl Ddl<'_> {
         if_exists: bool,
         (cascade, only): (bool, bool),
     ) -> Result<()> {
-        match table.constraint_named(name) {
+        match table.find_constraint(name) {
             Some(id) => {
-                let place = |table: &TableDesc| table.checks.iter().position(|check| check.name == name);
-                let is_inherited = place(table).is_some_and(|at| !table.checks[at].no_inherit);
+                let check_position =
+                    |table: &TableDesc| table.checks.iter().position(|check| check.name == name);
+                let is_inherited =
+                    check_position(table).is_some_and(|position| !table.checks[position].no_inherit);
                 let found = |child: &TableDesc| {
-                    let inherited = child.checks[place(child)?].inherited;
+                    let inherited = child.checks[check_position(child)?].inherited;
                     Some(inherited).filter(|inherited| is_inherited && inherited.is_inherited())
                 };
-                let (losing, kept) = self.heirs(table.id, only, &found);
-                for (child, inherited) in kept {
+                let (dropping, retained) = self.plan_inherited_drop(table.id, only, &found);
+                for (child, inherited) in retained {
                     let mut child = (*self.locked(child)).clone();
-                    let at = place(&child).expect("it was found");
-                    child.checks[at].inherited = inherited;
+                    let position = check_position(&child).expect("the child has the constraint");
+                    child.checks[position].inherited = inherited;
                     self.put(child).await?;
                 }
-                let mut gone = vec![ObjectRef { object: table.id, part: Part::Constraint(id) }];
-                for object in losing {
+                let mut dropped = vec![ObjectRef { object: table.id, part: Part::Constraint(id) }];
+                for object in dropping {
                     let child = self.locked(object);
-                    let check = &child.checks[place(&child).expect("it was found")];
-                    gone.push(ObjectRef { object, part: Part::Constraint(check.id) });
+                    let check = &child.checks[check_position(&child).expect("the child has the constraint")];
+                    dropped.push(ObjectRef { object, part: Part::Constraint(check.id) });
                 }
-                self.drop_objects(&gone, cascade).await
+                self.drop_objects(&dropped, cascade).await
             }
             None if if_exists => {
                 let message =
@@ -297,11 +306,11 @@ impl Ddl<'_> {
                 self.notice(SqlState::SUCCESS, message);
                 Ok(())
             }
-            None => Err(no_constraint(name, table)),
+            None => Err(undefined_constraint(name, table)),
         }
     }
 
-    /// ALTER TABLE … RENAME CONSTRAINT.
+    /// Executes ALTER TABLE … RENAME CONSTRAINT.
     pub(super) async fn rename_constraint(&mut self, table: &TableDesc, from: &str, to: &str) -> Result<()> {
         if table.indexes.iter().any(|index| index.constraint && index.name == from) {
             self.check_constraint_name(table, to)?;
@@ -321,15 +330,15 @@ impl Ddl<'_> {
     }
 }
 
-/// The error for a table that is not as it was when the statement was bound.
-pub(super) fn changed_meanwhile(table: &TableDesc) -> SqlError {
+/// Returns the error for a table that has changed since the statement was bound.
+pub(super) fn concurrently_altered(table: &TableDesc) -> SqlError {
     let message = format!("table \"{}\" was changed meanwhile; try again", table.name);
     let mut error = SqlError::new(SqlState::OBJECT_NOT_IN_STATE, message);
     error.fields_mut().stale = true;
     error
 }
 
-pub(super) fn no_constraint(name: &str, table: &TableDesc) -> SqlError {
+pub(super) fn undefined_constraint(name: &str, table: &TableDesc) -> SqlError {
     let message = format!("constraint \"{name}\" of relation \"{}\" does not exist", table.name);
     SqlError::new(SqlState::UNDEFINED_OBJECT, message)
 }

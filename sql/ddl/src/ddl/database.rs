@@ -1,24 +1,26 @@
-//! CREATE, ALTER and DROP DATABASE.
+//! CREATE, ALTER and DROP DATABASE, and the commands that set session defaults (ALTER ROLE … SET
+//! and ALTER SYSTEM).
 //!
-//! A database is a descriptor, and what it has of its template ([`super::template`]). Each of these statements is a transaction of its own.
+//! A new database consists of a descriptor and a copy of its template's contents
+//! ([`super::template`]). CREATE and DROP DATABASE each run in their own transaction.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_kv::seam::BoxFuture;
+use cairn_kv::env::BoxFuture;
 use cairn_txn::LockStrength;
 
 use super::Ddl;
-use super::schema::namespace;
+use super::schema::new_descriptor;
 use crate::ast::{
     AlterDatabase, CreateDatabase, DatabaseChange, DatabaseOptions, DropDatabase, Ident, NamespaceChange,
     RoleName, SettingDefault,
 };
 use crate::catalog::{Catalog, DatabaseDesc, RelationKind, TableDesc};
 use crate::role::check_signal;
-use crate::role::{Role, denied};
-use crate::settings::{Context, Settings, flatten};
+use crate::role::{Role, permission_denied};
+use crate::settings::{SettingContext, Settings, flatten};
 use crate::storage::large_object;
 use crate::storage::object_lock;
 use crate::types::Oid;
@@ -36,30 +38,30 @@ pub trait SessionRegistry: Sync {
 }
 
 impl Ddl<'_> {
-    /// CREATE DATABASE.
+    /// Executes CREATE DATABASE.
     pub async fn create_database(&mut self, new: &CreateDatabase) -> Result<()> {
         let current = self.acting.current.clone();
-        self.must_create_databases("create")?;
+        self.check_createdb("create")?;
         let name = &new.name.name;
         let owner = match &new.owner {
-            Some(owner) => self.named(owner)?,
+            Some(owner) => self.resolve_role(owner)?,
             None => current.clone(),
         };
-        if !self.catalog().acts_for(current.id, owner.id) {
-            return Err(denied(format!("must be member of role \"{}\"", owner.name)));
+        if !self.catalog().has_privs_of_role(current.id, owner.id) {
+            return Err(permission_denied(format!("must be member of role \"{}\"", owner.name)));
         }
         let template = new.template.as_deref().unwrap_or("template1");
-        let catalog = self.whole_catalog();
+        let catalog = self.cluster_catalog();
         let Some(source) = catalog.database_named(template) else {
             let message = format!("template database \"{template}\" does not exist");
             return Err(SqlError::new(SqlState::INVALID_CATALOG_NAME, message));
         };
-        if !source.database.as_ref().is_some_and(|described| described.is_template) && !self.owns(source) {
-            return Err(denied(format!("permission denied to copy database \"{template}\"")));
+        if !source.database.as_ref().is_some_and(|desc| desc.is_template) && !self.owns(source) {
+            return Err(permission_denied(format!("permission denied to copy database \"{template}\"")));
         }
-        self.hold(source.id).await?;
+        self.lock_referenced(source.id).await?;
         if !self.lock_name(0, name).await? {
-            return Err(database_exists(name));
+            return Err(duplicate_database(name));
         }
         let id = self.node.new_oid().await?;
         let database = DatabaseDesc {
@@ -69,78 +71,78 @@ impl Ddl<'_> {
             settings: Vec::new(),
             plpgsql_comment: source.database.as_ref().and_then(|source| source.plpgsql_comment.clone()),
         };
-        let described = namespace(id, 0, name, RelationKind::Database, owner.id);
-        Box::pin(self.copy_database(source.id, TableDesc { database: Some(database), ..described })).await
+        let desc = new_descriptor(id, 0, name, RelationKind::Database, owner.id);
+        Box::pin(self.copy_database(source.id, TableDesc { database: Some(database), ..desc })).await
     }
 
-    /// ALTER DATABASE.
+    /// Executes ALTER DATABASE.
     pub async fn alter_database(&mut self, alter: &AlterDatabase) -> Result<()> {
         let name = &alter.name.name;
-        let database = self.own_database(name).await?;
+        let database = self.lock_owned_database(name).await?;
         let mut changed = (*database).clone();
         match &alter.change {
             DatabaseChange::Namespace(NamespaceChange::RenameTo(to)) => {
-                self.must_create_databases("rename")?;
+                self.check_createdb("rename")?;
                 if database.id == self.catalog().database {
                     let message = "current database cannot be renamed";
                     return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));
                 }
                 if !self.lock_name(0, &to.name).await? {
-                    return Err(database_exists(&to.name));
+                    return Err(duplicate_database(&to.name));
                 }
                 self.await_sessions(name, false).await?;
                 changed.name = to.name.clone();
             }
             DatabaseChange::Namespace(NamespaceChange::OwnerTo(role)) => {
-                changed = self.owned_by(&database, role)?;
+                changed = self.with_new_owner(&database, role)?;
                 if changed.owner != database.owner {
-                    self.must_create_databases("change owner of")?;
+                    self.check_createdb("change owner of")?;
                 }
             }
             DatabaseChange::Options(options) => {
-                let described = changed.database.get_or_insert_default();
+                let desc = changed.database.get_or_insert_default();
                 let DatabaseOptions { is_template, allows_connections, connection_limit } = options;
-                described.is_template = is_template.unwrap_or(described.is_template);
-                described.allows_connections = allows_connections.unwrap_or(described.allows_connections);
-                described.connection_limit = connection_limit.unwrap_or(described.connection_limit);
+                desc.is_template = is_template.unwrap_or(desc.is_template);
+                desc.allows_connections = allows_connections.unwrap_or(desc.allows_connections);
+                desc.connection_limit = connection_limit.unwrap_or(desc.connection_limit);
             }
             DatabaseChange::Setting(setting) => {
-                self.may_choose(setting)?;
-                let described = changed.database.get_or_insert_default();
-                change_settings(&mut described.settings, 0, setting, &self.acting.current)?;
+                self.check_setting_privilege(setting)?;
+                let desc = changed.database.get_or_insert_default();
+                change_settings(&mut desc.settings, 0, setting, &self.acting.current)?;
             }
         }
         self.put(changed).await?;
         Ok(())
     }
 
-    /// ALTER ROLE … SET, for sessions in one database or in each.
+    /// Executes ALTER ROLE … SET, for one database or for all.
     pub(super) async fn set_for_role(
         &mut self,
         role: Option<&RoleName>,
         database: Option<&Ident>,
         setting: &SettingDefault,
     ) -> Result<()> {
-        let role = role.map(|role| self.changeable(role)).transpose()?;
+        let role = role.map(|role| self.resolve_alterable_role(role)).transpose()?;
         if role.as_ref().is_some_and(|role| role.is_superuser) {
-            self.acting.must_be_superuser("must be superuser to alter superusers")?;
+            self.acting.require_superuser("must be superuser to alter superusers")?;
         } else if role.as_ref().is_none_or(|role| role.id != self.acting.current.id)
             && !self.acting.current.is_superuser
             && !self.acting.current.creates_roles
         {
-            return Err(denied("permission denied"));
+            return Err(permission_denied("permission denied"));
         }
-        self.may_choose(setting)?;
+        self.check_setting_privilege(setting)?;
         match (role, database) {
             (role, Some(database)) => {
-                let database = self.own_database(&database.name).await?;
+                let database = self.lock_owned_database(&database.name).await?;
                 if let Some(role) = &role {
-                    self.hold_roles(&[role.id]).await?;
+                    self.lock_referenced_roles(&[role.id]).await?;
                 }
                 let mut changed = (*database).clone();
-                let described = changed.database.get_or_insert_default();
+                let desc = changed.database.get_or_insert_default();
                 change_settings(
-                    &mut described.settings,
+                    &mut desc.settings,
                     role.map_or(0, |role| role.id),
                     setting,
                     &self.acting.current,
@@ -154,10 +156,8 @@ impl Ddl<'_> {
                 })
                 .await
             }
-            (None, None) => {
-                Err(SqlError::unsupported("a setting of all roles in all databases")
-                    .hint("Use ALTER SYSTEM."))
-            }
+            (None, None) => Err(SqlError::unsupported("setting a parameter for all roles in all databases")
+                .hint("Use ALTER SYSTEM.")),
         }
     }
 
@@ -165,19 +165,19 @@ impl Ddl<'_> {
     pub(super) async fn alter_system(&mut self, change: &SettingDefault) -> Result<()> {
         let mut row = self.catalog().roles.cluster().clone();
         let Some(name) = change.name.as_deref().map(Settings::canonical_name) else {
-            self.acting.must_be_superuser("permission denied to perform ALTER SYSTEM RESET ALL")?;
+            self.acting.require_superuser("permission denied to perform ALTER SYSTEM RESET ALL")?;
             row.settings.clear();
             return self.put_role(row).await;
         };
         if !self.acting.current.is_superuser {
-            return Err(denied(format!("permission denied to set parameter \"{name}\"")));
+            return Err(permission_denied(format!("permission denied to set parameter \"{name}\"")));
         }
         let value = change.value.as_ref().map(|values| flatten(name, values));
         Settings::check_cluster_setting(name, value.as_deref())?;
         row.settings.retain(|(_, other, _)| other != name);
         row.settings.extend(value.map(|value| (0, name.to_owned(), value)));
         // PostgreSQL also updates open sessions when it reloads its configuration.
-        if Settings::context(name) != Some(Context::Cluster) {
+        if Settings::context(name) != Some(SettingContext::Cluster) {
             self.notice(
                 SqlState::SUCCESS,
                 format!("the new value of \"{name}\" applies to new sessions only"),
@@ -186,71 +186,78 @@ impl Ddl<'_> {
         self.put_role(row).await
     }
 
-    /// Fails for a role without CREATEDB, which is about to do something to a database.
-    fn must_create_databases(&self, what: &str) -> Result<()> {
+    /// Fails unless the current role has CREATEDB. `verb` is the verb for the error message.
+    fn check_createdb(&self, verb: &str) -> Result<()> {
         let current = &self.acting.current;
-        let may = current.is_superuser || current.creates_databases;
-        if may { Ok(()) } else { Err(denied(format!("permission denied to {what} database"))) }
+        let is_allowed = current.is_superuser || current.creates_databases;
+        if is_allowed {
+            Ok(())
+        } else {
+            Err(permission_denied(format!("permission denied to {verb} database")))
+        }
     }
 
-    /// Fails for a setting that only superusers change: sessions begin with it without being asked.
-    fn may_choose(&self, setting: &SettingDefault) -> Result<()> {
+    /// Checks that the current role may set this parameter. Session defaults are applied at login
+    /// without a further privilege check.
+    fn check_setting_privilege(&self, setting: &SettingDefault) -> Result<()> {
         let is_superuser = || self.acting.current.is_superuser;
-        setting.name.iter().try_for_each(|name| Settings::check_right(name, is_superuser))
+        setting.name.iter().try_for_each(|name| Settings::check_privilege(name, is_superuser))
     }
 
-    /// DROP DATABASE.
+    /// Executes DROP DATABASE.
     pub async fn drop_database(&mut self, drop: &DropDatabase) -> Result<()> {
         let name = &drop.name.name;
         if self.catalog().database_named(name).is_none() && drop.if_exists {
             self.notice(SqlState::SUCCESS, format!("database \"{name}\" does not exist, skipping"));
             return Ok(());
         }
-        let database = self.own_database(name).await?;
-        if database.database.as_ref().is_some_and(|described| described.is_template) {
+        let database = self.lock_owned_database(name).await?;
+        if database.database.as_ref().is_some_and(|desc| desc.is_template) {
             return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, "cannot drop a template database"));
         }
         if database.id == self.catalog().database {
             return Err(SqlError::new(SqlState::OBJECT_IN_USE, "cannot drop the currently open database"));
         }
         self.await_sessions(name, drop.force).await?;
-        self.drop_index_data(large_object::home(database.id)).await?;
+        self.drop_index_data(large_object::storage_index_id(database.id)).await?;
         let mut removed = BTreeSet::new();
         loop {
-            // Sessions of other nodes may be in it: who makes something there holds its schema, and that the database.
-            let catalog = self.whole_catalog();
+            // Sessions on other nodes may still be creating objects. Creating one locks its schema,
+            // and creating a schema locks the database, so repeating until nothing is left catches
+            // them all.
+            let catalog = self.cluster_catalog();
             let all = catalog.all().filter(|object| catalog.database_of(object) == database.id);
-            let left: Vec<_> = all.filter(|object| !removed.contains(&object.id)).cloned().collect();
-            if left.is_empty() {
+            let remaining: Vec<_> = all.filter(|object| !removed.contains(&object.id)).cloned().collect();
+            if remaining.is_empty() {
                 return Ok(());
             }
-            for object in left {
+            for object in remaining {
                 self.txn.lock(&object_lock(object.id), LockStrength::SchemaChange).await?;
                 removed.insert(object.id);
-                self.node.catch_up_with(self.txn).await?;
-                if let Some(object) = self.whole_catalog().get(object.id) {
+                self.node.refresh_catalog_for(self.txn).await?;
+                if let Some(object) = self.cluster_catalog().get(object.id) {
                     self.remove_object(object).await?;
                 }
             }
         }
     }
 
-    /// The catalog with what other databases hold.
-    pub(super) fn whole_catalog(&self) -> Arc<Catalog> {
+    /// Returns the transaction's catalog with the objects of all databases.
+    pub(super) fn cluster_catalog(&self) -> Arc<Catalog> {
         self.changes.apply(&self.node.catalog())
     }
 
-    /// Locks a database that the current role may change.
-    async fn own_database(&mut self, name: &str) -> Result<Arc<TableDesc>> {
+    /// Locks a database, and checks that the current role owns it.
+    async fn lock_owned_database(&mut self, name: &str) -> Result<Arc<TableDesc>> {
         let found = self.catalog().database_named(name).map(|found| found.id);
-        let found = found.ok_or_else(|| no_database(name))?;
-        self.lock_own(found).await?.ok_or_else(|| no_database(name))
+        let found = found.ok_or_else(|| undefined_database(name))?;
+        self.lock_owned(found).await?.ok_or_else(|| undefined_database(name))
     }
 
-    /// Waits for a while until no session is in a database, or has them end.
+    /// Waits up to 5 s for all sessions to leave a database. With `force`, terminates them.
     async fn await_sessions(&self, name: &str, force: bool) -> Result<()> {
         let runtime = self.node.db().store().env().runtime.clone();
-        let (mut terminating, mut looks) = (false, 0);
+        let (mut terminating, mut polls) = (false, 0);
         loop {
             let users = self.sessions.connected_users(name, terminating).await;
             let count = users.len();
@@ -266,9 +273,9 @@ impl Ddl<'_> {
             if terminating {
                 self.sessions.terminate_local(name);
             }
-            if looks < PATIENCE {
-                looks += 1;
-                runtime.sleep(LOOK_EVERY).await;
+            if polls < MAX_SESSION_POLLS {
+                polls += 1;
+                runtime.sleep(SESSION_POLL_INTERVAL).await;
                 continue;
             }
             let detail = match count {
@@ -281,38 +288,40 @@ impl Ddl<'_> {
     }
 }
 
-/// How often it is looked whether sessions have left a database, and how many times.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
-const PATIENCE: u32 = 50;
+/// Interval and number of the checks for whether all sessions have left a database.
+const SESSION_POLL_INTERVAL: Duration = Duration::from_millis(100);
+const MAX_SESSION_POLLS: u32 = 50;
 
-/// SET or RESET among settings by role.
+/// Applies SET or RESET to the settings of `role` in the list. `current_role` is the role that
+/// executes the command.
 fn change_settings(
     settings: &mut Vec<(Oid, String, String)>,
     role: Oid,
     change: &SettingDefault,
-    by: &Role,
+    current_role: &Role,
 ) -> Result<()> {
     let Some(name) = &change.name else {
         // RESET ALL must not lift a limit that a superuser has set.
-        settings
-            .retain(|(of, name, _)| *of != role || Settings::check_right(name, || by.is_superuser).is_err());
+        settings.retain(|(setting_role, name, _)| {
+            *setting_role != role || Settings::check_privilege(name, || current_role.is_superuser).is_err()
+        });
         return Ok(());
     };
     let name = Settings::canonical_name(name).to_owned();
-    settings.retain(|(of, other, _)| *of != role || *other != name);
+    settings.retain(|(setting_role, other, _)| *setting_role != role || *other != name);
     if let Some(values) = &change.value {
         let value = flatten(&name, values);
-        // It must be one that sessions can begin with.
+        // Validate the value, so that it cannot fail at login.
         Settings::new("").set(&name, Some(&value), false)?;
         settings.push((role, name, value));
     }
     Ok(())
 }
 
-fn no_database(name: &str) -> SqlError {
+fn undefined_database(name: &str) -> SqlError {
     SqlError::new(SqlState::INVALID_CATALOG_NAME, format!("database \"{name}\" does not exist"))
 }
 
-fn database_exists(name: &str) -> SqlError {
+fn duplicate_database(name: &str) -> SqlError {
     SqlError::new(SqlState(*b"42P04"), format!("database \"{name}\" already exists"))
 }

@@ -13,13 +13,13 @@ use cairn_txn::LockStrength;
 
 use super::{Ddl, name_lock};
 use crate::Result;
-use crate::catalog::privilege::FutureRights;
+use crate::catalog::privilege::DefaultPrivileges;
 use crate::catalog::{Catalog, FIRST_USER_OID, TableDesc};
 use crate::types::Oid;
 
 /// The complete new entries for each pair of (schema or database, creating role).
 #[derive(Clone, Debug, Default)]
-pub struct PendingDefaultPrivileges(BTreeMap<(Oid, Oid), Vec<FutureRights>>);
+pub struct PendingDefaultPrivileges(BTreeMap<(Oid, Oid), Vec<DefaultPrivileges>>);
 
 impl PendingDefaultPrivileges {
     /// Returns whether nothing is left to write.
@@ -33,9 +33,9 @@ impl PendingDefaultPrivileges {
             let Some(mut holder) = catalog.get(*holder).map(|found| TableDesc::clone(found)) else {
                 continue;
             };
-            holder.future_rights.retain(|entry| entry.role != *role);
-            holder.future_rights.extend(entries.iter().cloned());
-            holder.future_rights.sort_by_key(|entry| entry.id);
+            holder.default_privileges.retain(|entry| entry.role != *role);
+            holder.default_privileges.extend(entries.iter().cloned());
+            holder.default_privileges.sort_by_key(|entry| entry.id);
             catalog.put(Arc::new(holder));
         }
     }
@@ -47,12 +47,12 @@ impl Ddl<'_> {
         &mut self,
         holder: Oid,
         role: Oid,
-    ) -> Result<Vec<FutureRights>> {
+    ) -> Result<Vec<DefaultPrivileges>> {
         // Identifiers cannot contain a zero byte, so this key is no object's name.
         self.txn.lock(&name_lock(holder, &format!("\0{role}")), LockStrength::Exclusive).await?;
-        self.node.catch_up_with(self.txn).await?;
+        self.node.refresh_catalog_for(self.txn).await?;
         let catalog = self.catalog();
-        let entries = catalog.get(holder).into_iter().flat_map(|holder| &holder.future_rights);
+        let entries = catalog.get(holder).into_iter().flat_map(|holder| &holder.default_privileges);
         Ok(entries.filter(|entry| entry.role == role).cloned().collect())
     }
 
@@ -61,11 +61,11 @@ impl Ddl<'_> {
         &mut self,
         holder: Oid,
         role: Oid,
-        entries: Vec<FutureRights>,
+        entries: Vec<DefaultPrivileges>,
     ) -> Result<()> {
-        let grantees = entries.iter().flat_map(|entry| &entry.list).map(|granted| granted.to);
+        let grantees = entries.iter().flat_map(|entry| &entry.acl).map(|item| item.grantee);
         let droppable: Vec<Oid> = grantees.chain([role]).filter(|id| *id >= FIRST_USER_OID).collect();
-        self.hold_roles(&droppable).await?;
+        self.lock_referenced_roles(&droppable).await?;
         self.changes.default_privileges.0.insert((holder, role), entries);
         self.changes.count += 1;
         Ok(())

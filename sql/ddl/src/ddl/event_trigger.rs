@@ -1,6 +1,7 @@
 //! CREATE, ALTER and DROP EVENT TRIGGER.
 //!
-//! They lie in the database's descriptor: whoever changes its schemas holds that, so none begins while a change is under way.
+//! Event triggers are stored in the database's descriptor. Other DDL in the database holds a lock
+//! on that descriptor, so no trigger takes effect while a schema change is in progress.
 
 use std::sync::Arc;
 
@@ -10,25 +11,25 @@ use crate::ast::{
     TriggerState,
 };
 use crate::catalog::TableDesc;
-use crate::catalog::event_trigger::{EventTriggerDesc, is_told, is_untold};
-use crate::role::denied;
+use crate::catalog::event_trigger::{EventTriggerDesc, is_supported_tag, is_unsupported_tag};
+use crate::role::permission_denied;
 use crate::types::Oid;
 use crate::{Result, SqlError, SqlState};
 
-fn syntax(message: String) -> SqlError {
+fn syntax_error(message: String) -> SqlError {
     SqlError::new(SqlState::SYNTAX_ERROR, message)
 }
 
-fn missing(name: &Ident) -> SqlError {
+fn undefined_trigger(name: &Ident) -> SqlError {
     SqlError::new(SqlState::UNDEFINED_OBJECT, format!("event trigger \"{}\" does not exist", name.name))
 }
 
-fn exists(name: &Ident) -> SqlError {
+fn duplicate_trigger(name: &Ident) -> SqlError {
     SqlError::new(SqlState::DUPLICATE_OBJECT, format!("event trigger \"{}\" already exists", name.name))
 }
 
 impl Ddl<'_> {
-    /// Creates, changes or drops event triggers.
+    /// Executes CREATE, ALTER or DROP EVENT TRIGGER.
     pub async fn change_event_triggers(&mut self, statement: &EventTriggerStatement) -> Result<()> {
         let unlocked = self.catalog().get(self.database).cloned();
         let owns_one = |database: &TableDesc| {
@@ -38,55 +39,54 @@ impl Ddl<'_> {
         let may_change = self.acting.current.is_superuser || unlocked.as_deref().is_some_and(owns_one);
         let found = if may_change { self.lock(self.database).await? } else { unlocked };
         let mut database = TableDesc::clone(&*found.ok_or_else(|| {
-            SqlError::new(SqlState::INVALID_CATALOG_NAME, "the database was dropped meanwhile")
+            SqlError::new(SqlState::INVALID_CATALOG_NAME, "the database was dropped concurrently")
         })?);
         let triggers = &mut database.event_triggers;
-        let place = |triggers: &[EventTriggerDesc], name: &Ident| {
+        let position_of = |triggers: &[EventTriggerDesc], name: &Ident| {
             triggers.iter().position(|trigger| trigger.name == name.name)
         };
         match statement {
             EventTriggerStatement::Create(create) => {
                 let trigger = self.new_event_trigger(create).await?;
-                if place(triggers, &create.name).is_some() {
-                    return Err(exists(&create.name));
+                if position_of(triggers, &create.name).is_some() {
+                    return Err(duplicate_trigger(&create.name));
                 }
                 triggers.push(trigger);
             }
             EventTriggerStatement::Alter { name, change } => {
-                let at = place(triggers, name).ok_or_else(|| missing(name))?;
-                self.must_own_trigger(&triggers[at])?;
+                let position = position_of(triggers, name).ok_or_else(|| undefined_trigger(name))?;
+                self.must_own_trigger(&triggers[position])?;
                 match change {
-                    EventTriggerChange::Switch(state) => triggers[at].enabled = *state,
-                    EventTriggerChange::RenameTo(to) if place(triggers, to).is_some() => {
-                        return Err(exists(to));
+                    EventTriggerChange::SetEnabled(state) => triggers[position].enabled = *state,
+                    EventTriggerChange::RenameTo(to) if position_of(triggers, to).is_some() => {
+                        return Err(duplicate_trigger(to));
                     }
-                    EventTriggerChange::RenameTo(to) => triggers[at].name.clone_from(&to.name),
+                    EventTriggerChange::RenameTo(to) => triggers[position].name.clone_from(&to.name),
                     EventTriggerChange::OwnerTo(role) => {
-                        let role = self.named(role)?;
+                        let role = self.resolve_role(role)?;
                         if !role.is_superuser {
                             let name = &name.name;
                             let message =
                                 format!("permission denied to change owner of event trigger \"{name}\"");
-                            return Err(
-                                denied(message).hint("The owner of an event trigger must be a superuser.")
-                            );
+                            return Err(permission_denied(message)
+                                .hint("The owner of an event trigger must be a superuser."));
                         }
-                        triggers[at].owner = role.id;
+                        triggers[position].owner = role.id;
                     }
                 }
             }
             EventTriggerStatement::Drop { names, if_exists } => {
                 for name in names {
-                    match place(triggers, name) {
-                        Some(at) => {
-                            self.must_own_trigger(&triggers[at])?;
-                            triggers.remove(at);
+                    match position_of(triggers, name) {
+                        Some(position) => {
+                            self.must_own_trigger(&triggers[position])?;
+                            triggers.remove(position);
                         }
                         None if *if_exists => {
-                            let message = format!("{}, skipping", missing(name).message());
+                            let message = format!("{}, skipping", undefined_trigger(name).message());
                             self.notice(SqlState::SUCCESS, message);
                         }
-                        None => return Err(missing(name)),
+                        None => return Err(undefined_trigger(name)),
                     }
                 }
             }
@@ -99,42 +99,42 @@ impl Ddl<'_> {
     }
 
     fn must_own_trigger(&self, trigger: &EventTriggerDesc) -> Result<()> {
-        if self.catalog().acts_for(self.acting.current.id, trigger.owner) {
+        if self.catalog().has_privs_of_role(self.acting.current.id, trigger.owner) {
             return Ok(());
         }
-        Err(denied(format!("must be owner of event trigger {}", trigger.name)))
+        Err(permission_denied(format!("must be owner of event trigger {}", trigger.name)))
     }
 
     async fn new_event_trigger(&mut self, create: &CreateEventTrigger) -> Result<EventTriggerDesc> {
         let (name, owner) = (create.name.name.clone(), self.acting.current.clone());
         if !owner.is_superuser {
-            return Err(denied(format!("permission denied to create event trigger \"{name}\""))
+            return Err(permission_denied(format!("permission denied to create event trigger \"{name}\""))
                 .hint("Must be superuser to create an event trigger."));
         }
-        let called = create.event.name.as_str();
-        let event = CommandEvent::ALL.into_iter().find(|event| event.name() == called);
-        let event = event.ok_or_else(|| match called {
+        let event_name = create.event.name.as_str();
+        let event = CommandEvent::ALL.into_iter().find(|event| event.name() == event_name);
+        let event = event.ok_or_else(|| match event_name {
             "table_rewrite" => SqlError::unsupported("event triggers ON table_rewrite"),
-            _ => syntax(format!("unrecognized event name \"{called}\"")),
+            _ => syntax_error(format!("unrecognized event name \"{event_name}\"")),
         })?;
         let mut tags = Vec::new();
         for (number, (variable, values)) in create.filters.iter().enumerate() {
             if variable.name != "tag" {
-                return Err(syntax(format!("unrecognized filter variable \"{}\"", variable.name)));
+                return Err(syntax_error(format!("unrecognized filter variable \"{}\"", variable.name)));
             }
             if number > 0 {
-                return Err(syntax("filter variable \"tag\" specified more than once".into()));
+                return Err(syntax_error("filter variable \"tag\" specified more than once".into()));
             }
             for value in values {
                 let tag = value.to_ascii_uppercase();
-                if is_untold(&tag) {
+                if is_unsupported_tag(&tag) {
                     let message = format!("event triggers are not supported for {tag}");
                     return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));
                 }
-                if !is_told(&tag) {
+                if !is_supported_tag(&tag) {
                     let message =
                         format!("filter value \"{value}\" not recognized for filter variable \"tag\"");
-                    return Err(syntax(message));
+                    return Err(syntax_error(message));
                 }
                 tags.push(tag);
             }
@@ -144,15 +144,15 @@ impl Ddl<'_> {
         Ok(EventTriggerDesc { id, name, event, tags, function, owner: owner.id, enabled })
     }
 
-    /// The function that an event trigger is to run.
+    /// Resolves the function of an event trigger and checks its signature.
     fn event_function(&self, name: &ObjectName) -> Result<Oid> {
         let catalog = self.catalog();
         let found = self.in_path_of_routines(name, |schema| {
             let mut routines = catalog.find_routines(schema, &name.name);
-            let is_plain = |desc: &&Arc<TableDesc>| {
+            let has_no_args = |desc: &&Arc<TableDesc>| {
                 desc.routine.as_ref().is_some_and(|routine| routine.signature().is_empty())
             };
-            routines.find(is_plain).cloned()
+            routines.find(has_no_args).cloned()
         });
         let found = found.ok_or_else(|| {
             SqlError::new(SqlState::UNDEFINED_FUNCTION, format!("function {name}() does not exist"))

@@ -1,24 +1,25 @@
-//! CREATE, ALTER and DROP EXTENSION.
+//! CREATE, ALTER and DROP EXTENSION. All extensions are built in, so these commands only maintain a
+//! descriptor (see `catalog/extension.rs`).
 
 use std::sync::Arc;
 
 use super::Ddl;
-use super::schema::namespace;
+use super::schema::new_descriptor;
 use crate::ast::{AlterExtension, CreateExtension, DropExtension, ExtensionChange, ObjectName};
 use crate::catalog::dependency::{ObjectRef, Part};
 use crate::catalog::extension::{BUILT_IN, Extension};
 use crate::catalog::namespace::is_built_in;
-use crate::catalog::privilege::Rights;
+use crate::catalog::privilege::Privileges;
 use crate::catalog::{RelationKind, TableDesc};
-use crate::role::denied;
+use crate::role::permission_denied;
 use crate::{Result, SqlError, SqlState};
 
 impl Ddl<'_> {
-    /// CREATE EXTENSION.
+    /// Executes CREATE EXTENSION.
     pub async fn create_extension(&mut self, create: &CreateExtension) -> Result<()> {
         let name = &create.name.name;
-        // Of two who create it the second one sees the first one's.
-        if self.may(self.database, Rights::CREATE).is_ok() {
+        // Serialize concurrent creations, so that the second one sees the first.
+        if self.check_privilege(self.database, Privileges::CREATE).is_ok() {
             self.lock_name(self.database, name).await?;
         }
         if *name == BUILT_IN.name || self.find_extension(name).is_some() {
@@ -32,7 +33,7 @@ impl Ddl<'_> {
         let Some(available) = Extension::named(name) else {
             let message = format!("extension \"{name}\" is not available");
             return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message)
-                .hint("pg_available_extensions shows those that are built in."));
+                .hint("Only the built-in extensions listed in pg_available_extensions can be created."));
         };
         if let Some(version) = create.version.as_ref().filter(|version| *version != available.version) {
             let message = format!(
@@ -40,12 +41,12 @@ impl Ddl<'_> {
             );
             return Err(SqlError::new(SqlState::INVALID_PARAMETER_VALUE, message));
         }
-        if self.may(self.database, Rights::CREATE).is_err() {
-            return Err(denied(format!("permission denied to create extension \"{name}\""))
+        if self.check_privilege(self.database, Privileges::CREATE).is_err() {
+            return Err(permission_denied(format!("permission denied to create extension \"{name}\""))
                 .hint("Must have CREATE privilege on current database to create this extension."));
         }
         let schema = match &create.schema {
-            Some(schema) => self.schema_for(&schema.name)?,
+            Some(schema) => self.resolve_target_schema(&schema.name)?,
             None => self.creation_schema(&ObjectName { name: name.clone(), ..ObjectName::default() })?,
         };
         if is_built_in(schema) {
@@ -53,17 +54,17 @@ impl Ddl<'_> {
             return Err(SqlError::unsupported(format!("an extension in schema {name}")));
         }
         let (id, owner) = (self.node.new_oid().await?, self.acting.current.id);
-        let mut extension = namespace(id, schema, name, RelationKind::Extension, owner);
+        let mut extension = new_descriptor(id, schema, name, RelationKind::Extension, owner);
         extension.comments.insert(Part::Whole, available.comment.to_owned());
         self.put(extension).await?;
         Ok(())
     }
 
-    /// ALTER EXTENSION.
+    /// Executes ALTER EXTENSION.
     pub async fn alter_extension(&mut self, alter: &AlterExtension) -> Result<()> {
         let name = &alter.name.name;
-        let found = self.find_extension(name).ok_or_else(|| no_extension(name))?;
-        self.must_own(&found)?;
+        let found = self.find_extension(name).ok_or_else(|| undefined_extension(name))?;
+        self.check_owner(&found)?;
         match &alter.change {
             ExtensionChange::Update(to) => {
                 let version = Extension::named(name).map_or("", |extension| extension.version);
@@ -77,16 +78,16 @@ impl Ddl<'_> {
                 self.notice(SqlState::SUCCESS, message);
             }
             ExtensionChange::SetSchema(to) => {
-                let schema = self.schema_for(&to.name)?;
-                self.may(schema, Rights::CREATE)?;
-                let found = self.lock(found.id).await?.ok_or_else(|| no_extension(name))?;
+                let schema = self.resolve_target_schema(&to.name)?;
+                self.check_privilege(schema, Privileges::CREATE)?;
+                let found = self.lock(found.id).await?.ok_or_else(|| undefined_extension(name))?;
                 self.put(TableDesc { schema, ..(*found).clone() }).await?;
             }
         }
         Ok(())
     }
 
-    /// DROP EXTENSION.
+    /// Executes DROP EXTENSION.
     pub async fn drop_extension(&mut self, drop: &DropExtension) -> Result<()> {
         let mut roots = Vec::with_capacity(drop.names.len());
         for name in drop.names.iter().map(|name| &name.name) {
@@ -95,13 +96,13 @@ impl Ddl<'_> {
             }
             match self.find_extension(name) {
                 Some(found) => {
-                    self.must_own(&found)?;
+                    self.check_owner(&found)?;
                     roots.push(ObjectRef::whole(found.id));
                 }
                 None if drop.if_exists => {
                     self.notice(SqlState::SUCCESS, format!("extension \"{name}\" does not exist, skipping"));
                 }
-                None => return Err(no_extension(name)),
+                None => return Err(undefined_extension(name)),
             }
         }
         self.drop_objects(&roots, drop.cascade).await
@@ -109,8 +110,8 @@ impl Ddl<'_> {
 
     /// COMMENT ON EXTENSION plpgsql, which dumps of older PostgreSQL versions contain.
     pub(super) async fn comment_on_plpgsql(&mut self, text: Option<String>) -> Result<()> {
-        self.acting.must_be_superuser("must be owner of extension plpgsql")?;
-        let database = self.lock(self.database).await?.ok_or_else(|| no_extension(BUILT_IN.name))?;
+        self.acting.require_superuser("must be owner of extension plpgsql")?;
+        let database = self.lock(self.database).await?.ok_or_else(|| undefined_extension(BUILT_IN.name))?;
         let mut changed = (*database).clone();
         changed.database.get_or_insert_default().plpgsql_comment = Some(text.unwrap_or_default());
         self.put(changed).await?;
@@ -122,6 +123,6 @@ impl Ddl<'_> {
     }
 }
 
-pub(super) fn no_extension(name: &str) -> SqlError {
+pub(super) fn undefined_extension(name: &str) -> SqlError {
     SqlError::new(SqlState::UNDEFINED_OBJECT, format!("extension \"{name}\" does not exist"))
 }

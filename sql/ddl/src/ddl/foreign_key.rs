@@ -1,28 +1,28 @@
-//! Foreign keys: adding them, with a look at the rows that are there.
+//! Adds, alters and validates foreign keys, and finds the tables to which TRUNCATE cascades.
 //!
-//! A table knows which others refer to it, so that adding and dropping a foreign key changes both descriptors, and no plan
-//! for either outlives that.
+//! A referenced table records the tables that reference it. Adding or dropping a foreign key
+//! therefore changes both descriptors, which invalidates the cached plans for both tables.
 
 use std::sync::Arc;
 
 use super::Ddl;
-use super::constraint::{Rows, no_constraint};
+use super::constraint::{LatestRowScan, undefined_constraint};
 use super::persistence::check_reference;
 use crate::ast::{ForeignKey, Ident, ReferentialAction};
-use crate::bind::Changes;
-use crate::catalog::privilege::Rights;
+use crate::bind::TableChanges;
+use crate::catalog::privilege::Privileges;
 use crate::catalog::{ForeignKeyDesc, IndexDesc, RelationKind, TableDesc};
-use crate::exec::references::Relations;
-use crate::plan::Rules;
-use crate::plan::needs::Needs;
+use crate::exec::foreign_key::TableKeyConstraints;
+use crate::plan::WriteConstraints;
+use crate::plan::privileges::RequiredPrivileges;
 use crate::types::{Oid, Type};
 use crate::{Result, SqlError, SqlState};
 
-fn refused(state: &[u8; 5], message: impl Into<String>) -> SqlError {
+fn sql_error(state: &[u8; 5], message: impl Into<String>) -> SqlError {
     SqlError::new(SqlState(*state), message.into())
 }
 
-fn deferrable(what: &str, parent: &TableDesc) -> SqlError {
+fn deferrable_key_error(what: &str, parent: &TableDesc) -> SqlError {
     let message = format!("cannot use a deferrable {what} for referenced table \"{}\"", parent.name);
     SqlError::new(SqlState::OBJECT_NOT_IN_STATE, message)
 }
@@ -40,7 +40,7 @@ fn attnums(table: &TableDesc, names: &[Ident]) -> Result<Vec<i16>> {
 }
 
 impl Ddl<'_> {
-    /// Adds a foreign key to a locked table. `is_new`: that has no rows.
+    /// Adds a foreign key to a locked table. `is_new` means that the table has no rows to validate.
     pub(super) async fn add_foreign_key(
         &mut self,
         table: &Arc<TableDesc>,
@@ -56,27 +56,29 @@ impl Ddl<'_> {
             return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, message));
         }
         check_reference(table, &parent)?;
-        let mut needs = Needs::default();
-        needs.add(0, parent.schema, Rights::USAGE);
-        needs.add(0, parent.id, Rights::REFERENCES);
+        let mut required = RequiredPrivileges::default();
+        required.add(0, parent.schema, Privileges::USAGE);
+        required.add(0, parent.id, Privileges::REFERENCES);
         for column in parent.columns.iter().filter(|c| new.referenced.iter().any(|name| name.name == c.name))
         {
-            needs.add_column(0, (parent.id, column.attnum), Rights::REFERENCES);
+            required.add_column(0, (parent.id, column.attnum), Privileges::REFERENCES);
         }
-        // Who may not refer to it makes nobody wait; and the right may go meanwhile.
-        needs.check(&self.catalog(), self.acting.current.id)?;
+        // Check privileges before locking, so that an unauthorized role cannot block other
+        // sessions. They are checked again below, because they may be revoked during the wait.
+        required.check(&self.catalog(), self.acting.current.id)?;
         let parent = if parent.id == table.id { Some(table.clone()) } else { self.lock(parent.id).await? };
         let parent = parent.ok_or_else(missing)?;
         if parent.is_partitioned() {
-            // Who changes a partition by its own name has a lock of the whole that does not keep this out.
+            // A statement that writes directly to a partition holds a lock on the partitioned table
+            // that does not conflict with ours, so lock each partition too.
             for partition in self.catalog().descendants(parent.id) {
                 self.lock(partition).await?;
             }
         }
-        needs.check(&self.catalog(), self.acting.current.id)?;
+        required.check(&self.catalog(), self.acting.current.id)?;
         // SET UNLOGGED may have committed during the lock wait.
         check_reference(table, &parent)?;
-        let key = self.describe_key(table, columns, &parent, new).await?;
+        let key = self.build_foreign_key(table, columns, &parent, new).await?;
         let mut changed = (**table).clone();
         changed.foreign_keys.push(key);
         let key = changed.foreign_keys.last().expect("just pushed").clone();
@@ -85,7 +87,8 @@ impl Ddl<'_> {
         }
         let changed = self.put(changed).await?;
         if key.table != table.id {
-            // Also where another key refers to it already: plans that do not know of this one must go.
+            // Write a new version even if `referenced_by` is unchanged, to invalidate plans that
+            // lack this foreign key.
             let mut parent = (*parent).clone();
             if !parent.referenced_by.contains(&table.id) {
                 parent.referenced_by.push(table.id);
@@ -95,10 +98,11 @@ impl Ddl<'_> {
         if key.validated && !is_new {
             self.check_references(&changed, key.id).await?;
         }
-        Box::pin(self.spread(table.id, key.id)).await
+        Box::pin(self.clone_to_partitions(table.id, key.id)).await
     }
 
-    /// ALTER CONSTRAINT: when a foreign key is looked at, also in partitions.
+    /// Executes ALTER CONSTRAINT, which changes the deferrability of a foreign key and of its
+    /// clones in partitions.
     pub(super) async fn alter_constraint(
         &mut self,
         table: &TableDesc,
@@ -113,18 +117,18 @@ impl Ddl<'_> {
                     format!("constraint \"{name}\" of relation \"{of}\" is not a foreign key constraint");
                 return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, message));
             }
-            return Err(no_constraint(name, table));
+            return Err(undefined_constraint(name, table));
         };
-        if let Some(whole) = key.parent {
+        if let Some(parent_key) = key.parent {
             let message = format!("cannot alter constraint \"{name}\" on relation \"{}\"", table.name);
             let error = SqlError::new(SqlState::INTERNAL, message)
                 .hint("You may alter the constraint it derives from instead.");
             let parent = table.partition_of().map(|parent| self.locked(parent));
             let of = |parent: &Arc<TableDesc>| {
-                let whole = parent.foreign_keys.iter().find(|key| key.id == whole)?;
-                let (whole, parent) = (&whole.name, &parent.name);
+                let parent_key = parent.foreign_keys.iter().find(|key| key.id == parent_key)?;
+                let (parent_key, parent) = (&parent_key.name, &parent.name);
                 Some(format!(
-                    "Constraint \"{name}\" is derived from constraint \"{whole}\" of relation \"{parent}\"."
+                    "Constraint \"{name}\" is derived from constraint \"{parent_key}\" of relation \"{parent}\"."
                 ))
             };
             return Err(match parent.as_ref().and_then(of) {
@@ -132,26 +136,28 @@ impl Ddl<'_> {
                 None => error,
             });
         }
-        let (mut meant, referenced) = (vec![key.id], key.table);
-        let below = self.lock_below(table.id).await?;
-        for id in [table.id].into_iter().chain(below) {
+        let (mut key_ids, referenced) = (vec![key.id], key.table);
+        let descendants = self.lock_descendants(table.id).await?;
+        for id in [table.id].into_iter().chain(descendants) {
             let mut changed = (*self.locked(id)).clone();
             for key in &mut changed.foreign_keys {
-                if meant.contains(&key.id) || key.parent.is_some_and(|whole| meant.contains(&whole)) {
+                if key_ids.contains(&key.id)
+                    || key.parent.is_some_and(|parent_key| key_ids.contains(&parent_key))
+                {
                     (key.deferrable, key.deferred) = (deferrable, deferred);
-                    meant.push(key.id);
+                    key_ids.push(key.id);
                 }
             }
             self.put(changed).await?;
         }
-        // Plans that change the other table know the key as it was.
+        // Invalidate plans that modify the referenced table, because they have the old definition.
         if let Some(referenced) = self.lock(referenced).await? {
             self.put((*referenced).clone()).await?;
         }
         Ok(())
     }
 
-    async fn describe_key(
+    async fn build_foreign_key(
         &mut self,
         table: &TableDesc,
         columns: Vec<i16>,
@@ -163,34 +169,34 @@ impl Ddl<'_> {
         } else if parent.indexes[0].primary_key {
             parent.indexes[0].positions().map(|position| parent.columns[position].attnum).collect()
         } else if parent.indexes.iter().any(|index| index.primary_key) {
-            return Err(deferrable("primary key", parent));
+            return Err(deferrable_key_error("primary key", parent));
         } else {
             let message = format!("there is no primary key for referenced table \"{}\"", parent.name);
             return Err(SqlError::new(SqlState::UNDEFINED_OBJECT, message));
         };
         if (1..referenced.len()).any(|at| referenced[..at].contains(&referenced[at])) {
             let message = "foreign key referenced-columns list must not contain duplicates";
-            return Err(refused(b"42830", message));
+            return Err(sql_error(b"42830", message));
         }
-        if parent.unique_index_over(&referenced).is_none() {
-            let is_over = |index: &IndexDesc| {
+        if parent.find_unique_index(&referenced).is_none() {
+            let covers_columns = |index: &IndexDesc| {
                 let mut columns = index.positions().map(|position| parent.columns[position].attnum);
-                index.late.is_some_and(|late| !late.exclusion)
+                index.deferred_key.is_some_and(|deferred_key| !deferred_key.exclusion)
                     && index.columns.len() == referenced.len()
                     && columns.all(|attnum| referenced.contains(&attnum))
             };
-            if parent.indexes.iter().any(is_over) {
-                return Err(deferrable("unique constraint", parent));
+            if parent.indexes.iter().any(covers_columns) {
+                return Err(deferrable_key_error("unique constraint", parent));
             }
             let message = format!(
                 "there is no unique constraint matching given keys for referenced table \"{}\"",
                 parent.name
             );
-            return Err(refused(b"42830", message));
+            return Err(sql_error(b"42830", message));
         }
         if columns.len() != referenced.len() {
             let message = "number of referencing and referenced columns for foreign key disagree";
-            return Err(refused(b"42830", message));
+            return Err(sql_error(b"42830", message));
         }
         let names: Vec<String> = new.columns.iter().map(|column| column.name.clone()).collect();
         let name = match &new.name {
@@ -198,7 +204,7 @@ impl Ddl<'_> {
                 self.check_constraint_name(table, &name.name)?;
                 name.name.clone()
             }
-            None => self.free_constraint_name(table, &names, "fkey"),
+            None => self.choose_constraint_name(table, &names, "fkey"),
         };
         self.check_key_types(&name, (table, &columns), (parent, &referenced))?;
         let is_generated =
@@ -244,24 +250,25 @@ impl Ddl<'_> {
         })
     }
 
-    /// Fails where columns, given with their table, cannot refer to others because of their types.
+    /// Checks that the types of the referencing columns are compatible with those of the referenced
+    /// columns.
     pub(super) fn check_key_types(
         &self,
         name: &str,
         (table, columns): (&TableDesc, &[i16]),
         (parent, referenced): (&TableDesc, &[i16]),
     ) -> Result<()> {
-        for (own, other) in columns.iter().zip(referenced) {
-            let position = table.position_of(*own).expect("it is a column");
-            let other = parent.position_of(*other).expect("it is a column");
-            let (own, other) = (&table.columns[position], &parent.columns[other]);
-            if self.bind(|binder| binder.reference_value(position, own, other))?.is_none() {
+        for (referencing, other) in columns.iter().zip(referenced) {
+            let position = table.position_of(*referencing).expect("the referencing column exists");
+            let other = parent.position_of(*other).expect("the referenced column exists");
+            let (referencing, other) = (&table.columns[position], &parent.columns[other]);
+            if self.bind(|binder| binder.reference_value(position, referencing, other))?.is_none() {
                 let message = format!("foreign key constraint \"{name}\" cannot be implemented");
                 return Err(SqlError::new(SqlState::DATATYPE_MISMATCH, message).detail(format!(
                     "Key columns \"{}\" and \"{}\" are of incompatible types: {} and {}.",
-                    own.name,
+                    referencing.name,
                     other.name,
-                    Type::new(own.ty.kind),
+                    Type::new(referencing.ty.kind),
                     Type::new(other.ty.kind)
                 )));
             }
@@ -269,36 +276,40 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// Looks whether all rows of a table refer to something by one of its foreign keys. Both tables are locked.
+    /// Verifies that all rows of a table satisfy one of its foreign keys. Both tables must be
+    /// locked.
     pub(super) async fn check_references(&mut self, table: &Arc<TableDesc>, constraint: Oid) -> Result<()> {
-        let changes = Changes { inserts: true, ..Changes::default() };
-        let mut rules: Rules = self.bind(|binder| binder.rules([(table.clone(), changes)]))?;
-        let own = rules.tables.get_mut(&table.id).expect("it has a foreign key");
-        own.references.retain(|reference| reference.key.id == constraint);
-        let relations = Relations::new(table, &rules)?.expect("it has a foreign key");
-        let mut rows = Rows::of(table, self.txn).await?;
+        let changes = TableChanges { inserts: true, ..TableChanges::default() };
+        let mut rules: WriteConstraints =
+            self.bind(|binder| binder.bind_write_constraints([(table.clone(), changes)]))?;
+        let referencing = rules.tables.get_mut(&table.id).expect("the table has a foreign key");
+        referencing.outgoing_keys.retain(|reference| reference.key.id == constraint);
+        let relations = TableKeyConstraints::new(table, &rules)?.expect("the table has a foreign key");
+        let mut rows = LatestRowScan::new(table, self.txn).await?;
         while let Some(chunk) = rows.next(self.txn).await? {
-            let before = self.txn.look_at(rows.at, false);
+            let before = self.txn.begin_latest_read(rows.read_ts, false);
             let checked = relations.check_rows(table, self.txn, &chunk, self.eval).await;
-            self.txn.look_back(before);
+            self.txn.end_latest_read(before);
             checked?;
         }
         Ok(())
     }
 
-    /// The tables that TRUNCATE empties: with CASCADE those that refer to them, too, else there may be none.
-    pub(super) async fn truncated(&mut self, mut tables: Vec<Oid>, cascade: bool) -> Result<Vec<Oid>> {
-        let mut at = 0;
-        while let Some(id) = tables.get(at).copied() {
-            at += 1;
-            // From then on no other table begins to refer to it.
+    /// Returns and locks all tables that TRUNCATE must empty. Other tables that reference them are
+    /// added with `cascade`, and are an error otherwise.
+    pub(super) async fn truncate_targets(&mut self, mut tables: Vec<Oid>, cascade: bool) -> Result<Vec<Oid>> {
+        let mut index = 0;
+        while let Some(id) = tables.get(index).copied() {
+            index += 1;
+            // Once it is locked, no new foreign key can reference the table.
             let Some(table) = self.lock(id).await? else { continue };
-            // All that refers to a partitioned table may refer to rows of a partition.
+            // A foreign key to a partitioned table may reference rows in any partition.
             let catalog = self.catalog();
-            let above = catalog.ancestors(&table).into_iter().filter_map(|above| catalog.get(above));
-            let above = above.filter(|above| above.is_partitioned() && !tables.contains(&above.id));
+            let ancestor = catalog.ancestors(&table).into_iter().filter_map(|ancestor| catalog.get(ancestor));
+            let ancestor =
+                ancestor.filter(|ancestor| ancestor.is_partitioned() && !tables.contains(&ancestor.id));
             let referring: Vec<Oid> =
-                above.chain([&table]).flat_map(|table| table.referenced_by.iter().copied()).collect();
+                ancestor.chain([&table]).flat_map(|table| table.referenced_by.iter().copied()).collect();
             for child in &referring {
                 let Some(child) = catalog.get(*child).filter(|child| !tables.contains(&child.id)) else {
                     continue;
@@ -313,7 +324,7 @@ impl Ddl<'_> {
                         )));
                 }
                 self.notice(SqlState::SUCCESS, format!("truncate cascades to table \"{}\"", child.name));
-                self.may(child.id, Rights::TRUNCATE)?;
+                self.check_privilege(child.id, Privileges::TRUNCATE)?;
                 tables.push(child.id);
                 tables.extend(catalog.descendants(child.id));
             }

@@ -1,10 +1,10 @@
-//! Removal of what dropped and truncated indexes leave behind.
+//! Garbage collection of the data of dropped and truncated indexes.
 //!
-//! The transaction that drops an index lists its id in a table of the catalog. Reads in the past may
-//! want its entries until the threshold of garbage collection has passed that transaction: whatever
-//! is listed in the catalog *as of the threshold* is wanted by nobody any more. A task of the node
-//! then clears the index's span, all versions at once, and takes the id off the list. Of several nodes, the one
-//! that has the lease does it.
+//! The transaction that drops an index adds its id to the *garbage list*, an internal catalog
+//! table. Historical reads may need the index's entries until the GC threshold has passed that
+//! transaction. An index that is on the list *as of the threshold* can therefore no longer be read.
+//! A background task then clears the index's span, with all versions, and removes the id from the
+//! list. In a cluster, the node that holds the lease runs this task.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -21,107 +21,113 @@ use crate::storage::{ids, key};
 use crate::types::Oid;
 use crate::{Result, SqlState};
 
-/// How the lock is held under which something that is listed is in use, and how a collector asks for it: this excludes itself and schema changes,
-/// and concerns the first crew alone.
+/// The lock strength that marks a listed object as in use, and with which the collector tests for
+/// that. It conflicts with itself and with schema changes, and is taken only in the first shard.
 pub const IN_USE: LockStrength = LockStrength::ShareUpdateExclusive;
 
-/// How often the list is looked at while something is on it.
-const LOOK_EVERY: Duration = Duration::from_secs(10);
+/// Interval between passes while the list is not empty.
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How often it is looked at otherwise: another node may have put something on it.
-const LOOK_AGAIN: Duration = Duration::from_secs(60);
+/// Interval between passes while the list is empty. Another node may have added to it.
+const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Between two looks others have so many times as long as the last one took, up to [`LOOK_EVERY`]: a test suite that makes and drops
-/// its schema all day leaves a long list.
-const TIMES_FOR_OTHERS: u32 = 10;
+/// After a pass, the collector pauses for this multiple of the time that the pass took, up to
+/// [`POLL_INTERVAL`]. This limits its load when the list is long, as with test suites that
+/// constantly create and drop schemas.
+const PAUSE_FACTOR: u32 = 10;
 
-/// Indexes that are cleared together.
-const TOGETHER: usize = 64;
+/// Number of indexes cleared in one transaction.
+const BATCH_SIZE: usize = 64;
 
-/// How long a collector waits for the lock of an index that is being built.
-const PATIENCE: Duration = Duration::from_millis(1);
+/// How long the collector waits for the lock on an index that is in use.
+const LOCK_TIMEOUT: Duration = Duration::from_millis(1);
 
-/// Why an index is listed. An id that is listed for its building, taken off, and listed again when it
-/// is dropped must not be taken for garbage since the building.
+/// The reason why an index is on the list.
+///
+/// An index is listed while it is built, removed when the build succeeds, and listed again when it
+/// is dropped. The reason keeps the collector from mistaking the old listing for the new one and
+/// clearing the index too early.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reason {
+pub enum GarbageReason {
     /// Dropped or truncated.
     Dropped,
-    /// Being built: garbage unless the building succeeds.
+    /// Being built. It is garbage unless the build succeeds.
     Building,
-    /// Of a temporary relation: garbage as soon as nobody holds the object with this OID. That is its session's, or its own
-    /// once a collector has taken it from the session.
+    /// Belongs to a temporary relation. It is garbage as soon as the lock with this OID is free.
+    /// The OID is the session's, or the index's own once a collector has claimed it from the
+    /// session.
     Temporary(Oid),
 }
 
-impl Reason {
+impl GarbageReason {
     fn encode(self) -> Bytes {
         match self {
-            Reason::Dropped => Bytes::from_static(&[1]),
-            Reason::Building => Bytes::from_static(&[2]),
-            Reason::Temporary(owner) => [&[3][..], &owner.to_be_bytes()].concat().into(),
+            GarbageReason::Dropped => Bytes::from_static(&[1]),
+            GarbageReason::Building => Bytes::from_static(&[2]),
+            GarbageReason::Temporary(owner) => [&[3][..], &owner.to_be_bytes()].concat().into(),
         }
     }
 }
 
-/// Whose lock tells that what is listed as temporary is in use.
-pub fn owner_of(reason: &[u8]) -> Option<Oid> {
+/// Returns the OID whose lock protects a temporary listing, or `None` for other reasons.
+pub fn temp_owner(reason: &[u8]) -> Option<Oid> {
     let (kind, owner) = reason.split_first()?;
     (*kind == 3).then(|| owner.try_into().ok().map(Oid::from_be_bytes)).flatten()
 }
 
-/// Lists an index as garbage, as part of a transaction.
-pub async fn list(txn: &mut Txn, index: Oid, reason: Reason) -> Result<()> {
+/// Adds an index to the garbage list in `txn`.
+pub async fn list(txn: &mut Txn, index: Oid, reason: GarbageReason) -> Result<()> {
     txn.put(system_key(ids::GARBAGE, index as u64), reason.encode()).await?;
     Ok(())
 }
 
-/// Takes an index off the list.
+/// Removes an index from the garbage list in `txn`.
 pub async fn unlist(txn: &mut Txn, index: Oid) -> Result<()> {
     txn.delete(system_key(ids::GARBAGE, index as u64)).await?;
     Ok(())
 }
 
-/// The node's task, as long as the node lives: collects when it is woken, and from time to time
-/// while something is listed.
-pub async fn collect_for_ever(node: Weak<ExecEnv>, woken: Arc<tokio::sync::Notify>) {
-    let seams = node.upgrade().map(|node| {
+/// The node's collector task. Runs a pass when it is woken and periodically, until the node is
+/// dropped.
+pub async fn run_collector(node: Weak<ExecEnv>, wakeup: Arc<tokio::sync::Notify>) {
+    let env_parts = node.upgrade().map(|node| {
         let env = node.db().store().env();
         (env.clock.clone(), env.runtime.clone())
     });
-    let Some((clock, runtime)) = seams else { return };
+    let Some((clock, runtime)) = env_parts else { return };
     loop {
         tokio::select! {
             biased;
-            () = woken.notified() => {}
-            () = runtime.sleep(LOOK_AGAIN) => {}
+            () = wakeup.notified() => {}
+            () = runtime.sleep(IDLE_POLL_INTERVAL) => {}
         }
         loop {
             let Some(strong) = node.upgrade() else { return };
             if !strong.db().has_lease() {
                 break;
             }
-            let began = clock.monotonic_nanos();
+            let started = clock.monotonic_nanos();
             match collect(&strong).await {
                 Ok(0) => break,
                 Ok(_) => {}
                 Err(error) => {
-                    tracing::warn!(%error, "removal of dropped indexes failed; it is tried again");
+                    tracing::warn!(%error, "failed to remove dropped indexes; will retry");
                 }
             }
             drop(strong);
-            let took = Duration::from_nanos(clock.monotonic_nanos().saturating_sub(began));
-            runtime.sleep((took * TIMES_FOR_OTHERS).min(LOOK_EVERY)).await;
+            let elapsed = Duration::from_nanos(clock.monotonic_nanos().saturating_sub(started));
+            runtime.sleep((elapsed * PAUSE_FACTOR).min(POLL_INTERVAL)).await;
             tokio::select! {
                 biased;
-                () = woken.notified() => {}
-                () = runtime.sleep(LOOK_EVERY) => {}
+                () = wakeup.notified() => {}
+                () = runtime.sleep(POLL_INTERVAL) => {}
             }
         }
     }
 }
 
-/// Removes what is listed and wanted by nobody, and old notifications; returns how much remains listed.
+/// Runs one pass: removes old notifications and the listed indexes that are no longer needed.
+/// Returns the number of indexes that remain on the list.
 pub async fn collect(node: &Arc<ExecEnv>) -> Result<usize> {
     queue::remove_old(node.db()).await?;
     let listed = listed_at(node, None).await?;
@@ -129,50 +135,51 @@ pub async fn collect(node: &Arc<ExecEnv>) -> Result<usize> {
     if listed.is_empty() || threshold.is_zero() {
         return Ok(listed.len());
     }
-    let unwanted = match listed_at(node, Some(threshold)).await {
-        Ok(unwanted) => unwanted,
-        // The threshold rose meanwhile: the next look will do.
+    let expired = match listed_at(node, Some(threshold)).await {
+        Ok(expired) => expired,
+        // The threshold advanced concurrently. Leave the work to the next pass.
         Err(error) if error.state() == SqlState::SNAPSHOT_TOO_OLD => return Ok(listed.len()),
         Err(error) => return Err(error),
     };
-    let (mut remaining, mut gone) = (0, Vec::new());
+    let (mut remaining, mut collectable) = (0, Vec::new());
     for listing in listed {
         let index = listing.0 as Oid;
-        // No read in the past finds temporary relations.
-        let owner = owner_of(&listing.1);
-        let is_wanted = owner.is_none() && unwanted.binary_search(&listing).is_err();
-        if is_wanted || node.is_building(owner.unwrap_or(index)) {
+        // Historical reads cannot see temporary relations, so the threshold does not apply to them.
+        let owner = temp_owner(&listing.1);
+        let is_needed = owner.is_none() && expired.binary_search(&listing).is_err();
+        if is_needed || node.is_building(owner.unwrap_or(index)) {
             remaining += 1;
             continue;
         }
-        gone.push((index, listing.1));
+        collectable.push((index, listing.1));
     }
-    for gone in gone.chunks(TOGETHER) {
-        let taken = remove(node, gone).await?;
-        if !taken.is_empty() {
-            remove(node, &taken).await?;
+    for collectable in collectable.chunks(BATCH_SIZE) {
+        let claimed = remove(node, collectable).await?;
+        if !claimed.is_empty() {
+            remove(node, &claimed).await?;
         }
     }
     Ok(remaining)
 }
 
-/// Clears indexes and takes them off the list, as far as they are still listed for the same reason.
+/// Clears indexes and removes them from the list, if they are still listed for the same reason.
 ///
-/// One may have been listed while it was built, and have been finished since the list was read. It is
-/// not being built when this begins, so a transaction that finished it has committed, and the
-/// listing, locked here, says whether one did.
+/// An index may have been listed as `Building` and been finished since the list was read. It is not
+/// being built when this function starts, so any transaction that finished it has committed. The
+/// listing, read under lock here, shows whether one did.
 ///
-/// What is still a session's is only taken from that, and returned as it is listed then. Else a session that has lost its lock
-/// would go on with what was cleared, where the commit behind that fails.
-async fn remove(node: &Arc<ExecEnv>, gone: &[(Oid, Bytes)]) -> Result<Vec<(Oid, Bytes)>> {
-    let options = TxnOptions { lock_timeout: Some(PATIENCE), ..TxnOptions::default() };
+/// An index that still belongs to a session is not cleared yet. It is only claimed from the
+/// session, and returned with its new listing. If it were cleared at once and the commit then
+/// failed, a session that had lost its lock could continue to use the cleared data.
+async fn remove(node: &Arc<ExecEnv>, collectable: &[(Oid, Bytes)]) -> Result<Vec<(Oid, Bytes)>> {
+    let options = TxnOptions { lock_timeout: Some(LOCK_TIMEOUT), ..TxnOptions::default() };
     let mut txn = node.db().begin(options);
     txn.begin_statement().await?;
-    let (mut spans, mut cleared, mut taken) = (Vec::new(), Vec::new(), Vec::new());
-    for (index, reason) in gone {
-        let owner = owner_of(reason);
+    let (mut spans, mut cleared, mut claimed) = (Vec::new(), Vec::new(), Vec::new());
+    for (index, reason) in collectable {
+        let owner = temp_owner(reason);
         match txn.lock(&object_lock(owner.unwrap_or(*index)), IN_USE).await {
-            // Another node builds it, or has the session whose it is.
+            // Another node is building the index, or runs the session that owns it.
             Err(TxnError::LockTimeout) => continue,
             locked => locked?,
         }
@@ -180,8 +187,8 @@ async fn remove(node: &Arc<ExecEnv>, gone: &[(Oid, Bytes)]) -> Result<Vec<(Oid, 
             continue;
         }
         if owner.is_some_and(|owner| owner != *index) {
-            list(&mut txn, *index, Reason::Temporary(*index)).await?;
-            taken.push((*index, Reason::Temporary(*index).encode()));
+            list(&mut txn, *index, GarbageReason::Temporary(*index)).await?;
+            claimed.push((*index, GarbageReason::Temporary(*index).encode()));
         } else {
             let (start, end) = (key::index_prefix(*index), key::index_end(*index));
             spans.push((Bytes::copy_from_slice(&start), Bytes::copy_from_slice(&end)));
@@ -203,10 +210,10 @@ async fn remove(node: &Arc<ExecEnv>, gone: &[(Oid, Bytes)]) -> Result<Vec<(Oid, 
         }
     }
     txn.commit().await?;
-    Ok(taken)
+    Ok(claimed)
 }
 
-/// The list now or as it was.
+/// Reads the garbage list, at the timestamp `as_of` if given.
 async fn listed_at(node: &Arc<ExecEnv>, as_of: Option<Timestamp>) -> Result<Vec<(u64, Bytes)>> {
     let mut txn = node.db().begin(TxnOptions { read_only: true, as_of, ..TxnOptions::default() });
     txn.begin_statement().await?;

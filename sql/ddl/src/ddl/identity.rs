@@ -1,10 +1,11 @@
-//! Sequences that belong to columns: those of SERIAL, and of identity columns, which are nothing without them.
+//! Identity columns, and the creation of the sequences that identity and SERIAL columns own. An
+//! identity column's sequence cannot be dropped or reassigned on its own.
 
 use std::sync::Arc;
 
 use super::column::column_position;
-use super::sequence::{described, type_of};
-use super::{Ddl, exists};
+use super::sequence::{build_sequence_desc, declared_sequence_type};
+use super::{Ddl, duplicate_relation};
 use crate::ast::{Ident, IdentityDef, SequenceOptions};
 use crate::bind::check_identity_type;
 use crate::catalog::dependency::ObjectRef;
@@ -13,16 +14,16 @@ use crate::catalog::{Identity, TableDesc};
 use crate::types::TypeKind;
 use crate::{Result, SqlError, SqlState};
 
-fn refused(message: String) -> SqlError {
+fn not_in_state(message: String) -> SqlError {
     SqlError::new(SqlState::OBJECT_NOT_IN_STATE, message)
 }
 
-fn no_identity(table: &TableDesc, column: &Ident) -> String {
+fn not_identity_message(table: &TableDesc, column: &Ident) -> String {
     format!("column \"{}\" of relation \"{}\" is not an identity column", column.name, table.name)
 }
 
 impl Ddl<'_> {
-    /// Makes the sequence of a column, which the table may be about to get.
+    /// Creates the sequence for a column, which need not be in the descriptor yet.
     pub(super) async fn create_owned_sequence(
         &mut self,
         table: &TableDesc,
@@ -32,45 +33,46 @@ impl Ddl<'_> {
     ) -> Result<Arc<TableDesc>> {
         let (schema, name) = match &options.name {
             Some(name) => (self.creation_schema(name)?, name.name.clone()),
-            None => (table.schema, self.free_name(table, &[column.to_owned()], "seq")),
+            None => (table.schema, self.choose_relation_name(table, &[column.to_owned()], "seq")),
         };
         if !self.lock_name(schema, &name).await? {
-            return Err(exists(&name));
+            return Err(duplicate_relation(&name));
         }
         let id = self.node.new_oid().await?;
-        let mut sequence = described(None, Some(ty), options, id)?;
+        let mut sequence = build_sequence_desc(None, Some(ty), options, id)?;
         sequence.owned_by = Some((table.id, attnum));
         self.put_sequence(id, schema, &name, sequence, table.unlogged).await
     }
 
-    /// The table with an identity column that takes its values from a sequence, and the column's position.
-    pub(super) fn identity_of(&self, sequence: &TableDesc) -> Option<(Arc<TableDesc>, usize)> {
+    /// If `sequence` belongs to an identity column, returns the table and the column's position.
+    pub(super) fn identity_column_of(&self, sequence: &TableDesc) -> Option<(Arc<TableDesc>, usize)> {
         let (table, attnum) = sequence.sequence.as_ref()?.owned_by?;
         let table = self.catalog().get(table)?.clone();
         let position = table.position_of(attnum)?;
         let column = &table.columns[position];
-        let is_its = column.identity.is_some() && column.default == Some(nextval(sequence.id));
-        is_its.then_some((table, position))
+        let is_linked = column.identity.is_some() && column.default == Some(nextval(sequence.id));
+        is_linked.then_some((table, position))
     }
 
-    /// The sequence of an identity column, locked.
+    /// Finds and locks the sequence of an identity column.
     pub(super) async fn identity_sequence(
         &mut self,
         table: &TableDesc,
         position: usize,
     ) -> Result<Option<Arc<TableDesc>>> {
         let owner = Some((table.id, table.columns[position].attnum));
-        let own = |table: &&Arc<TableDesc>| {
-            table.sequence.as_ref().is_some_and(|s| s.owned_by == owner) && self.identity_of(table).is_some()
+        let is_linked = |table: &&Arc<TableDesc>| {
+            table.sequence.as_ref().is_some_and(|s| s.owned_by == owner)
+                && self.identity_column_of(table).is_some()
         };
-        let found = self.catalog().tables().find(own).map(|sequence| sequence.id);
+        let found = self.catalog().tables().find(is_linked).map(|sequence| sequence.id);
         match found {
             Some(id) => self.lock(id).await,
             None => Ok(None),
         }
     }
 
-    /// ALTER COLUMN … ADD GENERATED … AS IDENTITY.
+    /// Executes ALTER COLUMN … ADD GENERATED … AS IDENTITY.
     pub(super) async fn add_identity(
         &mut self,
         table: &TableDesc,
@@ -85,9 +87,9 @@ impl Ddl<'_> {
             (found.identity.is_some(), "is already an identity column"),
             (found.default.is_some() || found.generated.is_some(), "already has a default value"),
         ];
-        if let Some((_, why)) = obstacles.into_iter().find(|(is_there, _)| *is_there) {
-            let message = format!("column \"{}\" of relation \"{}\" {why}", column.name, table.name);
-            return Err(refused(message));
+        if let Some((_, reason)) = obstacles.into_iter().find(|(applies, _)| *applies) {
+            let message = format!("column \"{}\" of relation \"{}\" {reason}", column.name, table.name);
+            return Err(not_in_state(message));
         }
         let (owner, ty) = ((column.name.as_str(), found.attnum), found.ty.kind);
         let sequence = self.create_owned_sequence(table, owner, ty, &identity.options).await?;
@@ -99,7 +101,7 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// ALTER COLUMN … SET GENERATED, and changes of the column's sequence.
+    /// Executes ALTER COLUMN … SET GENERATED and changes to the column's sequence options.
     pub(super) async fn set_identity(
         &mut self,
         table: &TableDesc,
@@ -109,10 +111,10 @@ impl Ddl<'_> {
     ) -> Result<()> {
         let position = column_position(table, &column.name)?;
         let Some(sequence) = self.identity_sequence(table, position).await? else {
-            return Err(refused(no_identity(table, column)));
+            return Err(not_in_state(not_identity_message(table, column)));
         };
         if options.owned_by.is_some() {
-            return Err(linked(&sequence, table));
+            return Err(linked_sequence_error(&sequence, table));
         }
         if let Some(always) = always {
             let mut changed = table.clone();
@@ -123,10 +125,10 @@ impl Ddl<'_> {
         if *options == SequenceOptions::default() {
             return Ok(());
         }
-        self.change_sequence(&sequence, type_of(options)?, options).await
+        self.change_sequence(&sequence, declared_sequence_type(options)?, options).await
     }
 
-    /// ALTER COLUMN … DROP IDENTITY.
+    /// Executes ALTER COLUMN … DROP IDENTITY.
     pub(super) async fn drop_identity(
         &mut self,
         table: &TableDesc,
@@ -136,10 +138,10 @@ impl Ddl<'_> {
         let position = column_position(table, &column.name)?;
         let Some(sequence) = self.identity_sequence(table, position).await? else {
             if if_exists {
-                self.notice(SqlState::SUCCESS, format!("{}, skipping", no_identity(table, column)));
+                self.notice(SqlState::SUCCESS, format!("{}, skipping", not_identity_message(table, column)));
                 return Ok(());
             }
-            return Err(refused(no_identity(table, column)));
+            return Err(not_in_state(not_identity_message(table, column)));
         };
         let mut changed = table.clone();
         (changed.columns[position].identity, changed.columns[position].default) = (None, None);
@@ -147,9 +149,9 @@ impl Ddl<'_> {
         self.drop_objects(&[ObjectRef::whole(sequence.id)], false).await
     }
 
-    /// Fails where a sequence that is to be dropped is that of an identity column.
+    /// Fails if a sequence that is to be dropped belongs to an identity column.
     pub(super) fn check_no_identity(&self, sequence: &TableDesc) -> Result<()> {
-        let Some((table, position)) = self.identity_of(sequence) else { return Ok(()) };
+        let Some((table, position)) = self.identity_column_of(sequence) else { return Ok(()) };
         let column = format!("column {} of table {}", table.columns[position].name, table.name);
         let message = format!("cannot drop sequence {} because {column} requires it", sequence.name);
         Err(SqlError::new(SqlState::DEPENDENT_OBJECTS, message)
@@ -157,8 +159,8 @@ impl Ddl<'_> {
     }
 }
 
-/// The error for another owner of an identity column's sequence.
-pub(super) fn linked(sequence: &TableDesc, table: &TableDesc) -> SqlError {
+/// Returns the error for an attempt to change the ownership of an identity sequence.
+pub(super) fn linked_sequence_error(sequence: &TableDesc, table: &TableDesc) -> SqlError {
     SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, "cannot change ownership of identity sequence")
         .detail(format!("Sequence \"{}\" is linked to table \"{}\".", sequence.name, table.name))
 }

@@ -1,12 +1,15 @@
-//! CREATE and DROP INDEX, and the building of indexes over filled tables.
+//! CREATE INDEX, REINDEX and DROP INDEX, and index builds on non-empty tables.
 //!
-//! A new index has an id that nobody reads yet, so its entries are written by commands of
-//! their own, sorted, whatever the table's size, a few of them at once and beside the scan of the
-//! table, which is locked exclusively meanwhile ([`Builder`]). Sorting shows a unique index its duplicates; where
-//! not all entries fit into memory at once, each command finds out in one pass that its keys are free. The id is listed as garbage first (in a
-//! transaction of its own) and taken off the list by the transaction that publishes the descriptor:
-//! after a crash or a rollback the collector removes what was built. Afterwards the transaction
-//! refreshes past the build, so that it can use the index itself.
+//! No other transaction reads a new index's id yet. Its entries are therefore bulk-loaded in sorted
+//! order by separate commands, whatever the table's size. Several commands run concurrently with
+//! the scan of the table, which stays locked exclusively ([`IndexBuilder`]). Sorting reveals
+//! duplicates in a unique index. If the entries do not all fit in memory, each command also checks
+//! in one pass that its keys are free.
+//!
+//! Before the build, a separate transaction adds the id to the garbage list. The transaction that
+//! publishes the descriptor removes it again, so after a crash or rollback the collector deletes
+//! the partial index. After the build, the transaction refreshes past it, so that it can use the
+//! index itself.
 //!
 //! A REPEATABLE READ transaction cannot refresh, so it writes the entries as its own writes
 //! instead. They describe the latest committed rows. If its snapshot shows other rows, its queries
@@ -18,25 +21,25 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_txn::{Isolation, LockStrength, Txn, TxnError, TxnOptions};
 
-use super::builder::{Builder, Destination};
-use super::constraint::Rows;
-use super::rewrite::NewValues;
-use super::{Ddl, SchemaChanges, exists, garbage, not_a};
+use super::builder::{Destination, IndexBuilder};
+use super::constraint::LatestRowScan;
+use super::rewrite::RewriteValues;
+use super::{Ddl, SchemaChanges, duplicate_relation, garbage, wrong_object_type};
 use crate::ast::{CreateIndex, Drop, Reindex, ReindexTarget};
-use crate::batch::{Batch, Column, Values};
+use crate::batch::{Batch, Column, ColumnValues};
 use crate::catalog::dependency::{ObjectRef, Part};
 use crate::catalog::{ColumnDesc, IndexDesc, TableDesc};
 use crate::exec::ExecEnv;
-use crate::exec::node::Building;
-use crate::exec::whole_table::WholeTable;
+use crate::exec::node::IndexBuildGuard;
+use crate::exec::whole_table::FullTableReader;
 use crate::exec::writer::TableWriter;
-use crate::plan::Rules;
+use crate::plan::WriteConstraints;
 use crate::storage::object_lock;
 use crate::types::{Datum, Oid, TextContext};
 use crate::{Result, SqlError, SqlState};
 
 impl Ddl<'_> {
-    /// CREATE INDEX.
+    /// Executes CREATE INDEX.
     pub async fn create_index(&mut self, new: &CreateIndex) -> Result<()> {
         if let Some(view) = self.find(&new.table).filter(|found| found.is_view()) {
             let message = format!("cannot create index on relation \"{}\"", view.name);
@@ -44,10 +47,10 @@ impl Ddl<'_> {
                 .detail("This operation is not supported for views."));
         }
         let table = self.lock_relation(&new.table, TableDesc::has_rows).await?;
-        self.must_own(&table)?;
-        let mut index = self.bind(|binder| binder.new_index(&table, new))?;
+        self.check_owner(&table)?;
+        let mut index = self.bind(|binder| binder.bind_create_index(&table, new))?;
         if new.name.is_none() {
-            index.name = self.free_name(&table, &index.column_names(&table), "idx");
+            index.name = self.choose_relation_name(&table, &index.column_names(&table), "idx");
         }
         let name = &index.name;
         let taken = table.indexes.iter().any(|i| i.name == *name) || table.name == *name;
@@ -57,44 +60,46 @@ impl Ddl<'_> {
                 self.notice(SqlState::DUPLICATE_TABLE, message);
                 return Ok(());
             }
-            return Err(exists(name));
+            return Err(duplicate_relation(name));
         }
         if new.concurrently && table.is_partitioned() {
             let message = format!("cannot create index on partitioned table \"{}\" concurrently", table.name);
             return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));
         }
-        self.check_unique(&table, &index)?;
+        self.check_partitioned_unique(&table, &index)?;
         let (id, only) = (self.node.new_oid().await?, new.table.only && table.is_partitioned());
         index.id = id;
-        if self.fills_online(&table, new.concurrently).await? {
-            return self.add_unfilled(&table, vec![(index, None)]).await;
+        if self.builds_concurrently(&table, new.concurrently).await? {
+            return self.add_incomplete_indexes(&table, vec![(index, None)]).await;
         }
         index.is_incomplete = only && self.catalog().children(table.id).next().is_some();
         self.add_index(&table, index).await?;
-        if only { Ok(()) } else { Box::pin(self.spread(table.id, id)).await }
+        if only { Ok(()) } else { Box::pin(self.clone_to_partitions(table.id, id)).await }
     }
 
-    /// Adds an index to a locked table and fills it.
+    /// Adds an index to a locked table and builds it.
     pub(super) async fn add_index(&mut self, table: &TableDesc, index: IndexDesc) -> Result<()> {
         let mut changed = table.clone();
         changed.indexes.push(index);
         let position = changed.indexes.len() - 1;
-        self.build(table, &changed, &[position], &NewValues::default()).await?;
+        self.build_indexes(table, &changed, &[position], &RewriteValues::default()).await?;
         self.put(changed).await?;
         Ok(())
     }
 
-    /// Fills the indexes at `positions` of `new` from the rows of `old`, the same table before the
-    /// change. Columns correspond by attribute number, but for those that get `values`, which go with all indexes; a
-    /// hidden row id that `old` lacks is assigned.
-    pub(super) async fn build(
+    /// Builds the indexes at `positions` in `new` from the rows of `old`, the same table before the
+    /// change. Also checks the NOT NULL constraints of the columns that it reads.
+    ///
+    /// Columns are matched by attribute number, except those that `values` computes. Such values
+    /// require all indexes to be rebuilt. Rows get new hidden row ids if `old` has none.
+    pub(super) async fn build_indexes(
         &mut self,
         old: &TableDesc,
         new: &TableDesc,
         positions: &[usize],
-        values: &NewValues,
+        values: &RewriteValues,
     ) -> Result<()> {
-        self.bind(|binder| binder.bind_expressions(new))?;
+        self.bind(|binder| binder.bind_table_expressions(new))?;
         if new.is_partitioned() {
             return Ok(());
         }
@@ -105,7 +110,7 @@ impl Ddl<'_> {
         if has_fixed_snapshot
             && !ids.is_empty()
             && values.is_empty()
-            && Box::pin(Rows::changed_since_snapshot(old, self.txn)).await?
+            && Box::pin(LatestRowScan::changed_since_snapshot(old, self.txn)).await?
         {
             if positions.contains(&0) {
                 let reason = "could not serialize access due to concurrent update".to_owned();
@@ -119,8 +124,9 @@ impl Ddl<'_> {
             }
             self.changes.indexes_after_snapshot.extend(&ids);
         }
-        // Nobody else writes there until the commit: so most indexes of a new schema cost nothing but their description.
-        if !Rows::of(old, self.txn).await?.has_some(self.txn).await? {
+        // An empty table stays empty until the commit, because it is locked. Most indexes of a new
+        // schema therefore cost only a descriptor write.
+        if !LatestRowScan::new(old, self.txn).await?.has_any(self.txn).await? {
             return Ok(());
         }
         let destination = match has_fixed_snapshot {
@@ -131,13 +137,13 @@ impl Ddl<'_> {
             new.columns.iter().map(|c| old.columns.iter().position(|o| o.attnum == c.attnum)).collect();
         let hidden = new.columns.iter().position(|c| c.hidden);
         let hidden = hidden.filter(|c| from[*c].is_none() || values.order.is_some());
-        let needed = needed(old, new, positions);
+        let needed = needed_columns(old, new, positions);
         let read: Vec<usize> = needed.iter().filter_map(|c| from[*c]).collect();
-        let what = (positions, &needed[..]);
-        let mut builder = Builder::new(self.node, new, what, destination, self.memory, self.eval);
+        let targets = (positions, &needed[..]);
+        let mut builder = IndexBuilder::new(self.node, new, targets, destination, self.memory, self.eval);
         let mut rows = match values.order {
-            Some(index) => WholeTable::open_by(self.txn, old, &read, index).await?,
-            None => WholeTable::open(self.txn, self.node, old, &read).await?,
+            Some(index) => FullTableReader::open_in_index_order(self.txn, old, &read, index).await?,
+            None => FullTableReader::open(self.txn, self.node, old, &read).await?,
         };
         while let Some(batch) = rows.next(self.txn).await? {
             let row_id = match hidden {
@@ -147,32 +153,33 @@ impl Ddl<'_> {
             let column = |column: &usize| {
                 let kind = new.columns[*column].ty.kind;
                 if hidden == Some(*column) {
-                    let ids = Values::I64((row_id..row_id + batch.rows as i64).collect());
+                    let ids = ColumnValues::I64((row_id..row_id + batch.rows as i64).collect());
                     return Arc::new(Column::from_values(kind, ids, None));
                 }
                 match from[*column].and_then(|from| read.iter().position(|column| *column == from)) {
-                    Some(at) => batch.columns[at].clone(),
+                    Some(index_pos) => batch.columns[index_pos].clone(),
                     None => {
                         let missing = new.columns[*column].missing.as_ref().unwrap_or(&Datum::Null);
                         Arc::new(Column::repeat(kind, missing, batch.rows))
                     }
                 }
             };
-            let mut made = Batch::new(needed.iter().map(column).collect(), batch.rows);
+            let mut new_batch = Batch::new(needed.iter().map(column).collect(), batch.rows);
             if !values.is_empty() {
-                made = values.renew(self, (old, &read, &batch), (new, &needed, &made)).await?;
+                new_batch = values.apply(self, (old, &read, &batch), (new, &needed, &new_batch)).await?;
             }
-            check_nulls(new, &needed, &made, &self.eval.text)?;
-            builder.add(self.txn, made).await?;
+            check_nulls(new, &needed, &new_batch, &self.eval.text)?;
+            builder.add(self.txn, new_batch).await?;
         }
         builder.finish(self.txn).await?;
-        let is_late =
-            |position: &usize| new.indexes[*position].late.is_some() && !new.indexes[*position].unique;
-        let late = positions.iter().copied().filter(is_late);
-        let overlaps = |position: &usize| new.indexes[*position].excludes_others();
-        let (overlapping, late): (Vec<usize>, Vec<usize>) = late.partition(overlaps);
-        if !late.is_empty() {
-            self.check_late_keys(new, &late).await?;
+        let is_deferred = |position: &usize| {
+            new.indexes[*position].deferred_key.is_some() && !new.indexes[*position].unique
+        };
+        let deferred = positions.iter().copied().filter(is_deferred);
+        let overlaps = |position: &usize| new.indexes[*position].has_non_equal_exclusion();
+        let (overlapping, deferred): (Vec<usize>, Vec<usize>) = deferred.partition(overlaps);
+        if !deferred.is_empty() {
+            self.check_deferred_keys(new, &deferred).await?;
         }
         for position in overlapping {
             self.check_overlaps(new, position).await?;
@@ -185,33 +192,33 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// Fails where two rows have the same key in indexes whose keys are looked at late: that is found out by unique ones in
-    /// their place, which go again.
-    async fn check_late_keys(&mut self, table: &TableDesc, positions: &[usize]) -> Result<()> {
-        let mut twin = table.clone();
+    /// Checks the indexes of deferrable keys for duplicates, by building temporary unique copies of
+    /// them and dropping those again.
+    async fn check_deferred_keys(&mut self, table: &TableDesc, positions: &[usize]) -> Result<()> {
+        let mut unique_copy = table.clone();
         for position in positions {
-            let index = &mut twin.indexes[*position];
+            let index = &mut unique_copy.indexes[*position];
             (index.unique, index.id) = (true, self.node.new_oid().await?);
         }
-        Box::pin(self.build(table, &twin, positions, &NewValues::default())).await?;
+        Box::pin(self.build_indexes(table, &unique_copy, positions, &RewriteValues::default())).await?;
         for position in positions {
-            self.drop_index_data(twin.indexes[*position].id).await?;
+            self.drop_index_data(unique_copy.indexes[*position].id).await?;
         }
         Ok(())
     }
 
-    /// Fails where two rows overlap that an exclusion constraint does not let be together. Each is compared with all whose
-    /// other columns are equal, so rows are held in memory.
+    /// Checks that no two rows violate an exclusion constraint. Each row is compared with all rows
+    /// that match it in the equality columns, so all rows are held in memory.
     async fn check_overlaps(&mut self, table: &TableDesc, position: usize) -> Result<()> {
-        let writer = TableWriter::new(Arc::new(table.clone()), &Rules::default())?;
-        let mut rows = Rows::of(table, self.txn).await?;
+        let writer = TableWriter::new(Arc::new(table.clone()), &WriteConstraints::default())?;
+        let mut rows = LatestRowScan::new(table, self.txn).await?;
         let mut seen: BTreeMap<Bytes, Vec<Vec<Datum>>> = BTreeMap::new();
         while let Some(chunk) = rows.next(self.txn).await? {
             for row in chunk {
-                let Some(key) = writer.layout.indexes[position].shared_key(&row)? else { continue };
+                let Some(key) = writer.layout.indexes[position].conflict_prefix(&row)? else { continue };
                 let others = seen.entry(key).or_default();
                 for other in others.iter() {
-                    if writer.excludes(position, &row, other, self.eval)? {
+                    if writer.rows_conflict(position, &row, other, self.eval)? {
                         return Err(writer.key_violation(position, &row, other, &self.eval.text));
                     }
                 }
@@ -221,44 +228,44 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// REINDEX. The rows themselves are the primary index, which has nothing to be made of.
+    /// Executes REINDEX. The primary index is not rebuilt, because it holds the rows themselves.
     pub async fn reindex(&mut self, reindex: &Reindex) -> Result<()> {
-        let (name, only) = (&reindex.name, reindex.what == ReindexTarget::Index);
+        let (name, only) = (&reindex.name, reindex.target == ReindexTarget::Index);
         let found = if only { self.lock_index(name).await? } else { None };
         let table = match found {
             Some((table, _)) => table,
-            None if only && self.find(name).is_some() => return Err(not_a("index", &name.name)),
-            None if only => return Err(self.undefined(name)),
+            None if only && self.find(name).is_some() => return Err(wrong_object_type("index", &name.name)),
+            None if only => return Err(self.undefined_relation(name)),
             None if self.find(name).is_none() && self.find_index(name).is_some() => {
-                return Err(not_a("table or materialized view", &name.name));
+                return Err(wrong_object_type("table or materialized view", &name.name));
             }
             None => self.lock_relation(name, TableDesc::has_rows).await?.id,
         };
         let old = self.locked(table);
         match only {
-            true => self.must_own_index(&old, &name.name)?,
-            false => self.must_own(&old)?,
+            true => self.check_index_owner(&old, &name.name)?,
+            false => self.check_owner(&old)?,
         }
-        let is_meant = |at: &usize| found.is_none_or(|(_, id)| old.indexes[*at].id == id);
-        let positions: Vec<usize> = (1..old.indexes.len()).filter(is_meant).collect();
+        let is_target = |index_pos: &usize| found.is_none_or(|(_, id)| old.indexes[*index_pos].id == id);
+        let positions: Vec<usize> = (1..old.indexes.len()).filter(is_target).collect();
         if old.is_partitioned() && only {
             return Err(SqlError::unsupported("REINDEX INDEX of a partitioned table"));
         }
         if old.is_partitioned() {
-            for partition in self.lock_below(table).await? {
+            for partition in self.lock_descendants(table).await? {
                 let partition = self.locked(partition);
                 if !partition.is_partitioned() {
                     let all: Vec<usize> = (1..partition.indexes.len()).collect();
-                    self.renew_indexes(&partition, &all, reindex.concurrently).await?;
+                    self.rebuild_indexes(&partition, &all, reindex.concurrently).await?;
                 }
             }
             return Ok(());
         }
-        self.renew_indexes(&old, &positions, reindex.concurrently).await
+        self.rebuild_indexes(&old, &positions, reindex.concurrently).await
     }
 
-    /// Builds some indexes of a table anew.
-    async fn renew_indexes(
+    /// Rebuilds the indexes at `positions`.
+    async fn rebuild_indexes(
         &mut self,
         old: &TableDesc,
         positions: &[usize],
@@ -267,14 +274,14 @@ impl Ddl<'_> {
         if positions.is_empty() {
             return Ok(());
         }
-        if self.fills_online(old, concurrently).await? {
-            return self.add_twins(old, positions).await;
+        if self.builds_concurrently(old, concurrently).await? {
+            return self.add_replacement_indexes(old, positions).await;
         }
         let mut new = old.clone();
         for position in positions {
-            self.renew_index(&mut new, *position).await?;
+            self.assign_new_index_id(&mut new, *position).await?;
         }
-        self.build(old, &new, positions, &NewValues::default()).await?;
+        self.build_indexes(old, &new, positions, &RewriteValues::default()).await?;
         for position in positions {
             self.drop_index_data(old.indexes[*position].id).await?;
         }
@@ -282,14 +289,14 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// DROP INDEX.
+    /// Executes DROP INDEX.
     pub async fn drop_indexes(&mut self, drop: &Drop) -> Result<()> {
         let mut roots = Vec::new();
         for name in &drop.names {
-            self.may_look_in(name.schema.as_deref())?;
+            self.check_schema_usage(name.schema.as_deref())?;
             let Some((table, position)) = self.find_index(name) else {
                 if self.find(name).is_some() {
-                    return Err(not_a("index", &name.name));
+                    return Err(wrong_object_type("index", &name.name));
                 }
                 if drop.if_exists {
                     self.notice(
@@ -304,7 +311,7 @@ impl Ddl<'_> {
                 ));
             };
             let id = table.indexes[position].id;
-            self.must_own_index(&table, &table.indexes[position].name)?;
+            self.check_index_owner(&table, &table.indexes[position].name)?;
             if drop.concurrently && table.is_partitioned() {
                 let message = format!("cannot drop partitioned index \"{}\" concurrently", name.name);
                 return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));
@@ -312,14 +319,16 @@ impl Ddl<'_> {
             let Some(table) = self.lock(table.id).await? else { continue };
             let Some(position) = table.indexes.iter().position(|i| i.id == id) else { continue };
             let index = &table.indexes[position];
-            self.must_own_index(&table, &index.name)?;
-            if let Some(whole) = index.parent {
+            self.check_index_owner(&table, &index.name)?;
+            if let Some(parent_index) = index.parent {
                 let parent = table.partition_of().map(|parent| self.locked(parent));
-                let whole = parent.and_then(|parent| parent.indexes.iter().find(|i| i.id == whole).cloned());
-                let (name, whole) = (&index.name, whole.map_or_else(String::new, |whole| whole.name));
-                let message = format!("cannot drop index {name} because index {whole} requires it");
+                let parent_index =
+                    parent.and_then(|parent| parent.indexes.iter().find(|i| i.id == parent_index).cloned());
+                let (name, parent_index) =
+                    (&index.name, parent_index.map_or_else(String::new, |parent_index| parent_index.name));
+                let message = format!("cannot drop index {name} because index {parent_index} requires it");
                 return Err(SqlError::new(SqlState::DEPENDENT_OBJECTS, message)
-                    .hint(format!("You can drop index {whole} instead.")));
+                    .hint(format!("You can drop index {parent_index} instead.")));
             }
             if index.constraint || position == 0 {
                 return Err(SqlError::new(
@@ -337,18 +346,18 @@ impl Ddl<'_> {
     }
 }
 
-/// Marks new indexes as being built until the transaction ends: they are garbage unless it commits.
+/// Marks new indexes as being built until the transaction ends. They are garbage unless it commits.
 pub async fn begin_building(
     node: &Arc<ExecEnv>,
     txn: &mut Txn,
     changes: &mut SchemaChanges,
     ids: &[Oid],
-) -> Result<Vec<Arc<Building>>> {
+) -> Result<Vec<Arc<IndexBuildGuard>>> {
     let mut building = Vec::with_capacity(ids.len());
     for id in ids {
-        // For the other nodes, whose collectors do not see the mark.
+        // The mark is local to this node. The lock keeps the collectors of other nodes away.
         txn.lock(&object_lock(*id), LockStrength::SchemaChange).await?;
-        let mark = Arc::new(node.begin_building(*id));
+        let mark = Arc::new(node.begin_index_build(*id));
         changes.building.push(mark.clone());
         building.push(mark);
     }
@@ -356,7 +365,7 @@ pub async fn begin_building(
         let mut listing = node.db().begin(TxnOptions::default());
         listing.begin_statement().await?;
         for id in ids {
-            garbage::list(&mut listing, *id, garbage::Reason::Building).await?;
+            garbage::list(&mut listing, *id, garbage::GarbageReason::Building).await?;
         }
         listing.commit().await?;
     }
@@ -366,8 +375,8 @@ pub async fn begin_building(
     Ok(building)
 }
 
-/// The columns of a table that a build of some of its indexes looks at.
-fn needed(old: &TableDesc, new: &TableDesc, positions: &[usize]) -> Vec<usize> {
+/// Returns the columns that must be read to build the indexes at `positions`.
+fn needed_columns(old: &TableDesc, new: &TableDesc, positions: &[usize]) -> Vec<usize> {
     let same = |(a, b): (&ColumnDesc, &ColumnDesc)| (a.attnum, a.not_null) == (b.attnum, b.not_null);
     let is_index = !positions.is_empty()
         && !positions.contains(&0)

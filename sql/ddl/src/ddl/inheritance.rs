@@ -1,7 +1,9 @@
-//! Tables that inherit: who from whom, and what becomes of those below when a table changes.
+//! DDL for table inheritance: INHERIT and NO INHERIT, and the propagation of ALTER TABLE to
+//! descendants. Most of it also applies to partitions.
 //!
-//! Statements that name a table hold its lock, not those of what inherits from it. So a change has the locks of all above
-//! ([`Ddl::lock`]), and stores those anew ([`Ddl::put`]), by which plans for them go.
+//! A statement locks only the table that it names, not that table's descendants. A change to a
+//! table therefore locks all its ancestors ([`Ddl::lock`]) and writes new versions of them
+//! ([`Ddl::put`]), which invalidates their cached plans.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,13 +11,13 @@ use std::sync::Arc;
 use super::Ddl;
 use super::column::column_position;
 use crate::ast::{AlterAction, ColumnStorage, Constraint, CreateTable, Ident, ObjectName};
-use crate::bind::is_same;
+use crate::bind::is_same_expression;
 use crate::catalog::{CheckDesc, ColumnDesc, Inherited, TableDesc};
 use crate::plan::{NewCheck, NewTable};
 use crate::types::Oid;
 use crate::{Result, SqlError, SqlState};
 
-const NOT_ONLY: &str = "Do not specify the ONLY keyword.";
+const NO_ONLY_HINT: &str = "Do not specify the ONLY keyword.";
 
 fn invalid(message: impl Into<String>) -> SqlError {
     SqlError::new(SqlState::INVALID_TABLE_DEFINITION, message.into())
@@ -37,10 +39,10 @@ fn check<'t>(table: &'t TableDesc, name: &str) -> Option<&'t CheckDesc> {
     table.checks.iter().find(|check| check.name == name)
 }
 
-/// Whether the key of a table's partitions uses a column.
-fn is_in_key(table: &TableDesc, name: &str) -> bool {
+/// Returns whether a table's partition key uses the named column.
+fn is_in_partition_key(table: &TableDesc, name: &str) -> bool {
     let Some(position) = table.columns.iter().position(|column| column.name == name) else { return false };
-    let mut parts = table.partitioned.iter().flat_map(|key| &key.columns);
+    let mut parts = table.partition_key.iter().flat_map(|key| &key.columns);
     parts.any(|part| match part.expression() {
         Some(expression) => expression.columns.contains(&table.columns[position].attnum),
         None => part.column() == Some(position),
@@ -48,44 +50,44 @@ fn is_in_key(table: &TableDesc, name: &str) -> bool {
 }
 
 impl Ddl<'_> {
-    /// A new table with parents, bound once those are locked.
-    pub(super) async fn with_parents(&mut self, written: &CreateTable) -> Result<NewTable> {
+    /// Locks the parents of a new table and binds CREATE TABLE against their locked versions.
+    pub(super) async fn bind_with_parents(&mut self, create: &CreateTable) -> Result<NewTable> {
         let mut parents = Vec::new();
         loop {
             for parent in &parents {
-                self.lock_own(*parent).await?;
+                self.lock_owned(*parent).await?;
             }
             let mut notices = Vec::new();
-            let now = self.bind(|binder| binder.new_table(written, &mut notices));
-            match now {
-                Ok(now) if now.parents != parents => parents = now.parents,
-                now => {
+            let bound = self.bind(|binder| binder.bind_create_table(create, &mut notices));
+            match bound {
+                Ok(bound) if bound.parents != parents => parents = bound.parents,
+                bound => {
                     self.notices.append(&mut notices);
-                    return now;
+                    return bound;
                 }
             }
         }
     }
 
-    /// Locks the tables below one, which is locked itself; returns them, each behind what it inherits from.
-    pub(super) async fn lock_below(&mut self, table: Oid) -> Result<Vec<Oid>> {
-        let below = self.catalog().descendants(table);
-        for id in &below {
+    /// Locks all descendants of a locked table. Returns them with each one after its parents.
+    pub(super) async fn lock_descendants(&mut self, table: Oid) -> Result<Vec<Oid>> {
+        let descendants = self.catalog().descendants(table);
+        for id in &descendants {
             if let Some(child) = self.lock(*id).await? {
-                self.check_idle(&child)?;
+                self.check_no_pending_events(&child)?;
             }
         }
-        Ok(below)
+        Ok(descendants)
     }
 
-    /// ALTER TABLE … INHERIT.
+    /// Executes ALTER TABLE … INHERIT.
     pub(super) async fn inherit(&mut self, child: &Arc<TableDesc>, name: &ObjectName) -> Result<()> {
-        self.may_look_in(name.schema.as_deref())?;
-        let found = self.find(name).ok_or_else(|| self.undefined(name))?;
-        let parent = self.lock_own(found.id).await?.ok_or_else(|| self.undefined(name))?;
+        self.check_schema_usage(name.schema.as_deref())?;
+        let status_in = self.find(name).ok_or_else(|| self.undefined_relation(name))?;
+        let parent = self.lock_owned(status_in.id).await?.ok_or_else(|| self.undefined_relation(name))?;
         let name = &parent.name;
-        let refused = match child {
-            _ if child.of.is_some() => Some("cannot change inheritance of typed table".to_owned()),
+        let rejection = match child {
+            _ if child.of_type.is_some() => Some("cannot change inheritance of typed table".to_owned()),
             _ if child.is_partition() => Some("cannot change inheritance of a partition".to_owned()),
             _ if child.is_partitioned() => Some("cannot change inheritance of partitioned table".to_owned()),
             _ if parent.is_temporary() && !child.is_temporary() => {
@@ -95,22 +97,22 @@ impl Ddl<'_> {
             _ if parent.is_partition() => Some("cannot inherit from a partition".to_owned()),
             _ => None,
         };
-        if let Some(message) = refused {
+        if let Some(message) = rejection {
             return Err(wrong_type(message));
         }
         if child.parents.contains(&parent.id) {
             let message = format!("relation \"{name}\" would be inherited from more than once");
             return Err(SqlError::new(SqlState::DUPLICATE_TABLE, message));
         }
-        self.check_circle(&parent, child)?;
+        self.check_inheritance_cycle(&parent, child)?;
         let mut changed = (**child).clone();
-        adopt(&mut changed, &parent)?;
+        add_parent(&mut changed, &parent)?;
         self.put(changed).await?;
         Ok(())
     }
 
-    /// Fails where a table is to inherit from itself.
-    pub(super) fn check_circle(&self, parent: &TableDesc, child: &TableDesc) -> Result<()> {
+    /// Fails if making `child` inherit from `parent` would create a cycle.
+    pub(super) fn check_inheritance_cycle(&self, parent: &TableDesc, child: &TableDesc) -> Result<()> {
         if parent.id == child.id || self.catalog().ancestors(parent).contains(&child.id) {
             let detail = format!("\"{}\" is already a child of \"{}\".", parent.name, child.name);
             let message = "circular inheritance not allowed";
@@ -119,37 +121,44 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// ALTER TABLE … NO INHERIT.
-    pub(super) async fn leave_parent(&mut self, child: &Arc<TableDesc>, name: &ObjectName) -> Result<()> {
+    /// Executes ALTER TABLE … NO INHERIT.
+    pub(super) async fn no_inherit(&mut self, child: &Arc<TableDesc>, name: &ObjectName) -> Result<()> {
         if child.is_partition() {
             return Err(wrong_type("cannot change inheritance of a partition"));
         }
-        self.may_look_in(name.schema.as_deref())?;
-        let parent = self.find(name).ok_or_else(|| self.undefined(name))?;
+        self.check_schema_usage(name.schema.as_deref())?;
+        let parent = self.find(name).ok_or_else(|| self.undefined_relation(name))?;
         if !child.parents.contains(&parent.id) {
             let message =
                 format!("relation \"{}\" is not a parent of relation \"{}\"", parent.name, child.name);
             return Err(SqlError::new(SqlState::UNDEFINED_TABLE, message));
         }
         let mut changed = (**child).clone();
-        disown(&mut changed, &parent);
+        remove_parent(&mut changed, &parent);
         self.put(changed).await?;
         Ok(())
     }
 
-    /// Fails where an action of ALTER TABLE is not for a table alone, or not for one that inherits what it changes.
-    pub(super) fn check_heritage(&self, table: &TableDesc, action: &AlterAction, only: bool) -> Result<()> {
+    /// Checks an ALTER TABLE action against the inheritance rules. Fails if the action must also
+    /// apply to the children but ONLY was given, or if it changes something inherited or part of
+    /// the partition key.
+    pub(super) fn check_inheritance_rules(
+        &self,
+        table: &TableDesc,
+        action: &AlterAction,
+        only: bool,
+    ) -> Result<()> {
         use AlterAction as A;
         let catalog = self.catalog();
         let children: Vec<&Arc<TableDesc>> = catalog.children(table.id).collect();
         let only = only && !children.is_empty();
-        let (of, is_partitioned) = (&table.name, table.is_partitioned());
+        let (table_name, is_partitioned) = (&table.name, table.is_partitioned());
         let is_inherited =
             |name: &Ident| column(table, &name.name).is_some_and(|column| column.inherited.is_inherited());
-        let of_key = |verb: &str, name: &Ident| {
+        let key_error = |verb: &str, name: &Ident| {
             let name = &name.name;
             format!(
-                "cannot {verb} column \"{name}\" because it is part of the partition key of relation \"{of}\""
+                "cannot {verb} column \"{name}\" because it is part of the partition key of relation \"{table_name}\""
             )
         };
         let error = match action {
@@ -161,15 +170,17 @@ impl Ddl<'_> {
             A::DropColumn { name, .. } if is_inherited(name) => {
                 invalid(format!("cannot drop inherited column \"{}\"", name.name))
             }
-            A::DropColumn { name, .. } if is_in_key(table, &name.name) => invalid(of_key("drop", name)),
+            A::DropColumn { name, .. } if is_in_partition_key(table, &name.name) => {
+                invalid(key_error("drop", name))
+            }
             A::DropColumn { .. } if only && is_partitioned => {
                 invalid("cannot drop column from only the partitioned table when partitions exist")
-                    .hint(NOT_ONLY)
+                    .hint(NO_ONLY_HINT)
             }
             A::RenameColumn { from, .. } if is_inherited(from) => {
                 invalid(format!("cannot rename inherited column \"{}\"", from.name))
             }
-            A::RenameColumn { from, .. } if self.has_other_parent(table, &from.name).is_some() => {
+            A::RenameColumn { from, .. } if self.child_with_other_parent(table, &from.name).is_some() => {
                 invalid(format!("cannot rename inherited column \"{}\"", from.name))
             }
             A::RenameColumn { from, .. } if only => {
@@ -178,9 +189,11 @@ impl Ddl<'_> {
             A::SetType { column, .. } if is_inherited(column) => {
                 invalid(format!("cannot alter inherited column \"{}\"", column.name))
             }
-            A::SetType { column, .. } if is_in_key(table, &column.name) => invalid(of_key("alter", column)),
-            A::SetType { column, .. } if self.has_other_parent(table, &column.name).is_some() => {
-                let child = self.has_other_parent(table, &column.name).unwrap_or_default();
+            A::SetType { column, .. } if is_in_partition_key(table, &column.name) => {
+                invalid(key_error("alter", column))
+            }
+            A::SetType { column, .. } if self.child_with_other_parent(table, &column.name).is_some() => {
+                let child = self.child_with_other_parent(table, &column.name).unwrap_or_default();
                 invalid(format!("cannot alter inherited column \"{}\" of relation \"{child}\"", column.name))
             }
             A::SetType { column, .. } if only => invalid(format!(
@@ -188,7 +201,7 @@ impl Ddl<'_> {
                 column.name
             )),
             A::AddConstraint(Constraint::Check(check)) if check.no_inherit && is_partitioned => {
-                invalid(format!("cannot add NO INHERIT constraint to partitioned table \"{of}\""))
+                invalid(format!("cannot add NO INHERIT constraint to partitioned table \"{table_name}\""))
             }
             A::AddConstraint(Constraint::Check(check)) if only && !check.no_inherit => {
                 invalid("constraint must be added to child tables too")
@@ -201,15 +214,15 @@ impl Ddl<'_> {
                 if !children.iter().any(lacks) {
                     return Ok(());
                 }
-                invalid("constraint must be added to child tables too").hint(NOT_ONLY)
+                invalid("constraint must be added to child tables too").hint(NO_ONLY_HINT)
             }
             A::DropConstraint { name, .. } if is_inherited_constraint(table, &name.name) => {
                 let name = &name.name;
-                invalid(format!("cannot drop inherited constraint \"{name}\" of relation \"{of}\""))
+                invalid(format!("cannot drop inherited constraint \"{name}\" of relation \"{table_name}\""))
             }
             A::DropConstraint { .. } | A::SetNotNull { not_null: false, .. } if only && is_partitioned => {
                 invalid("cannot remove constraint from only the partitioned table when partitions exist")
-                    .hint(NOT_ONLY)
+                    .hint(NO_ONLY_HINT)
             }
             A::SetNotNull { column: name, not_null: false } if table.is_partition() => {
                 let parent = table.partition_of().and_then(|parent| catalog.get(parent));
@@ -225,7 +238,7 @@ impl Ddl<'_> {
                 let (name, child) = (&name.name, &child.name);
                 invalid("constraint must be added to child tables too")
                     .detail(format!("Column \"{name}\" of relation \"{child}\" is not already NOT NULL."))
-                    .hint(NOT_ONLY)
+                    .hint(NO_ONLY_HINT)
             }
             A::RenameConstraint { from, .. }
                 if check(table, &from.name).is_some_and(|check| check.inherited.is_inherited()) =>
@@ -242,8 +255,9 @@ impl Ddl<'_> {
         Err(error)
     }
 
-    /// A table below one that has a column from elsewhere, too.
-    fn has_other_parent(&self, table: &TableDesc, name: &str) -> Option<String> {
+    /// Returns the name of a descendant that also inherits the column from a parent outside this
+    /// table's inheritance tree.
+    fn child_with_other_parent(&self, table: &TableDesc, name: &str) -> Option<String> {
         let catalog = self.catalog();
         let mut all = catalog.descendants(table.id);
         all.push(table.id);
@@ -255,35 +269,38 @@ impl Ddl<'_> {
         others.next().map(|child| child.name.clone())
     }
 
-    /// Who below a table loses what it loses, and how the others that inherit it have it then. `found`: how a table has it.
-    pub(super) fn heirs(
+    /// Works out the effect on the descendants of dropping a column or constraint from `table`.
+    ///
+    /// `status_in` returns its inheritance status in a given table. The result holds the
+    /// descendants that lose it too, and the new status for those that keep it.
+    pub(super) fn plan_inherited_drop(
         &self,
         table: Oid,
         only: bool,
-        found: &dyn Fn(&TableDesc) -> Option<Inherited>,
+        status_in: &dyn Fn(&TableDesc) -> Option<Inherited>,
     ) -> (Vec<Oid>, BTreeMap<Oid, Inherited>) {
         let catalog = self.catalog();
-        let (mut losing, mut at, mut kept) = (vec![table], 0, BTreeMap::new());
-        while let Some(parent) = losing.get(at).copied() {
-            at += 1;
+        let (mut dropping, mut index, mut retained) = (vec![table], 0, BTreeMap::new());
+        while let Some(parent) = dropping.get(index).copied() {
+            index += 1;
             for child in catalog.children(parent) {
-                let Some(own) = found(child) else { continue };
-                let inherited: &mut Inherited = kept.entry(child.id).or_insert(own);
+                let Some(in_child) = status_in(child) else { continue };
+                let inherited: &mut Inherited = retained.entry(child.id).or_insert(in_child);
                 inherited.parents = inherited.parents.saturating_sub(1);
-                if inherited.parents == 0 && inherited.only && !only {
-                    losing.push(child.id);
+                if inherited.parents == 0 && inherited.inherited_only && !only {
+                    dropping.push(child.id);
                 } else if inherited.parents == 0 {
-                    inherited.only = false;
+                    inherited.inherited_only = false;
                 }
             }
         }
-        kept.retain(|id, _| !losing.contains(id));
-        losing.remove(0);
-        (losing, kept)
+        retained.retain(|id, _| !dropping.contains(id));
+        dropping.remove(0);
+        (dropping, retained)
     }
 
-    /// A new CHECK constraint goes to the tables below.
-    pub(super) async fn spread_check(&mut self, table: Oid, name: &str) -> Result<()> {
+    /// Propagates a new CHECK constraint to the descendants.
+    pub(super) async fn propagate_check(&mut self, table: Oid, name: &str) -> Result<()> {
         let mut parents = vec![table];
         while let Some(parent) = parents.pop() {
             let parent = self.locked(parent);
@@ -291,22 +308,22 @@ impl Ddl<'_> {
             let children: Vec<Oid> = self.catalog().children(parent.id).map(|child| child.id).collect();
             for child in children {
                 let mut child = (*self.locked(child)).clone();
-                let new = NewCheck::inherited(new, &parent, &|attnum| child.number_like(&parent, attnum));
-                if let Some(own) = child.checks.iter_mut().find(|own| own.name == name) {
-                    if own.condition != new.condition {
+                let new = NewCheck::inherited(new, &parent, &|attnum| child.matching_attnum(&parent, attnum));
+                if let Some(in_child) = child.checks.iter_mut().find(|in_child| in_child.name == name) {
+                    if in_child.condition != new.condition {
                         let message =
                             format!("constraint \"{name}\" for relation \"{}\" already exists", child.name);
                         return Err(SqlError::new(SqlState::DUPLICATE_OBJECT, message));
                     }
-                    if new.validated && !own.validated {
+                    if new.validated && !in_child.validated {
                         let message = format!(
                             "constraint \"{name}\" conflicts with NOT VALID constraint on relation \"{}\"",
                             child.name
                         );
                         return Err(SqlError::new(SqlState::INVALID_OBJECT_DEFINITION, message));
                     }
-                    own.inherited.parents += 1;
-                    own.inherited.only |= child.bound.is_some();
+                    in_child.inherited.parents += 1;
+                    in_child.inherited.inherited_only |= child.bound.is_some();
                     self.notice_merged(name);
                 } else {
                     self.push_check(&mut child, &new).await?;
@@ -326,12 +343,13 @@ impl Ddl<'_> {
         self.notice(SqlState::SUCCESS, message);
     }
 
-    /// New columns go to the tables below. `drawn`: those whose values come from sequences that were just made.
-    pub(super) async fn spread_columns(
+    /// Propagates new columns to the descendants. `sequences` maps column names to newly created
+    /// sequences that supply their values.
+    pub(super) async fn propagate_columns(
         &mut self,
         table: Oid,
         names: &[String],
-        drawn: &[(String, Arc<TableDesc>)],
+        sequences: &[(String, Arc<TableDesc>)],
     ) -> Result<()> {
         let mut parents = vec![table];
         while let Some(parent) = parents.pop() {
@@ -342,7 +360,8 @@ impl Ddl<'_> {
                 let mut child = (*old).clone();
                 for new in parent.columns.iter().filter(|column| names.contains(&column.name)) {
                     let name = &new.name;
-                    let Some(own) = child.columns.iter_mut().find(|own| own.name == *name && !own.hidden)
+                    let Some(in_child) =
+                        child.columns.iter_mut().find(|in_child| in_child.name == *name && !in_child.hidden)
                     else {
                         child.columns.push(ColumnDesc {
                             attnum: child.next_attnum,
@@ -353,14 +372,14 @@ impl Ddl<'_> {
                         child.next_attnum += 1;
                         continue;
                     };
-                    if (own.ty, own.domain) != (new.ty, new.domain) {
+                    if (in_child.ty, in_child.domain) != (new.ty, new.domain) {
                         let message = format!(
                             "child table \"{}\" has different type for column \"{name}\"",
                             child.name
                         );
                         return Err(mismatch(message));
                     }
-                    own.inherited.parents += 1;
+                    in_child.inherited.parents += 1;
                     let message =
                         format!("merging definition of column \"{name}\" for child \"{}\"", child.name);
                     self.notice(SqlState::SUCCESS, message);
@@ -368,8 +387,8 @@ impl Ddl<'_> {
                 let generated: Vec<_> = child.columns[old.columns.len()..]
                     .iter()
                     .map(|column| {
-                        let number = |attnum: i16| child.number_like(&parent, attnum);
-                        column.generated.as_ref().map(|generated| generated.renumbered(&number))
+                        let number = |attnum: i16| child.matching_attnum(&parent, attnum);
+                        column.generated.as_ref().map(|generated| generated.remap(&number))
                     })
                     .collect();
                 for (column, generated) in child.columns[old.columns.len()..].iter_mut().zip(generated) {
@@ -378,15 +397,15 @@ impl Ddl<'_> {
                 if child.columns.len() > old.columns.len() {
                     parents.push(child.id);
                 }
-                self.put_columns(&old, child, drawn).await?;
+                self.put_columns(&old, child, sequences).await?;
             }
         }
         Ok(())
     }
 }
 
-/// Whether an action of ALTER TABLE is done to a table below, too, by itself.
-pub(super) fn is_for_child(action: &AlterAction, child: &TableDesc) -> bool {
+/// Returns whether an ALTER TABLE action must be repeated on the descendant `child`.
+pub(super) fn applies_to_child(action: &AlterAction, child: &TableDesc) -> bool {
     use AlterAction as A;
     match action {
         A::SetDefault { column, .. }
@@ -405,38 +424,41 @@ pub(super) fn is_for_child(action: &AlterAction, child: &TableDesc) -> bool {
     }
 }
 
-/// Whether a constraint goes with that of a parent only.
+/// Returns whether a constraint is inherited, so that it can be dropped only with the parent's.
 fn is_inherited_constraint(table: &TableDesc, name: &str) -> bool {
     check(table, name).is_some_and(|check| check.inherited.is_inherited())
         || table.indexes.iter().any(|index| index.name == name && index.parent.is_some())
         || table.foreign_keys.iter().any(|key| key.name == name && key.parent.is_some())
 }
 
-/// A table becomes the child of another one, all of whose columns and constraints it must have.
-pub(super) fn adopt(child: &mut TableDesc, parent: &TableDesc) -> Result<()> {
+/// Makes `child` inherit from `parent`. Fails unless it already has all of the parent's columns and
+/// inheritable constraints.
+pub(super) fn add_parent(child: &mut TableDesc, parent: &TableDesc) -> Result<()> {
     let is_partition = parent.is_partitioned();
     let inherit = |inherited: &mut Inherited| {
         inherited.parents += 1;
-        inherited.only |= is_partition;
+        inherited.inherited_only |= is_partition;
     };
-    for theirs in parent.columns.iter().filter(|column| !column.hidden) {
-        let name = &theirs.name;
-        let position = child.columns.iter().position(|own| own.name == *name && !own.hidden);
+    for in_parent in parent.columns.iter().filter(|column| !column.hidden) {
+        let name = &in_parent.name;
+        let position = child.columns.iter().position(|in_child| in_child.name == *name && !in_child.hidden);
         let Some(position) = position else {
             return Err(mismatch(format!("child table is missing column \"{name}\"")));
         };
-        let own = &child.columns[position];
-        let message = match &theirs.generated {
-            _ if (own.ty, own.domain) != (theirs.ty, theirs.domain) => {
+        let in_child = &child.columns[position];
+        let message = match &in_parent.generated {
+            _ if (in_child.ty, in_child.domain) != (in_parent.ty, in_parent.domain) => {
                 format!("child table \"{}\" has different type for column \"{name}\"", child.name)
             }
-            _ if theirs.not_null && !own.not_null => {
+            _ if in_parent.not_null && !in_child.not_null => {
                 format!("column \"{name}\" in child table must be marked NOT NULL")
             }
-            Some(_) if own.generated.is_none() => {
+            Some(_) if in_child.generated.is_none() => {
                 format!("column \"{name}\" in child table must be a generated column")
             }
-            Some(generated) if !is_same(own.generated.as_ref(), Some(generated), child, parent) => {
+            Some(generated)
+                if !is_same_expression(in_child.generated.as_ref(), Some(generated), child, parent) =>
+            {
                 format!("column \"{name}\" in child table has a conflicting generation expression")
             }
             _ => {
@@ -446,46 +468,48 @@ pub(super) fn adopt(child: &mut TableDesc, parent: &TableDesc) -> Result<()> {
         };
         return Err(mismatch(message));
     }
-    for theirs in parent.checks.iter().filter(|check| !check.no_inherit) {
-        let name = &theirs.name;
-        let condition = theirs.over(&|attnum| child.number_like(parent, attnum));
-        let of = child.name.clone();
-        let Some(own) = child.checks.iter_mut().find(|own| own.name == *name) else {
+    for in_parent in parent.checks.iter().filter(|check| !check.no_inherit) {
+        let name = &in_parent.name;
+        let condition = in_parent.remap_condition(&|attnum| child.matching_attnum(parent, attnum));
+        let table_name = child.name.clone();
+        let Some(in_child) = child.checks.iter_mut().find(|in_child| in_child.name == *name) else {
             return Err(mismatch(format!("child table is missing constraint \"{name}\"")));
         };
-        if own.condition != condition {
-            let message =
-                format!("child table \"{of}\" has different definition for check constraint \"{name}\"");
+        if in_child.condition != condition {
+            let message = format!(
+                "child table \"{table_name}\" has different definition for check constraint \"{name}\""
+            );
             return Err(mismatch(message));
         }
-        let conflict = match own {
+        let conflict = match in_child {
             CheckDesc { no_inherit: true, .. } => "non-inherited",
             CheckDesc { validated: false, .. } => "NOT VALID",
-            own => {
-                inherit(&mut own.inherited);
+            in_child => {
+                inherit(&mut in_child.inherited);
                 continue;
             }
         };
-        let message =
-            format!("constraint \"{name}\" conflicts with {conflict} constraint on child table \"{of}\"");
+        let message = format!(
+            "constraint \"{name}\" conflicts with {conflict} constraint on child table \"{table_name}\""
+        );
         return Err(SqlError::new(SqlState::INVALID_OBJECT_DEFINITION, message));
     }
     child.parents.push(parent.id);
     Ok(())
 }
 
-/// The opposite.
-pub(super) fn disown(child: &mut TableDesc, parent: &TableDesc) {
+/// Makes `child` stop inheriting from `parent`. It keeps the columns and constraints.
+pub(super) fn remove_parent(child: &mut TableDesc, parent: &TableDesc) {
     let lose = |inherited: &mut Inherited| {
         inherited.parents = inherited.parents.saturating_sub(1);
-        inherited.only &= inherited.parents > 0;
+        inherited.inherited_only &= inherited.parents > 0;
     };
-    for own in child.columns.iter_mut().filter(|own| column(parent, &own.name).is_some()) {
-        lose(&mut own.inherited);
+    for in_child in child.columns.iter_mut().filter(|in_child| column(parent, &in_child.name).is_some()) {
+        lose(&mut in_child.inherited);
     }
-    for own in &mut child.checks {
-        if check(parent, &own.name).is_some_and(|check| !check.no_inherit) {
-            lose(&mut own.inherited);
+    for in_child in &mut child.checks {
+        if check(parent, &in_child.name).is_some_and(|check| !check.no_inherit) {
+            lose(&mut in_child.inherited);
         }
     }
     child.parents.retain(|id| *id != parent.id);

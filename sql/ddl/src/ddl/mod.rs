@@ -1,19 +1,21 @@
-//! Schema changes, as part of transactions.
+//! Transactional DDL.
 //!
-//! A change locks its objects exclusively (statements hold them shared), takes the newest
-//! descriptor, refreshes the transaction past it (R16), and writes new descriptors like any row. The
-//! transaction sees its own changes through [`SchemaChanges`]; commit publishes them to the node's
-//! cache. Data of indexes that go is removed later by [`garbage`].
+//! A schema change locks its objects exclusively, whereas other statements lock them in shared
+//! mode. It then reads the newest descriptor, refreshes the transaction past that descriptor's
+//! commit timestamp (invariant `catalog-freshness`), and writes new descriptors like ordinary rows.
+//! The transaction sees its own changes through [`SchemaChanges`], and its commit publishes them to
+//! the node's catalog cache. [`has_garbage`] later removes the data of dropped indexes.
 //!
-//! Where rows are read as before, as with a new trigger, who reads them need neither wait nor refresh: there a change has
-//! the weaker lock that it has in PostgreSQL ([`Ddl::strength`]).
+//! Some changes, such as CREATE TRIGGER, do not affect how rows are read, so readers need neither
+//! wait nor refresh. These take the same weaker lock as in PostgreSQL ([`Ddl::strength`]).
 
-mod absent;
 mod alter;
 pub mod builder;
 mod call;
 mod cast;
 mod column;
+mod composite;
+pub mod concurrent_index;
 mod constraint;
 mod database;
 mod default_privileges;
@@ -21,7 +23,6 @@ mod dependents;
 mod domain;
 mod event_trigger;
 mod extension;
-mod field;
 mod foreign_key;
 pub mod garbage;
 mod grant;
@@ -30,7 +31,6 @@ pub mod index;
 mod inheritance;
 mod large_object;
 mod nesting;
-pub mod online;
 mod operator;
 mod own_role;
 mod partition;
@@ -46,13 +46,14 @@ mod table;
 mod template;
 mod temporary;
 mod trigger;
+mod unsupported;
 mod user_type;
 mod view;
 
 pub use column::column_position;
 pub use default_privileges::PendingDefaultPrivileges;
 pub use own_role::PendingRole;
-pub use temporary::Temporary;
+pub use temporary::TempRelations;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -67,15 +68,15 @@ use crate::ast::ObjectName;
 use crate::catalog::cache::CatalogView;
 use crate::catalog::dependency::Part;
 use crate::catalog::namespace::is_built_in;
-use crate::catalog::privilege::Rights;
-use crate::catalog::sequence::Leaving;
+use crate::catalog::privilege::Privileges;
+use crate::catalog::sequence::SuspensionGuard;
 use crate::catalog::shared_map::SharedMap;
 use crate::catalog::{Catalog, RelationKind, TableDesc, oids, store, system};
 use crate::exec::ExecEnv;
-use crate::exec::node::Building;
-use crate::exec::references::Deferred;
+use crate::exec::foreign_key::DeferredEvent;
+use crate::exec::node::IndexBuildGuard;
 use crate::expr::EvalContext;
-use crate::role::{Acting, Role};
+use crate::role::{Role, SessionRoles};
 use crate::storage::NAME_LOCK;
 use crate::storage::object_lock;
 use crate::types::Oid;
@@ -84,70 +85,72 @@ use crate::{Result, SqlError, SqlState};
 pub use call::DdlRoutineInvoker;
 pub use database::SessionRegistry;
 
-/// What a transaction has changed in the catalog.
+/// A transaction's uncommitted changes to the catalog.
 #[derive(Clone, Debug, Default)]
 pub struct SchemaChanges {
-    /// New descriptor, or `None` where it was dropped.
-    pub touched: Touched,
-    /// Those of them whose rows are read otherwise than before.
-    pub laid_out: BTreeSet<Oid>,
-    /// Likewise, of roles.
+    /// The changed descriptors. `None` means dropped.
+    pub descriptors: DescriptorChanges,
+    /// The changed objects for which the way of reading rows has changed.
+    pub layout_changed: BTreeSet<Oid>,
+    /// The changed roles. `None` means dropped.
     pub roles: BTreeMap<Oid, Option<Arc<Role>>>,
     /// Changes by roles to themselves that the commit has yet to write. Disjoint from `roles`.
     pub pending_roles: BTreeMap<Oid, PendingRole>,
     /// Changes to default privileges that the commit has yet to write.
     pub default_privileges: PendingDefaultPrivileges,
-    /// Rises with every change, and when some are taken back, for the version of the transaction's own catalog.
+    /// Incremented by every change and every rollback. It is part of the version of the
+    /// transaction's private catalog.
     pub count: u64,
-    /// Indexes built by this transaction: being built until it ends.
-    pub building: Vec<Arc<Building>>,
+    /// Marks for the indexes that this transaction builds. They are held until it ends.
+    pub building: Vec<Arc<IndexBuildGuard>>,
     /// Indexes built from rows that differ from those in this transaction's snapshot.
     pub indexes_after_snapshot: Vec<Oid>,
-    /// States of sequences that this transaction leaves.
-    pub leaving: Vec<Arc<Leaving>>,
-    /// Indexes that have to be filled once this is committed.
-    pub unfilled: Vec<Unfilled>,
-    /// A partition that has to be taken out of its parent once this is committed.
+    /// Guards for the sequence states that this transaction replaces.
+    pub suspended_sequences: Vec<Arc<SuspensionGuard>>,
+    /// Indexes that must be backfilled after the commit.
+    pub pending_backfills: Vec<PendingBackfill>,
+    /// A partition whose concurrent detach must be completed after the commit.
     pub detaching: Option<Oid>,
-    /// Whether the collector of garbage has work once this commits.
-    pub garbage: bool,
-    /// The session's temporary relations before.
-    pub temporary: Arc<Temporary>,
-    applied: Applied,
+    /// Whether the commit leaves work for the garbage collector.
+    pub has_garbage: bool,
+    /// The session's temporary relations, without this transaction's changes.
+    pub temporary: Arc<TempRelations>,
+    overlay_cache: OverlayCache,
 }
 
-/// An index that is there, and lacks the entries of the rows from before ([`online`]).
+/// An index that exists in the catalog but has no entries yet for older rows (see
+/// [`concurrent_index`]).
 #[derive(Clone, Debug)]
-pub struct Unfilled {
-    /// The table, with the index.
+pub struct PendingBackfill {
+    /// The table's descriptor, including the index.
     pub table: Arc<TableDesc>,
-    /// The index.
     pub index: Oid,
-    /// The one whose place it takes once it is filled.
+    /// The index that this one replaces once it is complete.
     pub replaces: Option<Oid>,
 }
 
-/// New descriptors by OID, or `None` for what was dropped.
-pub type Touched = SharedMap<Oid, Option<Arc<TableDesc>>>;
+/// New descriptors by OID. `None` means dropped.
+pub type DescriptorChanges = SharedMap<Oid, Option<Arc<TableDesc>>>;
 
-/// The last catalog that changes were put on top of, and what came of it: each statement asks for it several times, and changes
-/// little of it.
+/// Caches the last result of [`SchemaChanges::apply`] with its inputs. Each statement needs the
+/// transaction's catalog several times and changes little of it.
 #[derive(Clone, Debug, Default)]
-struct Applied(Arc<Mutex<Option<Last>>>);
+struct OverlayCache(Arc<Mutex<Option<CachedOverlay>>>);
 
 #[derive(Debug)]
-struct Last {
+struct CachedOverlay {
     base: Arc<Catalog>,
-    touched: Touched,
-    /// Roles or their default privileges were changed, which `touched` does not show.
+    descriptors: DescriptorChanges,
+    /// True if roles or default privileges were changed, which `descriptors` does not reflect.
     has_roles: bool,
-    temporary: Arc<Temporary>,
-    made: Arc<Catalog>,
+    temporary: Arc<TempRelations>,
+    result: Arc<Catalog>,
 }
 
 impl SchemaChanges {
-    /// The transaction starts over: nothing was changed, but for what it has begun to build.
-    pub fn start_over(&mut self) {
+    /// Discards all changes for a retry of the transaction. Keeps the marks of the index builds
+    /// that it has started.
+    pub fn reset_for_retry(&mut self) {
         *self = SchemaChanges {
             building: std::mem::take(&mut self.building),
             temporary: self.temporary.clone(),
@@ -156,23 +159,22 @@ impl SchemaChanges {
         };
     }
 
-    /// Goes back to what there was at some point. What was built since still waits for the transaction's end, and versions are
-    /// not used twice.
-    pub fn go_back(&mut self, to: SchemaChanges) {
+    /// Rolls back to an earlier copy of the changes. Index builds started since then stay marked
+    /// until the transaction ends. `count` still advances, so that no catalog version is reused.
+    pub fn roll_back_to(&mut self, to: SchemaChanges) {
         if self.count == to.count {
             return;
         }
         *self = SchemaChanges {
             building: std::mem::take(&mut self.building),
-            garbage: self.garbage,
+            has_garbage: self.has_garbage,
             count: self.count + 1,
             ..to
         };
     }
 
-    /// Whether nothing was changed.
     pub fn is_empty(&self) -> bool {
-        self.touched.is_empty() && self.roles.is_empty() && !self.has_pending_writes()
+        self.descriptors.is_empty() && self.roles.is_empty() && !self.has_pending_writes()
     }
 
     /// Returns whether the commit has to write default privileges or roles.
@@ -180,18 +182,19 @@ impl SchemaChanges {
         !self.default_privileges.is_empty() || !self.pending_roles.is_empty()
     }
 
-    /// Brings a catalog to where the changes lead; they were committed at `ts`, if at all.
-    pub fn bring(&self, catalog: &mut Catalog, ts: Option<Timestamp>) {
-        for (id, table) in self.touched.iter() {
+    /// Applies the changes to `catalog`. `ts` is the commit timestamp, or `None` if they are
+    /// uncommitted.
+    pub fn apply_to(&self, catalog: &mut Catalog, ts: Option<Timestamp>) {
+        for (id, table) in self.descriptors.iter() {
             match (table, ts) {
                 (Some(table), None) => catalog.put(table.clone()),
                 (Some(table), Some(_)) if table.is_temporary() => {}
                 (Some(table), Some(ts)) => {
-                    let before = catalog.get(*id).filter(|_| !self.laid_out.contains(id));
-                    let laid_out_at = before.map_or(ts, |before| before.laid_out_at);
+                    let before = catalog.get(*id).filter(|_| !self.layout_changed.contains(id));
+                    let layout_changed_at = before.map_or(ts, |before| before.layout_changed_at);
                     catalog.put(Arc::new(TableDesc {
                         changed_at: ts,
-                        laid_out_at,
+                        layout_changed_at,
                         indexes_after_snapshot: Vec::new(),
                         ..(**table).clone()
                     }));
@@ -210,56 +213,65 @@ impl SchemaChanges {
         }
     }
 
-    /// The node's catalog with the changes on top.
+    /// Returns the transaction's private catalog: `base` with the changes applied.
     pub fn apply(&self, base: &Arc<Catalog>) -> Arc<Catalog> {
-        if self.is_plain() {
+        if self.has_no_overlay() {
             return base.clone();
         }
         let version = self.version(base.version);
-        let mut last = self.applied.0.lock();
-        let known = last.as_ref().filter(|last| Arc::ptr_eq(&last.base, base));
-        if let Some(known) = known.filter(|known| known.made.version == version) {
-            return known.made.clone();
+        let mut last = self.overlay_cache.0.lock();
+        let cached = last.as_ref().filter(|last| Arc::ptr_eq(&last.base, base));
+        if let Some(cached) = cached.filter(|cached| cached.result.version == version) {
+            return cached.result.clone();
         }
         let has_roles = !self.roles.is_empty() || self.has_pending_writes();
-        let goes_on =
-            |known: &&Last| !has_roles && !known.has_roles && Arc::ptr_eq(&known.temporary, &self.temporary);
-        let mut catalog = match known.filter(goes_on).and_then(|known| self.followed(base, known)) {
+        let can_update = |cached: &&CachedOverlay| {
+            !has_roles && !cached.has_roles && Arc::ptr_eq(&cached.temporary, &self.temporary)
+        };
+        let mut catalog = match cached.filter(can_update).and_then(|cached| self.update_cached(base, cached))
+        {
             Some(catalog) => catalog,
             None => {
                 let mut catalog = (**base).clone();
                 self.overlay(&mut catalog);
-                self.bring(&mut catalog, None);
+                self.apply_to(&mut catalog, None);
                 catalog
             }
         };
         catalog.version = version;
-        let made = Arc::new(catalog);
-        let (touched, temporary) = (self.touched.clone(), self.temporary.clone());
-        *last = Some(Last { base: base.clone(), touched, has_roles, temporary, made: made.clone() });
-        made
+        let result = Arc::new(catalog);
+        let (descriptors, temporary) = (self.descriptors.clone(), self.temporary.clone());
+        *last = Some(CachedOverlay {
+            base: base.clone(),
+            descriptors,
+            has_roles,
+            temporary,
+            result: result.clone(),
+        });
+        result
     }
 
-    /// What came of the changes before, with what has changed of them since; `None`: temporary relations have to be laid over anew.
-    fn followed(&self, base: &Catalog, known: &Last) -> Option<Catalog> {
-        let mut catalog = (*known.made).clone();
-        for id in self.touched.changed_since(&known.touched) {
-            let now = match self.touched.get(&id) {
-                Some(now) => now.as_ref(),
-                // It was taken back.
+    /// Updates the cached result with the descriptors that have changed since. Returns `None` if it
+    /// must be rebuilt because a change to a temporary relation was rolled back.
+    fn update_cached(&self, base: &Catalog, cached: &CachedOverlay) -> Option<Catalog> {
+        let mut catalog = (*cached.result).clone();
+        for id in self.descriptors.changed_since(&cached.descriptors) {
+            let descriptor = match self.descriptors.get(&id) {
+                Some(descriptor) => descriptor.as_ref(),
+                // The change was rolled back.
                 None if self.temporary.relations.contains_key(&id) => return None,
                 None => base.get(id),
             };
-            catalog.renew(id, now);
+            catalog.update(id, descriptor);
         }
         Some(catalog)
     }
 
-    /// The version of a catalog with the changes on top.
+    /// Returns the version of the catalog that results from applying the changes to version `base`.
     pub fn version(&self, base: u64) -> u64 {
-        match self.is_plain() {
+        match self.has_no_overlay() {
             true => base,
-            // One that no published catalog has.
+            // The top bit distinguishes it from all published versions.
             false => base.wrapping_mul(1 << 16).wrapping_add(self.count) | (1 << 63),
         }
     }
@@ -272,55 +284,55 @@ fn name_lock(schema: Oid, name: &str) -> Bytes {
     key.into()
 }
 
-/// A schema change in progress.
+/// The context in which a DDL statement executes.
 pub struct Ddl<'a> {
-    /// The node.
     pub node: &'a Arc<ExecEnv>,
     /// The sessions of the cluster.
     pub sessions: &'a dyn SessionRegistry,
-    /// The transaction.
     pub txn: &'a mut Txn,
-    /// Its changes so far.
+    /// The transaction's catalog changes so far.
     pub changes: &'a mut SchemaChanges,
-    /// The database that it is in.
+    /// The current database.
     pub database: Oid,
-    /// Whose rights count.
-    pub acting: Acting,
-    /// Schemas in which unqualified names are looked for.
+    /// The roles whose privileges are checked.
+    pub acting: SessionRoles,
+    /// The schemas in which unqualified names are resolved.
     pub search_path: Arc<[String]>,
-    /// Its isolation level.
+    /// The transaction's isolation level.
     pub isolation: cairn_txn::Isolation,
-    /// For the expressions of constraints.
+    /// The context for evaluating constraint expressions.
     pub eval: &'a EvalContext,
     /// Bytes of memory for building indexes (`maintenance_work_mem`).
     pub memory: usize,
-    /// The statement, as errors name it.
-    pub verb: &'static str,
-    /// How it locks what it changes. All strengths used here exclude each other.
+    /// The command's name as used in error messages.
+    pub command: &'static str,
+    /// The lock strength for objects that the statement changes. All strengths used here conflict
+    /// with each other.
     pub strength: LockStrength,
-    /// Notices to show.
+    /// Notices to send to the client.
     pub notices: Vec<SqlError>,
-    /// What users' functions run on. The lock is never waited for: it lets this be shared.
+    /// The session that runs user-defined functions. The mutex is never contended: it only makes
+    /// this struct `Sync`.
     pub session: Option<Mutex<&'a mut dyn DdlRoutineInvoker>>,
 }
 
 impl Ddl<'_> {
-    /// The catalog with this transaction's changes.
+    /// Returns the catalog with this transaction's changes applied.
     pub fn catalog(&self) -> Arc<Catalog> {
         self.changes.apply(&self.node.catalog_of(self.database))
     }
 
-    /// Records a new version of a descriptor, or a new one.
+    /// Writes a new or changed descriptor, and new versions of its old and new ancestors.
     async fn put(&mut self, table: TableDesc) -> Result<Arc<TableDesc>> {
         let catalog = self.catalog();
-        let mut above = catalog.ancestors(&table);
-        temporary::check_heirs(&catalog, &table, &above)?;
-        above.extend(catalog.get(table.id).into_iter().flat_map(|old| catalog.ancestors(old)));
-        above.sort_unstable();
-        above.dedup();
+        let mut ancestors = catalog.ancestors(&table);
+        temporary::check_temp_inheritance(&catalog, &table, &ancestors)?;
+        ancestors.extend(catalog.get(table.id).into_iter().flat_map(|old| catalog.ancestors(old)));
+        ancestors.sort_unstable();
+        ancestors.dedup();
         let table = self.store(table).await?;
-        // Plans for what it inherits from depend on it, too.
-        for parent in above {
+        // Plans for an ancestor also depend on this table, so they must be invalidated.
+        for parent in ancestors {
             if let Some(parent) = self.catalog().get(parent).cloned() {
                 self.store((*parent).clone()).await?;
             }
@@ -328,26 +340,28 @@ impl Ddl<'_> {
         Ok(table)
     }
 
+    /// Validates and writes one descriptor, and records it in the transaction's changes.
     async fn store(&mut self, mut table: TableDesc) -> Result<Arc<TableDesc>> {
         if table.owner == 0 {
-            // Stored without one it would be the superuser's. Who is no role any more owns nothing.
+            // Owner 0 would be decoded as the superuser. The lookup fails if the current role has
+            // been dropped.
             table.owner = self.role(self.acting.current.id)?.id;
         }
         if table.grants.is_empty() && table.kind != RelationKind::Database {
             let catalog = self.catalog();
             if catalog.get(table.id).is_none()
-                && let Some(list) = catalog.rights_on_new(&table)
+                && let Some(acl) = catalog.initial_acl(&table)
             {
-                table.grants.insert(Part::Whole, list);
+                table.grants.insert(Part::Whole, acl);
             }
         }
         if table.is_partitioned() {
-            table.key_names = self.key_names(&table);
+            table.partition_fk_names = self.assign_partition_fk_names(&table);
         }
         self.check_names_in_rules(&table)?;
         self.check_named_members(&table)?;
-        self.may_declare(&table)?;
-        self.hold_needed(&table).await?;
+        self.check_type_usage(&table)?;
+        self.lock_new_references(&table).await?;
         Box::pin(self.check_nesting(&table)).await?;
         let last = self.catalog().get(table.id).map_or(0, |last| last.version);
         table.version = table.version.max(last) + 1;
@@ -357,9 +371,9 @@ impl Ddl<'_> {
         }
         table.indexes_after_snapshot.clone_from(&self.changes.indexes_after_snapshot);
         let table = Arc::new(table);
-        self.changes.touched.insert(table.id, Some(table.clone()));
+        self.changes.descriptors.insert(table.id, Some(table.clone()));
         if self.strength == LockStrength::SchemaChange {
-            self.changes.laid_out.insert(table.id);
+            self.changes.layout_changed.insert(table.id);
         }
         self.changes.count += 1;
         Ok(table)
@@ -370,34 +384,34 @@ impl Ddl<'_> {
         if !object.is_temporary() {
             store::remove(self.txn, object).await?;
         } else if !self.changes.temporary.relations.contains_key(&object.id) {
-            // It came with this transaction.
-            self.changes.touched.remove(&object.id);
+            // The object was created in this transaction.
+            self.changes.descriptors.remove(&object.id);
             return Ok(());
         }
-        self.changes.touched.insert(object.id, None);
+        self.changes.descriptors.insert(object.id, None);
         Ok(())
     }
 
     async fn drop_index_data(&mut self, index: Oid) -> Result<()> {
-        self.changes.garbage = true;
-        garbage::list(self.txn, index, garbage::Reason::Dropped).await
+        self.changes.has_garbage = true;
+        garbage::list(self.txn, index, garbage::GarbageReason::Dropped).await
     }
 
-    /// Locks an object against other changes, with all that it inherits from, and returns its newest descriptor; `None`: it was
-    /// dropped while we waited.
+    /// Locks an object and all its ancestors against other changes, and returns its newest
+    /// descriptor. Returns `None` if it was dropped during the wait.
     async fn lock(&mut self, id: Oid) -> Result<Option<Arc<TableDesc>>> {
         let mut locked: Vec<Oid> = Vec::new();
         loop {
             let catalog = self.catalog();
-            let above = catalog.get(id).map_or_else(Vec::new, |table| catalog.ancestors(table));
-            let new: Vec<Oid> = above.into_iter().chain([id]).filter(|id| !locked.contains(id)).collect();
+            let ancestors = catalog.get(id).map_or_else(Vec::new, |table| catalog.ancestors(table));
+            let new: Vec<Oid> = ancestors.into_iter().chain([id]).filter(|id| !locked.contains(id)).collect();
             if new.is_empty() {
                 break;
             }
             for id in &new {
                 self.txn.lock(&object_lock(*id), self.strength).await?;
             }
-            self.node.catch_up_with(self.txn).await?;
+            self.node.refresh_catalog_for(self.txn).await?;
             locked.extend(new);
         }
         let catalog = self.catalog();
@@ -411,21 +425,22 @@ impl Ddl<'_> {
         Ok(Some(table))
     }
 
-    /// Locks a name against another transaction that creates it, then sees whether it is free.
+    /// Locks a name against concurrent creation, and returns whether it is free.
     async fn lock_name(&mut self, schema: Oid, name: &str) -> Result<bool> {
         if schema == oids::TEMPORARY {
             return Ok(!self.catalog().name_taken(schema, name));
         }
         self.txn.lock(&name_lock(schema, name), LockStrength::Exclusive).await?;
-        self.node.catch_up_with(self.txn).await?;
+        self.node.refresh_catalog_for(self.txn).await?;
         Ok(!self.catalog().name_taken(schema, name))
     }
 
-    /// Locks the name that a table or view is to get, which the type of its rows will have, too.
+    /// Locks a new name for a table or view. Fails if a relation has that name, or if a type does,
+    /// since the row type gets the same name.
     async fn claim_new_name(&mut self, relation: &TableDesc, name: &str) -> Result<()> {
-        self.may(relation.schema, Rights::CREATE)?;
+        self.check_privilege(relation.schema, Privileges::CREATE)?;
         if !self.lock_name(relation.schema, name).await? {
-            return Err(exists(name));
+            return Err(duplicate_relation(name));
         }
         match self.catalog().find_type(relation.schema, name) {
             Some(_) => Err(user_type::type_exists(name)),
@@ -433,19 +448,22 @@ impl Ddl<'_> {
         }
     }
 
-    /// The schema in which a new object of this name is created.
+    /// Returns the schema in which to create an object with this name, and checks the CREATE
+    /// privilege on it.
     fn creation_schema(&self, name: &ObjectName) -> Result<Oid> {
         let schema = match &name.schema {
-            Some(schema) => self.schema_for(schema).map_err(|error| error.at(name.position))?,
+            Some(schema) => self.resolve_target_schema(schema).map_err(|error| error.at(name.position))?,
             None => {
                 let catalog = self.catalog();
                 let mut path = self
                     .search_path
                     .iter()
                     .filter(|schema| !matches!(schema.as_str(), "pg_catalog" | "pg_temp"));
-                // Schemas that the role may not use are none of its path.
+                // Skip schemas on which the role lacks USAGE.
                 let usable = |schema: &String| {
-                    catalog.schema_named(schema).filter(|found| self.may(*found, Rights::USAGE).is_ok())
+                    catalog
+                        .schema_named(schema)
+                        .filter(|found| self.check_privilege(*found, Privileges::USAGE).is_ok())
                 };
                 path.find_map(usable).ok_or_else(|| {
                     SqlError::new(SqlState::INVALID_SCHEMA_NAME, "no schema has been selected to create in")
@@ -460,14 +478,15 @@ impl Ddl<'_> {
             )
             .detail("System catalog modifications are currently disallowed."));
         }
-        self.may(schema, Rights::CREATE).map_err(|error| error.at(name.position))?;
+        self.check_privilege(schema, Privileges::CREATE).map_err(|error| error.at(name.position))?;
         Ok(schema)
     }
 
-    /// Fails where a name says a schema in which the current role may not look, whoever owns what is there.
-    fn may_look_in(&self, said: Option<&str>) -> Result<()> {
-        let schema = said.and_then(|said| self.catalog().schema_named(said));
-        schema.map_or(Ok(()), |schema| self.may(schema, Rights::USAGE))
+    /// Checks the USAGE privilege on an explicitly named schema. It is required even if the role
+    /// owns the object.
+    fn check_schema_usage(&self, schema_name: Option<&str>) -> Result<()> {
+        let schema = schema_name.and_then(|schema_name| self.catalog().schema_named(schema_name));
+        schema.map_or(Ok(()), |schema| self.check_privilege(schema, Privileges::USAGE))
     }
 
     /// Finds a relation by name.
@@ -485,61 +504,63 @@ impl Ddl<'_> {
     }
 
     fn in_path<T>(&self, name: &ObjectName, find: impl FnMut(Oid) -> Option<T>) -> Option<T> {
-        self.names().search(name.schema.as_deref(), find)
+        self.catalog_view().search(name.schema.as_deref(), find)
     }
 
-    /// The catalog as names are looked for in it.
-    fn names(&self) -> CatalogView {
+    /// Returns the catalog with the search path, for name resolution.
+    fn catalog_view(&self) -> CatalogView {
         CatalogView { catalog: self.catalog(), search_path: self.search_path.clone() }
     }
 
-    /// Finds and locks a table; fails as PostgreSQL does when there is none.
+    /// Finds and locks a table. Fails with PostgreSQL's error if there is none.
     async fn lock_table(&mut self, name: &ObjectName) -> Result<Arc<TableDesc>> {
         self.lock_relation(name, is_table).await
     }
 
-    /// The same for what may be a table.
+    /// Like `lock_table`, for any relation that `is_table` accepts.
     async fn lock_relation(
         &mut self,
         name: &ObjectName,
         is_table: fn(&TableDesc) -> bool,
     ) -> Result<Arc<TableDesc>> {
         loop {
-            let Some(found) = self.find(name) else { return Err(self.undefined(name)) };
-            self.may(found.schema, Rights::USAGE)?;
+            let Some(found) = self.find(name) else { return Err(self.undefined_relation(name)) };
+            self.check_privilege(found.schema, Privileges::USAGE)?;
             if !is_table(&found) {
-                return Err(not_a("table", &found.name));
+                return Err(wrong_object_type("table", &found.name));
             }
-            // Who may not change it does not make others wait for that.
-            match self.verb {
-                "TRUNCATE TABLE" => self.may(found.id, Rights::TRUNCATE)?,
-                "CREATE TRIGGER" => self.may(found.id, Rights::TRIGGER)?,
-                _ => self.must_own(&found)?,
+            // Check privileges before locking, so that an unauthorized role cannot block other
+            // sessions.
+            match self.command {
+                "TRUNCATE TABLE" => self.check_privilege(found.id, Privileges::TRUNCATE)?,
+                "CREATE TRIGGER" => self.check_privilege(found.id, Privileges::TRIGGER)?,
+                _ => self.check_owner(&found)?,
             }
             if let Some(table) = self.lock(found.id).await?
                 && table.name == found.name
             {
-                self.check_idle(&table)?;
+                self.check_no_pending_events(&table)?;
                 return Ok(table);
             }
         }
     }
 
-    /// Fails where something of a table is yet to be looked at before the commit.
-    fn check_idle(&self, table: &TableDesc) -> Result<()> {
-        let events = self.txn.notes().filter_map(|note| note.downcast_ref::<Deferred>());
+    /// Fails if the transaction has deferred trigger events or constraint checks pending on the
+    /// table.
+    fn check_no_pending_events(&self, table: &TableDesc) -> Result<()> {
+        let events = self.txn.deferred_items().filter_map(|note| note.downcast_ref::<DeferredEvent>());
         if events.into_iter().any(|event| event.table() == table.id) {
-            let verb = if self.verb == "TRUNCATE TABLE" { "TRUNCATE" } else { self.verb };
+            let verb = if self.command == "TRUNCATE TABLE" { "TRUNCATE" } else { self.command };
             let message = format!("cannot {verb} \"{}\" because it has pending trigger events", table.name);
             return Err(SqlError::new(SqlState(*b"55006"), message));
         }
         Ok(())
     }
 
-    /// The error for a relation that is not there.
-    fn undefined(&self, name: &ObjectName) -> SqlError {
+    /// Returns the error for a relation that does not exist.
+    fn undefined_relation(&self, name: &ObjectName) -> SqlError {
         if system::lookup(name.schema.as_deref(), &name.name).is_some() {
-            return SqlError::unsupported(format!("{} with \"{name}\" of the system", self.verb));
+            return SqlError::unsupported(format!("{} on system relation \"{name}\"", self.command));
         }
         let missing = name.schema.as_ref().filter(|schema| self.catalog().schema_named(schema).is_none());
         missing.map_or_else(
@@ -547,18 +568,19 @@ impl Ddl<'_> {
                 let message = format!("relation \"{name}\" does not exist");
                 SqlError::new(SqlState::UNDEFINED_TABLE, message)
             },
-            |schema| schema::no_schema(schema),
+            |schema| schema::undefined_schema(schema),
         )
     }
 
-    /// The relation whose trigger, rule or policy is to be dropped; `None`: there is none, and IF EXISTS was said.
+    /// Locks the relation from which a trigger, rule or policy is to be dropped. Returns `None` if
+    /// it does not exist and IF EXISTS was specified.
     async fn lock_to_drop_member(
         &mut self,
         name: &ObjectName,
         if_exists: bool,
         is_table: fn(&TableDesc) -> bool,
     ) -> Result<Option<Arc<TableDesc>>> {
-        self.may_look_in(name.schema.as_deref())?;
+        self.check_schema_usage(name.schema.as_deref())?;
         if if_exists && self.find(name).is_none() {
             self.notice(SqlState::SUCCESS, format!("relation \"{name}\" does not exist, skipping"));
             return Ok(None);
@@ -566,7 +588,8 @@ impl Ddl<'_> {
         self.lock_relation(name, is_table).await.map(Some)
     }
 
-    /// It has no such `member`, of which `missing` tells unless IF EXISTS was said.
+    /// Handles a trigger, rule or policy that does not exist: emits a notice with IF EXISTS, and
+    /// otherwise returns the error `missing`.
     fn skip_member(
         &mut self,
         member: &str,
@@ -591,11 +614,11 @@ fn is_table(relation: &TableDesc) -> bool {
     relation.kind == RelationKind::Table
 }
 
-fn not_a(kind: &str, name: &str) -> SqlError {
+fn wrong_object_type(kind: &str, name: &str) -> SqlError {
     let article = if kind.starts_with('i') { "an" } else { "a" };
     SqlError::new(SqlState::WRONG_OBJECT_TYPE, format!("\"{name}\" is not {article} {kind}"))
 }
 
-fn exists(name: &str) -> SqlError {
+fn duplicate_relation(name: &str) -> SqlError {
     SqlError::new(SqlState::DUPLICATE_TABLE, format!("relation \"{name}\" already exists"))
 }

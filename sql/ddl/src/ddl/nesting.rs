@@ -1,4 +1,5 @@
-//! Bounds the nesting of types and the depth of inheritance, and refuses types that contain themselves.
+//! Bounds the nesting of types and the depth of inheritance, and refuses types that contain
+//! themselves.
 //!
 //! Input functions, the row codec and partition DDL recurse over these relationships.
 
@@ -31,7 +32,7 @@ impl Ddl<'_> {
             }
             depth += 1;
             if depth > MAX_NESTING {
-                let message = format!("{} \"{}\" is nested too deeply", object.word(), object.name);
+                let message = format!("{} \"{}\" is nested too deeply", object.kind_noun(), object.name);
                 let detail =
                     format!("Types and inheritance can be nested at most {MAX_NESTING} levels deep.");
                 return Err(SqlError::new(SqlState::STATEMENT_TOO_COMPLEX, message).detail(detail));
@@ -40,7 +41,7 @@ impl Ddl<'_> {
                 // Without the lock, two transactions could each add half of a cycle. A component
                 // is missing if the same statement is about to store it.
                 if self.catalog().get(id).is_some() {
-                    self.hold(id).await?;
+                    self.lock_referenced(id).await?;
                 }
                 level.extend(self.catalog().get(id).into_iter().flat_map(|found| found.components()));
             }
@@ -52,7 +53,8 @@ impl Ddl<'_> {
 /// Returns the length of the longest chain of objects that contain `id`, up to [`MAX_NESTING`].
 fn levels_above(catalog: &Catalog, id: Oid) -> usize {
     let containers = |level: &BTreeSet<Oid>| {
-        let users = level.iter().flat_map(|id| catalog.known_users(*id)).filter_map(|id| catalog.get(*id));
+        let users =
+            level.iter().flat_map(|id| catalog.possible_dependents(*id)).filter_map(|id| catalog.get(*id));
         let above: BTreeSet<Oid> =
             users.filter(|user| !user.components().is_disjoint(level)).map(|user| user.id).collect();
         (!above.is_empty()).then_some(above)

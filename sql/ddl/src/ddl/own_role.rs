@@ -66,7 +66,7 @@ impl Ddl<'_> {
             change(self, &mut role)?;
             return self.put_role(role).await;
         }
-        self.node.catch_up(self.txn.cancel_token()).await?;
+        self.node.refresh_catalog(self.txn.cancel_token()).await?;
         let mut old = Role::clone(&*self.role(id)?);
         let mut new = old.clone();
         change(self, &mut new)?;
@@ -84,7 +84,7 @@ impl Ddl<'_> {
         for id in ids {
             // Unlike `role_for_update`, this does not fail REPEATABLE READ when other roles change.
             self.txn.lock(&object_lock(id), LockStrength::ShareUpdateExclusive).await?;
-            self.node.catch_up_with(self.txn).await?;
+            self.node.refresh_catalog_for(self.txn).await?;
             self.txn.begin_statement().await?;
             let role = Role::clone(&*self.role(id)?);
             self.put_role(role).await?;

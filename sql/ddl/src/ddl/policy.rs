@@ -11,8 +11,8 @@ use crate::catalog::{PolicyDesc, TableDesc, ViewDesc};
 use crate::types::Oid;
 use crate::{Result, SqlError, SqlState};
 
-/// Fails where a command has no use for a condition.
-fn check(command: PolicyCommand, using: bool, check: bool) -> Result<()> {
+/// Checks that the command allows the given USING and WITH CHECK clauses.
+fn check_clauses(command: PolicyCommand, using: bool, check: bool) -> Result<()> {
     let message = match command {
         PolicyCommand::Select | PolicyCommand::Delete if check => {
             "WITH CHECK cannot be applied to SELECT or DELETE"
@@ -24,15 +24,18 @@ fn check(command: PolicyCommand, using: bool, check: bool) -> Result<()> {
 }
 
 impl Ddl<'_> {
-    /// CREATE POLICY.
+    /// Executes CREATE POLICY.
     pub async fn create_policy(&mut self, create: &CreatePolicy) -> Result<()> {
-        check(create.command, create.using.is_some(), create.check.is_some())?;
-        let roles = self.held_roles(&create.roles)?;
+        check_clauses(create.command, create.using.is_some(), create.check.is_some())?;
+        let roles = self.policy_roles(&create.roles)?;
         let table = self.lock_table(&create.table).await?;
         let (using, check) = (create.using.as_ref(), create.check.as_ref());
-        let (using, check) = (self.condition(&table, using).await?, self.condition(&table, check).await?);
+        let (using, check) = (
+            self.bind_policy_condition(&table, using).await?,
+            self.bind_policy_condition(&table, check).await?,
+        );
         let name = create.name.name.clone();
-        check_free(&table, &name)?;
+        check_name_free(&table, &name)?;
         let (id, is_permissive, command) = (self.node.new_oid().await?, create.is_permissive, create.command);
         let mut changed = (*table).clone();
         changed.policies.push(PolicyDesc { id, name, is_permissive, command, roles, using, check });
@@ -41,21 +44,21 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// ALTER POLICY.
+    /// Executes ALTER POLICY.
     pub async fn alter_policy(&mut self, alter: &AlterPolicy) -> Result<()> {
         let new_roles = match &alter.change {
-            PolicyChange::Set { roles: Some(roles), .. } => Some(self.held_roles(roles)?),
+            PolicyChange::Set { roles: Some(roles), .. } => Some(self.policy_roles(roles)?),
             _ => None,
         };
         let table = self.lock_table(&alter.table).await?;
         let name = &alter.name.name;
         if let PolicyChange::RenameTo(to) = &alter.change {
-            check_free(&table, &to.name)?;
+            check_name_free(&table, &to.name)?;
         }
-        let place = table.policies.iter().position(|policy| policy.name == *name);
-        let place = place.ok_or_else(|| no_policy(name, &table.name))?;
+        let position = table.policies.iter().position(|policy| policy.name == *name);
+        let position = position.ok_or_else(|| undefined_policy(name, &table.name))?;
         let mut changed = (*table).clone();
-        let policy = &mut changed.policies[place];
+        let policy = &mut changed.policies[position];
         match &alter.change {
             PolicyChange::RenameTo(to) => policy.name.clone_from(&to.name),
             PolicyChange::Set { using, check, .. } => {
@@ -72,8 +75,8 @@ impl Ddl<'_> {
                     return Err(SqlError::new(SqlState::SYNTAX_ERROR, message));
                 }
                 let (using, check) = (
-                    self.condition(&table, using.as_ref()).await?,
-                    self.condition(&table, check.as_ref()).await?,
+                    self.bind_policy_condition(&table, using.as_ref()).await?,
+                    self.bind_policy_condition(&table, check.as_ref()).await?,
                 );
                 policy.using = using.or(policy.using.take());
                 policy.check = check.or(policy.check.take());
@@ -85,19 +88,19 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// DROP POLICY.
+    /// Executes DROP POLICY.
     pub async fn drop_policy(&mut self, drop: &DropPolicy) -> Result<()> {
         let locked = self.lock_to_drop_member(&drop.table, drop.if_exists, is_table).await?;
         let Some(table) = locked else { return Ok(()) };
         let name = &drop.name.name;
         let Some(policy) = table.policies.iter().find(|policy| policy.name == *name) else {
-            let missing = no_policy(name, &table.name);
+            let missing = undefined_policy(name, &table.name);
             return self.skip_member(&format!("policy \"{name}\""), &table, drop.if_exists, missing);
         };
         self.drop_objects(&[ObjectRef { object: table.id, part: Part::Policy(policy.id) }], false).await
     }
 
-    /// ENABLE, DISABLE, FORCE and NO FORCE ROW LEVEL SECURITY.
+    /// Executes ENABLE, DISABLE, FORCE or NO FORCE ROW LEVEL SECURITY.
     pub(super) async fn set_row_security(&mut self, table: &TableDesc, change: RowSecurity) -> Result<()> {
         let mut changed = table.clone();
         match change {
@@ -108,8 +111,8 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// The roles for which a policy is; 0: everybody.
-    fn held_roles(&mut self, named: &[Option<RoleName>]) -> Result<Vec<Oid>> {
+    /// Resolves the roles to which a policy applies. 0 means PUBLIC.
+    fn policy_roles(&mut self, named: &[Option<RoleName>]) -> Result<Vec<Oid>> {
         if named.contains(&None) {
             if named.len() > 1 {
                 let message = "ignoring specified roles other than PUBLIC";
@@ -120,19 +123,23 @@ impl Ddl<'_> {
             }
             return Ok(vec![0]);
         }
-        named.iter().flatten().map(|role| Ok(self.named(role)?.id)).collect()
+        named.iter().flatten().map(|role| Ok(self.resolve_role(role)?.id)).collect()
     }
 
-    /// A condition as the catalog keeps it, with what it uses held.
-    async fn condition(&mut self, table: &Arc<TableDesc>, said: Option<&Expr>) -> Result<Option<ViewDesc>> {
-        let Some(said) = said else { return Ok(None) };
-        let (condition, uses) = self.bind(|binder| binder.new_policy(table, said))?;
-        self.hold_as_bound(&uses).await?;
+    /// Binds a policy condition into its stored form, and locks the objects that it uses.
+    async fn bind_policy_condition(
+        &mut self,
+        table: &Arc<TableDesc>,
+        expr: Option<&Expr>,
+    ) -> Result<Option<ViewDesc>> {
+        let Some(expr) = expr else { return Ok(None) };
+        let (condition, uses) = self.bind(|binder| binder.bind_new_policy(table, expr))?;
+        self.lock_bound_objects(&uses).await?;
         Ok(Some(condition))
     }
 }
 
-fn check_free(table: &TableDesc, name: &str) -> Result<()> {
+fn check_name_free(table: &TableDesc, name: &str) -> Result<()> {
     if table.policies.iter().all(|policy| policy.name != name) {
         return Ok(());
     }
@@ -140,7 +147,7 @@ fn check_free(table: &TableDesc, name: &str) -> Result<()> {
     Err(SqlError::new(SqlState::DUPLICATE_OBJECT, message))
 }
 
-pub(super) fn no_policy(name: &str, table: &str) -> SqlError {
+pub(super) fn undefined_policy(name: &str, table: &str) -> SqlError {
     let message = format!("policy \"{name}\" for table \"{table}\" does not exist");
     SqlError::new(SqlState::UNDEFINED_OBJECT, message)
 }

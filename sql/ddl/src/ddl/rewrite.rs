@@ -1,4 +1,7 @@
-//! Writing a table's rows anew, where a change gives them another key or other values.
+//! Table rewrites, for changes that give the rows a new primary key or new values.
+//!
+//! A rewrite builds all indexes, including the primary one, under new ids and puts the old ones on
+//! the garbage list.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,7 +10,7 @@ use std::vec::IntoIter;
 use cairn_txn::sequence::Operation;
 
 use super::Ddl;
-use super::field::Reshape;
+use super::composite::FieldMapping;
 use crate::Result;
 use crate::batch::{Batch, Column};
 use crate::catalog::TableDesc;
@@ -16,130 +19,141 @@ use crate::catalog::session::CatalogSession;
 use crate::expr::{Program, Scalar, SequenceRef, collect_sequences};
 use crate::types::{Datum, TypeKind};
 
-/// Values that columns get in every row, by position in the new table.
+/// How a rewrite computes the changed columns of each row. Columns are identified by their position
+/// in the new table.
 #[derive(Default)]
-pub(super) struct NewValues {
-    /// Made of the row as it was.
-    converted: Vec<(usize, Converted)>,
-    /// In this order, once the row has all others.
-    added: Vec<(usize, Added)>,
-    /// Sequences that the expressions draw from.
+pub(super) struct RewriteValues {
+    /// Values computed from the old row.
+    converted: Vec<(usize, ConvertedValue)>,
+    /// Values computed in this order from the new row, after all its other columns are set.
+    added: Vec<(usize, AddedValue)>,
+    /// The sequences that the expressions use.
     sequences: Vec<SequenceRef>,
-    /// Rows get new hidden ids, in the order of the index at this position.
+    /// If set, rows get new hidden row ids in the order of the index at this position.
     pub order: Option<usize>,
 }
 
-enum Converted {
-    /// Over the row.
+enum ConvertedValue {
+    /// An expression over the old row.
     Computed(Program),
-    /// The column's value, of this type, with other fields in it.
-    Reshaped(TypeKind, Arc<Reshape>),
+    /// The column's old value, of this type, with the fields of a composite type remapped.
+    Reshaped(TypeKind, Arc<FieldMapping>),
 }
 
-enum Added {
-    /// Over the row as it will be.
+enum AddedValue {
+    /// An expression over the new row.
     Computed(Program),
-    /// The next one of a sequence that expressions do not know yet, for a column of this type.
-    Drawn(Arc<TableDesc>, TypeKind),
+    /// The next value of a newly created sequence, which expressions cannot use yet, for a column
+    /// of this type.
+    FromSequence(Arc<TableDesc>, TypeKind),
 }
 
-impl NewValues {
-    /// None but new hidden ids, in the order of the index at a position.
-    pub fn in_order_of(index: usize) -> NewValues {
-        NewValues { order: Some(index), ..NewValues::default() }
+impl RewriteValues {
+    /// Changes no values, but assigns new hidden row ids in the order of the index at this
+    /// position.
+    pub fn in_order_of(index: usize) -> RewriteValues {
+        RewriteValues { order: Some(index), ..RewriteValues::default() }
     }
 
     pub fn is_empty(&self) -> bool {
         self.converted.is_empty() && self.added.is_empty()
     }
 
-    /// A column gets a value that is made of the row as it was.
+    /// Sets a column to an expression over the old row.
     pub fn convert(&mut self, column: usize, value: &Scalar) -> Result<()> {
         collect_sequences(value, &mut self.sequences);
-        self.converted.push((column, Converted::Computed(Program::compile(value)?)));
+        self.converted.push((column, ConvertedValue::Computed(Program::compile(value)?)));
         Ok(())
     }
 
-    /// A column keeps its values, but for the fields of composite ones.
-    pub fn reshape(&mut self, column: usize, ty: TypeKind, reshape: &Arc<Reshape>) {
-        self.converted.push((column, Converted::Reshaped(ty, reshape.clone())));
+    /// Remaps the fields of the composite values in a column.
+    pub fn reshape(&mut self, column: usize, ty: TypeKind, reshape: &Arc<FieldMapping>) {
+        self.converted.push((column, ConvertedValue::Reshaped(ty, reshape.clone())));
     }
 
-    /// A column gets a value that is made of the new row.
+    /// Sets a column to an expression over the new row.
     pub fn compute(&mut self, column: usize, value: &Scalar) -> Result<()> {
         collect_sequences(value, &mut self.sequences);
-        self.added.push((column, Added::Computed(Program::compile(value)?)));
+        self.added.push((column, AddedValue::Computed(Program::compile(value)?)));
         Ok(())
     }
 
-    /// A column gets its values from a new sequence.
-    pub fn draw(&mut self, column: usize, ty: TypeKind, sequence: Arc<TableDesc>) {
-        self.added.push((column, Added::Drawn(sequence, ty)));
+    /// Fills a column from a newly created sequence.
+    pub fn fill_from_sequence(&mut self, column: usize, ty: TypeKind, sequence: Arc<TableDesc>) {
+        self.added.push((column, AddedValue::FromSequence(sequence, ty)));
     }
 
-    /// Gives rows their values: `made` are some columns of the new table, those that stay as they were among them, and `read` some
-    /// of the old one.
-    pub(super) async fn renew(
+    /// Computes the new values for a batch of rows.
+    ///
+    /// `old_batch` holds the columns `read` of the old table. `new_batch` holds the columns
+    /// `needed` of the new table, of which the unchanged ones are already correct.
+    pub(super) async fn apply(
         &self,
         ddl: &mut Ddl<'_>,
-        (old, read, before): (&TableDesc, &[usize], &Batch),
-        (new, needed, made): (&TableDesc, &[usize], &Batch),
+        (old, read, old_batch): (&TableDesc, &[usize], &Batch),
+        (new, needed, new_batch): (&TableDesc, &[usize], &Batch),
     ) -> Result<Batch> {
-        ddl.eval.reserve_sequences(&self.sequences, made.rows as u64).await?;
-        let mut drawn = self.take_values(ddl, made.rows as u64).await?;
+        ddl.eval.reserve_sequences(&self.sequences, new_batch.rows as u64).await?;
+        let mut allocated = self.take_values(ddl, new_batch.rows as u64).await?;
         let kinds = needed.iter().map(|column| new.columns[*column].ty.kind);
-        let mut columns: Vec<Column> = kinds.map(|kind| Column::new(kind, made.rows)).collect();
+        let mut columns: Vec<Column> = kinds.map(|kind| Column::new(kind, new_batch.rows)).collect();
         let is_converted = |column: usize| self.converted.iter().any(|(other, _)| *other == column);
-        let stays = |(column, _): &(&usize, &Arc<Column>)| !is_converted(**column);
-        let staying: Vec<_> = needed.iter().zip(&made.columns).filter(stays).collect();
-        let (mut was, mut row) = (vec![Datum::Null; old.columns.len()], vec![Datum::Null; new.columns.len()]);
-        for number in 0..made.rows {
-            read.iter().zip(&before.columns).for_each(|(column, values)| was[*column] = values.get(number));
-            staying.iter().for_each(|(column, values)| row[**column] = values.get(number));
+        let is_unchanged = |(column, _): &(&usize, &Arc<Column>)| !is_converted(**column);
+        let unchanged: Vec<_> = needed.iter().zip(&new_batch.columns).filter(is_unchanged).collect();
+        let (mut old_row, mut row) =
+            (vec![Datum::Null; old.columns.len()], vec![Datum::Null; new.columns.len()]);
+        for number in 0..new_batch.rows {
+            read.iter()
+                .zip(&old_batch.columns)
+                .for_each(|(column, values)| old_row[*column] = values.get(number));
+            unchanged.iter().for_each(|(column, values)| row[**column] = values.get(number));
             for (column, converted) in &self.converted {
                 row[*column] = match converted {
-                    Converted::Computed(program) => ddl.evaluate(program, &was).await?,
-                    // With its type the column keeps its position.
-                    Converted::Reshaped(ty, reshape) => reshape.value(*ty, &was[*column]),
+                    ConvertedValue::Computed(program) => ddl.evaluate(program, &old_row).await?,
+                    // The column has the same position in the old and the new table.
+                    ConvertedValue::Reshaped(ty, reshape) => reshape.convert(*ty, &old_row[*column]),
                 };
             }
-            self.add(ddl, &mut row, &mut drawn).await?;
+            self.fill_added(ddl, &mut row, &mut allocated).await?;
             needed.iter().zip(&mut columns).for_each(|(column, values)| values.push(&row[*column]));
         }
-        Ok(Batch::new(columns.into_iter().map(Arc::new).collect(), made.rows))
+        Ok(Batch::new(columns.into_iter().map(Arc::new).collect(), new_batch.rows))
     }
 
     /// Takes `rows` values from each new sequence and returns them by column.
     async fn take_values(&self, ddl: &mut Ddl<'_>, rows: u64) -> Result<BTreeMap<usize, IntoIter<i64>>> {
-        let (node, options, mut drawn) = (ddl.node, ddl.eval.session.beside(), BTreeMap::new());
+        let (node, options, mut allocated) = (ddl.node, ddl.eval.session.aux_txn_options(), BTreeMap::new());
         for (column, added) in &self.added {
-            let Added::Drawn(table, _) = added else { continue };
-            let described = table.sequence.as_ref().expect("it is one");
-            let sequence = described.counter();
+            let AddedValue::FromSequence(table, _) = added else { continue };
+            let desc = table.sequence.as_ref().expect("the descriptor is a sequence");
+            let sequence = desc.counter();
             let (mut block, _) =
                 node.sequences.allocate(node.db(), &options, &sequence, Operation::Take(rows)).await?;
             if block.count < rows {
-                return Err(exhausted(&table.name, described));
+                return Err(exhausted(&table.name, desc));
             }
             let values: Vec<i64> = std::iter::from_fn(|| block.pop(&sequence)).collect();
-            drawn.insert(*column, values.into_iter());
+            allocated.insert(*column, values.into_iter());
         }
-        Ok(drawn)
+        Ok(allocated)
     }
 
-    /// Puts those into a new row that are made of it.
-    async fn add(
+    /// Computes the values in `added` and stores them in the new row.
+    async fn fill_added(
         &self,
         ddl: &mut Ddl<'_>,
         row: &mut [Datum],
-        drawn: &mut BTreeMap<usize, IntoIter<i64>>,
+        allocated: &mut BTreeMap<usize, IntoIter<i64>>,
     ) -> Result<()> {
         for (column, added) in &self.added {
             row[*column] = match added {
-                Added::Computed(program) => ddl.evaluate(program, row).await?,
-                Added::Drawn(_, ty) => {
-                    let value = drawn.get_mut(column).and_then(Iterator::next).expect("one for each row");
-                    // The sequence is of the same type.
+                AddedValue::Computed(program) => ddl.evaluate(program, row).await?,
+                AddedValue::FromSequence(_, ty) => {
+                    let value = allocated
+                        .get_mut(column)
+                        .and_then(Iterator::next)
+                        .expect("a value was allocated for each row");
+                    // The sequence has the column's type, so the value fits.
                     match *ty {
                         TypeKind::Int2 => Datum::Int2(value as i16),
                         TypeKind::Int4 => Datum::Int4(value as i32),
@@ -153,30 +167,31 @@ impl NewValues {
 }
 
 impl Ddl<'_> {
-    /// Writes all rows and entries anew, under new ids of all indexes.
+    /// Rewrites all rows and index entries under new index ids, and stores the new descriptor.
     pub(super) async fn rewrite(
         &mut self,
         old: &TableDesc,
         mut new: TableDesc,
-        values: &NewValues,
+        values: &RewriteValues,
     ) -> Result<Arc<TableDesc>> {
         if !new.is_partitioned() {
             for position in 0..new.indexes.len() {
-                self.renew_index(&mut new, position).await?;
+                self.assign_new_index_id(&mut new, position).await?;
             }
             let positions: Vec<usize> = (0..new.indexes.len()).collect();
-            self.build(old, &new, &positions, values).await?;
+            self.build_indexes(old, &new, &positions, values).await?;
             for index in &old.indexes {
                 self.drop_index_data(index.id).await?;
             }
         }
-        // From now on every row holds all columns.
+        // Every stored row now contains all columns.
         new.columns.iter_mut().for_each(|column| column.missing = None);
         self.put(new).await
     }
 
-    /// Gives an index of a table that has rows itself a new id, under which there is nothing yet: all its entries follow.
-    pub(super) async fn renew_index(&mut self, table: &mut TableDesc, position: usize) -> Result<()> {
+    /// Assigns a new, empty id to an index of a non-partitioned table, and marks the index as
+    /// complete. The caller must write all its entries.
+    pub(super) async fn assign_new_index_id(&mut self, table: &mut TableDesc, position: usize) -> Result<()> {
         table.renumber_index(position, self.node.new_oid().await?);
         table.indexes[position].is_incomplete = false;
         Ok(())

@@ -11,13 +11,13 @@ use std::time::Duration;
 
 use cairn_txn::{LockStrength, TxnError};
 
-use super::{Ddl, Temporary};
+use super::{Ddl, TempRelations};
 use crate::ast::{GrantRole, Ident, Password, RoleName, RoleOptions, RoleStatement};
 use crate::catalog::dependency::{ObjectRef, Part};
-use crate::catalog::privilege::FutureRights;
+use crate::catalog::privilege::DefaultPrivileges;
 use crate::catalog::{FIRST_USER_OID, RelationKind, TableDesc, oids, store};
 use crate::exec::ExecEnv;
-use crate::role::{Membership, Role, SALT_BYTES, Verifier, denied};
+use crate::role::{Membership, Role, SALT_BYTES, Verifier, permission_denied};
 use crate::storage::ids;
 use crate::storage::object_lock;
 use crate::types::{Datum, Oid, TextContext, Type, TypeKind, parse_text};
@@ -27,7 +27,7 @@ use crate::{Result, SqlError, SqlState};
 const SESSION_EXIT_WAIT: Duration = Duration::from_secs(1);
 
 impl Ddl<'_> {
-    /// Changes roles.
+    /// Executes a statement that creates, alters or drops roles or memberships.
     pub async fn change_roles(&mut self, statement: &RoleStatement, text: &TextContext) -> Result<()> {
         if self.is_role_administrator(statement) {
             self.lock_roles().await?;
@@ -59,8 +59,8 @@ impl Ddl<'_> {
             | RoleStatement::Revoke(grant)
             | RoleStatement::AlterGroup { members: grant, .. } => {
                 let catalog = self.catalog();
-                let mut granted = grant.roles.iter().filter_map(|name| catalog.roles.find(&name.name));
-                granted.any(|role| self.may_grant(role).is_ok())
+                let mut item = grant.roles.iter().filter_map(|name| catalog.roles.find(&name.name));
+                item.any(|role| self.check_admin_option(role).is_ok())
             }
             _ => false,
         }
@@ -80,63 +80,66 @@ impl Ddl<'_> {
 
     async fn lock_and_refresh_roles(&mut self, id: Oid, strength: LockStrength) -> Result<()> {
         self.txn.lock(&object_lock(id), strength).await?;
-        self.node.catch_up_with(self.txn).await?;
+        self.node.refresh_catalog_for(self.txn).await?;
         let changed_at = self.catalog().roles.changed_at;
         if changed_at > self.txn.read_ts().await? {
             self.txn.refresh_to(changed_at).await?;
         }
-        // Rights may have gone since the statement was planned.
+        // The role may have lost privileges since the statement was planned.
         self.acting = self.acting.as_of(&self.catalog().roles);
         Ok(())
     }
 
-    /// Holds roles that an object names, so that none of them goes before it is there.
-    pub(super) async fn hold_roles(&mut self, roles: &[Oid]) -> Result<()> {
+    /// Locks roles against DROP ROLE until the transaction ends, so that an object can refer to
+    /// them.
+    pub(super) async fn lock_referenced_roles(&mut self, roles: &[Oid]) -> Result<()> {
         for role in roles {
             self.txn.lock(&object_lock(*role), LockStrength::AccessShare).await?;
         }
-        self.node.catch_up_with(self.txn).await?;
+        self.node.refresh_catalog_for(self.txn).await?;
         roles.iter().try_for_each(|role| self.role(*role).map(|_| ()))
     }
 
-    /// Fails where something belongs to a role, or gives it rights. `objects`: its large objects, with their databases.
-    fn check_unused(&self, role: &Role, objects: &[(Oid, Oid)]) -> Result<()> {
-        let (whole, mut details) = (self.whole_catalog(), Vec::new());
-        let names = self.names();
-        let mut elsewhere = BTreeMap::<Oid, usize>::new();
-        // The sequences of columns are told before their tables.
-        let mut all: Vec<&Arc<TableDesc>> = whole.all().collect();
+    /// Fails if any object depends on a role: through ownership, privileges or a policy. `objects`
+    /// holds the role's large objects, each with its database.
+    fn check_role_unused(&self, role: &Role, objects: &[(Oid, Oid)]) -> Result<()> {
+        let (cluster, mut details) = (self.cluster_catalog(), Vec::new());
+        let names = self.catalog_view();
+        let mut per_database = BTreeMap::<Oid, usize>::new();
+        // As in PostgreSQL, a column's sequence is reported before its table.
+        let mut all: Vec<&Arc<TableDesc>> = cluster.all().collect();
         all.sort_by_key(|object| {
             let owner = object.sequence.as_ref().and_then(|sequence| sequence.owned_by);
             owner.map_or((object.id, 1), |(table, _)| (table, 0))
         });
         for object in all {
-            let database = whole.database_of(object);
-            let of_future = |future| self.use_of_future_rights(object, future, role);
-            let future: Vec<String> = object.future_rights.iter().filter_map(of_future).collect();
+            let database = cluster.database_of(object);
+            let describe_defaults = |defaults| self.describe_default_acl_use(object, defaults, role);
+            let defaults: Vec<String> =
+                object.default_privileges.iter().filter_map(describe_defaults).collect();
             if database == self.database {
-                details.extend(future);
-            } else if !future.is_empty() {
-                *elsewhere.entry(database).or_default() += future.len();
+                details.extend(defaults);
+            } else if !defaults.is_empty() {
+                *per_database.entry(database).or_default() += defaults.len();
             }
             let lists = object.grants.values().flatten();
-            let has_rights =
-                object.owner != role.id && lists.into_iter().any(|granted| granted.to == role.id);
-            let how = if has_rights { "privileges for" } else { "owner of" };
-            let own = (object.owner == role.id || has_rights).then_some((how, Part::Whole));
+            let has_privileges =
+                object.owner != role.id && lists.into_iter().any(|item| item.grantee == role.id);
+            let relation = if has_privileges { "privileges for" } else { "owner of" };
+            let owned = (object.owner == role.id || has_privileges).then_some((relation, Part::Whole));
             let policies = object.policies.iter().filter(|policy| policy.roles.contains(&role.id));
             let mut policies: Vec<Oid> = policies.map(|policy| policy.id).collect();
             policies.sort_unstable();
             let policies = policies.into_iter().map(|id| ("target of", Part::Policy(id)));
             let triggers = object.event_triggers.iter().filter(|trigger| trigger.owner == role.id);
             let triggers = triggers.map(|trigger| ("owner of", Part::Trigger(trigger.id)));
-            for (how, part) in own.into_iter().chain(policies).chain(triggers) {
+            for (relation, part) in owned.into_iter().chain(policies).chain(triggers) {
                 let is_shared = object.kind == RelationKind::Database && part == Part::Whole;
                 if database != self.database && !is_shared {
-                    *elsewhere.entry(database).or_default() += 1;
+                    *per_database.entry(database).or_default() += 1;
                 } else {
-                    let described = names.describe(&ObjectRef { object: object.id, part });
-                    details.push(format!("{how} {described}"));
+                    let desc = names.describe(&ObjectRef { object: object.id, part });
+                    details.push(format!("{relation} {desc}"));
                 }
             }
         }
@@ -144,12 +147,12 @@ impl Ddl<'_> {
             if *database == self.database {
                 details.push(format!("owner of large object {object}"));
             } else {
-                *elsewhere.entry(*database).or_default() += 1;
+                *per_database.entry(*database).or_default() += 1;
             }
         }
-        details.extend(elsewhere.into_iter().map(|(database, count)| {
+        details.extend(per_database.into_iter().map(|(database, count)| {
             let objects = if count == 1 { "object" } else { "objects" };
-            let name = whole.get(database).map_or("", |database| &database.name);
+            let name = cluster.get(database).map_or("", |database| &database.name);
             format!("{count} {objects} in database {name}")
         }));
         if details.is_empty() {
@@ -165,7 +168,7 @@ impl Ddl<'_> {
         if self.changes.temporary.roles().contains(&role.id) {
             return Ok(());
         }
-        let key = Temporary::role_lock(role.id);
+        let key = TempRelations::role_lock(role.id);
         let timeout = self.txn.set_lock_timeout(Some(SESSION_EXIT_WAIT));
         let locked = self.txn.lock(&key, LockStrength::Exclusive).await;
         self.txn.set_lock_timeout(timeout);
@@ -178,41 +181,46 @@ impl Ddl<'_> {
         }
     }
 
-    /// How default privileges, if they do, name a role.
-    fn use_of_future_rights(&self, holder: &TableDesc, future: &FutureRights, role: &Role) -> Option<String> {
-        let how = match future.role == role.id {
+    /// Describes how a default privileges entry refers to a role, or returns `None` if it does not.
+    fn describe_default_acl_use(
+        &self,
+        holder: &TableDesc,
+        defaults: &DefaultPrivileges,
+        role: &Role,
+    ) -> Option<String> {
+        let relation = match defaults.role == role.id {
             true => "owner of",
-            false if future.list.iter().any(|granted| granted.to == role.id) => "privileges for",
+            false if defaults.acl.iter().any(|item| item.grantee == role.id) => "privileges for",
             false => return None,
         };
-        let maker = self.catalog().roles.get(future.role).map_or(String::new(), |role| role.name.clone());
-        let place = match holder.kind {
+        let creator = self.catalog().roles.get(defaults.role).map_or(String::new(), |role| role.name.clone());
+        let location = match holder.kind {
             RelationKind::Schema => format!(" in schema {}", holder.name),
             _ => String::new(),
         };
-        let objects = future.shown_kind().1;
-        Some(format!("{how} default privileges on new {objects} belonging to role {maker}{place}"))
+        let objects = defaults.kind_names().1;
+        Some(format!("{relation} default privileges on new {objects} belonging to role {creator}{location}"))
     }
 
     async fn create_role(&mut self, name: &Ident, options: &RoleOptions, text: &TextContext) -> Result<()> {
         let acting = self.acting.clone();
         if options.superuser == Some(true) {
-            acting.must_be_superuser("must be superuser to create superusers")?;
+            acting.require_superuser("must be superuser to create superusers")?;
         } else if options.replication == Some(true) {
-            acting.must_be_superuser("must be superuser to create replication users")?;
+            acting.require_superuser("must be superuser to create replication users")?;
         } else if options.bypass_policies == Some(true) {
-            acting.must_be_superuser("must be superuser to create bypassrls users")?;
+            acting.require_superuser("must be superuser to create bypassrls users")?;
         } else if !may_change_roles(&acting.current) {
-            return Err(denied("permission denied to create role"));
+            return Err(permission_denied("permission denied to create role"));
         }
-        self.check_new_name(&name.name)?;
+        self.check_new_role_name(&name.name)?;
         let mut role = Role::new(self.node.new_oid().await?, &name.name);
         self.set_options(&mut role, options, text)?;
         let id = role.id;
         self.put_role(role).await?;
         let new = RoleName::Named(name.clone());
         for containing in options.in_roles.iter().flatten() {
-            let containing = self.named(containing)?;
+            let containing = self.resolve_role(containing)?;
             self.add_member(&containing, std::slice::from_ref(&new), false, None).await?;
         }
         let members = [(&options.admins, true), (&options.members, false)];
@@ -224,23 +232,23 @@ impl Ddl<'_> {
     }
 
     async fn alter_role(&mut self, name: &RoleName, options: &RoleOptions, text: &TextContext) -> Result<()> {
-        let role = self.changeable(name)?;
+        let role = self.resolve_alterable_role(name)?;
         let acting = self.acting.clone();
         if role.is_superuser || options.superuser.is_some() {
-            acting.must_be_superuser(
+            acting.require_superuser(
                 "must be superuser to alter superuser roles or change superuser attribute",
             )?;
         } else if role.replicates || options.replication.is_some() {
-            acting.must_be_superuser(
+            acting.require_superuser(
                 "must be superuser to alter replication roles or change replication attribute",
             )?;
         } else if options.bypass_policies.is_some() {
-            acting.must_be_superuser("must be superuser to change bypassrls attribute")?;
+            acting.require_superuser("must be superuser to change bypassrls attribute")?;
         } else if !may_change_roles(&acting.current) {
-            // Everybody may change the own password, and only that.
+            // Any role may change its own password, but no other attribute.
             let password = RoleOptions { password: options.password.clone(), ..RoleOptions::default() };
             if role.id != acting.current.id || options.password.is_none() || *options != password {
-                return Err(denied("permission denied"));
+                return Err(permission_denied("permission denied"));
             }
         }
         // Nodes rely on this when they skip privilege checks with the leaseholder.
@@ -252,19 +260,19 @@ impl Ddl<'_> {
     }
 
     async fn rename_role(&mut self, from: &Ident, to: &Ident) -> Result<()> {
-        let role = self.named(&RoleName::Named(from.clone()))?;
+        let role = self.resolve_role(&RoleName::Named(from.clone()))?;
         let acting = self.acting.clone();
-        for (whose, id) in [("session", acting.session.id), ("current", acting.current.id)] {
+        for (kind, id) in [("session", acting.session.id), ("current", acting.current.id)] {
             if role.id == id {
-                let message = format!("{whose} user cannot be renamed");
+                let message = format!("{kind} user cannot be renamed");
                 return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));
             }
         }
-        self.check_new_name(&to.name)?;
+        self.check_new_role_name(&to.name)?;
         if role.is_superuser {
-            acting.must_be_superuser("must be superuser to rename superusers")?;
+            acting.require_superuser("must be superuser to rename superusers")?;
         } else if !may_change_roles(&acting.current) {
-            return Err(denied("permission denied to rename role"));
+            return Err(permission_denied("permission denied to rename role"));
         }
         let mut role = self.role_for_update(role.id).await?;
         role.name = to.name.clone();
@@ -274,7 +282,7 @@ impl Ddl<'_> {
     async fn drop_roles(&mut self, names: &[RoleName], if_exists: bool) -> Result<()> {
         let acting = self.acting.clone();
         if !may_change_roles(&acting.current) {
-            return Err(denied("permission denied to drop role"));
+            return Err(permission_denied("permission denied to drop role"));
         }
         for name in names {
             let RoleName::Named(name) = name else {
@@ -288,14 +296,14 @@ impl Ddl<'_> {
                 self.notice(SqlState::SUCCESS, format!("role \"{}\" does not exist, skipping", name.name));
                 continue;
             };
-            for (whose, id) in [("current", acting.current.id), ("session", acting.session.id)] {
+            for (kind, id) in [("current", acting.current.id), ("session", acting.session.id)] {
                 if role.id == id {
-                    let message = format!("{whose} user cannot be dropped");
+                    let message = format!("{kind} user cannot be dropped");
                     return Err(SqlError::new(SqlState::OBJECT_IN_USE, message));
                 }
             }
             if role.is_superuser {
-                acting.must_be_superuser("must be superuser to drop superusers")?;
+                acting.require_superuser("must be superuser to drop superusers")?;
             }
             if role.id < FIRST_USER_OID {
                 let message =
@@ -306,23 +314,23 @@ impl Ddl<'_> {
             let databases: Vec<Oid> = self.catalog().databases().map(|database| database.id).collect();
             let mut objects = Vec::new();
             // The snapshot lacks the objects of transactions that the lock has waited for.
-            let now = self.txn.newest().await?;
+            let now = self.txn.latest_timestamp().await?;
             for database in databases {
-                let before = self.txn.look_at(now, false);
-                let own = self.large_objects_of(database, &[role.id]).await;
-                self.txn.look_back(before);
-                objects.extend(own?.into_iter().map(|object| (database, object)));
+                let before = self.txn.begin_latest_read(now, false);
+                let owned = self.large_objects_of(database, &[role.id]).await;
+                self.txn.end_latest_read(before);
+                objects.extend(owned?.into_iter().map(|object| (database, object)));
             }
-            self.check_unused(&role, &objects)?;
+            self.check_role_unused(&role, &objects)?;
             self.check_no_temporary_objects(&role).await?;
             let catalog = self.catalog();
             for database in catalog.databases() {
-                let is_own = |(of, ..): &(Oid, String, String)| *of == role.id;
-                if database.database.iter().flat_map(|described| &described.settings).any(is_own)
+                let is_for_role = |(of, ..): &(Oid, String, String)| *of == role.id;
+                if database.database.iter().flat_map(|desc| &desc.settings).any(is_for_role)
                     && let Some(database) = self.lock(database.id).await?
                 {
                     let mut changed = (*database).clone();
-                    changed.database.get_or_insert_default().settings.retain(|setting| !is_own(setting));
+                    changed.database.get_or_insert_default().settings.retain(|setting| !is_for_role(setting));
                     self.put(changed).await?;
                 }
             }
@@ -342,7 +350,7 @@ impl Ddl<'_> {
 
     async fn grant_roles(&mut self, grant: &GrantRole) -> Result<()> {
         for name in &grant.roles {
-            let role = self.named(&RoleName::Named(name.clone()))?;
+            let role = self.resolve_role(&RoleName::Named(name.clone()))?;
             self.add_member(&role, &grant.members, grant.admin, grant.grantor.as_ref()).await?;
         }
         Ok(())
@@ -350,10 +358,10 @@ impl Ddl<'_> {
 
     async fn revoke_roles(&mut self, grant: &GrantRole) -> Result<()> {
         for name in &grant.roles {
-            let role = self.named(&RoleName::Named(name.clone()))?;
-            self.may_grant(&role)?;
+            let role = self.resolve_role(&RoleName::Named(name.clone()))?;
+            self.check_admin_option(&role)?;
             for member in &grant.members {
-                let mut member = self.role_for_update(self.named(member)?.id).await?;
+                let mut member = self.role_for_update(self.resolve_role(member)?.id).await?;
                 let Some(membership) = member.member_of.get_mut(&role.id) else {
                     let message =
                         format!("role \"{}\" is not a member of role \"{}\"", member.name, role.name);
@@ -371,7 +379,7 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// Makes roles members of `role`.
+    /// Makes `members` members of `role`.
     async fn add_member(
         &mut self,
         role: &Role,
@@ -383,23 +391,23 @@ impl Ddl<'_> {
             return Ok(());
         }
         if role.id == oids::DATABASE_OWNER {
-            // PostgreSQL gives it no other state.
+            // PostgreSQL also reports this as an internal error.
             let message = format!("role \"{}\" cannot have explicit members", role.name);
             return Err(SqlError::new(SqlState::INTERNAL, message));
         }
-        self.may_grant(role)?;
+        self.check_admin_option(role)?;
         let grantor = match grantor {
             None => self.acting.current.id,
             Some(name) => {
-                let grantor = self.named(name)?.id;
+                let grantor = self.resolve_role(name)?.id;
                 if grantor != self.acting.current.id {
-                    self.acting.must_be_superuser("must be superuser to set grantor")?;
+                    self.acting.require_superuser("must be superuser to set grantor")?;
                 }
                 grantor
             }
         };
         for member in members {
-            let mut member = self.role_for_update(self.named(member)?.id).await?;
+            let mut member = self.role_for_update(self.resolve_role(member)?.id).await?;
             if self.catalog().roles.is_member(role.id, member.id) {
                 let message = format!("role \"{}\" is a member of role \"{}\"", role.name, member.name);
                 return Err(SqlError::new(SqlState::INVALID_GRANT, message));
@@ -417,11 +425,11 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// Whether the current role may say who is a member of `role`.
-    fn may_grant(&self, role: &Role) -> Result<()> {
+    /// Checks that the current role may grant and revoke membership in `role`.
+    fn check_admin_option(&self, role: &Role) -> Result<()> {
         let current = &self.acting.current;
         if role.is_superuser {
-            return self.acting.must_be_superuser("must be superuser to alter superusers");
+            return self.acting.require_superuser("must be superuser to alter superusers");
         }
         let roles = &self.catalog().roles;
         let is_admin = |of: &Arc<Role>| {
@@ -430,20 +438,20 @@ impl Ddl<'_> {
         if may_change_roles(current) || roles.iter().any(is_admin) {
             return Ok(());
         }
-        Err(denied(format!("must have admin option on role \"{}\"", role.name)))
+        Err(permission_denied(format!("must have admin option on role \"{}\"", role.name)))
     }
 
     fn set_options(&mut self, role: &mut Role, options: &RoleOptions, text: &TextContext) -> Result<()> {
-        for (flag, wanted) in [
+        for (flag, value) in [
             (&mut role.is_superuser, options.superuser),
             (&mut role.inherits, options.inherit),
             (&mut role.creates_roles, options.create_role),
             (&mut role.creates_databases, options.create_database),
             (&mut role.can_login, options.login),
             (&mut role.replicates, options.replication),
-            (&mut role.bypasses_policies, options.bypass_policies),
+            (&mut role.bypasses_rls, options.bypass_policies),
         ] {
-            *flag = wanted.unwrap_or(*flag);
+            *flag = value.unwrap_or(*flag);
         }
         if let Some(limit) = options.connection_limit {
             let limit = i32::try_from(limit).ok().filter(|limit| *limit >= -1).ok_or_else(|| {
@@ -454,7 +462,7 @@ impl Ddl<'_> {
         }
         if let Some(end) = &options.valid_until {
             let Datum::Timestamp(end) = parse_text(end, Type::new(TypeKind::TimestampTz), text)? else {
-                unreachable!("a text of that type is a timestamp")
+                unreachable!("timestamptz input returns a timestamp")
             };
             role.valid_until = Some(end);
         }
@@ -470,18 +478,20 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// What is kept of a password.
+    /// Returns the SCRAM verifier to store for a password. A value that is already a verifier is
+    /// kept as it is.
     fn verifier(&self, Password(password): &Password) -> Result<Verifier> {
         if let Ok(verifier) = password.parse() {
             return Ok(verifier);
         }
-        // To keep it as a password would let nobody in who knows the right one.
+        // Reject MD5 hashes. Treating one as a plain password would lock out the user who knows the
+        // real password.
         if password.len() == 35
             && password.starts_with("md5")
             && password[3..].bytes().all(|b| b.is_ascii_hexdigit())
         {
             let error = SqlError::unsupported("an MD5 password");
-            return Err(error.hint("Give the password itself, or a SCRAM-SHA-256 verifier."));
+            return Err(error.hint("Specify the plain password or a SCRAM-SHA-256 verifier."));
         }
         let mut salt = [0; SALT_BYTES];
         let rng = &self.node.db().store().env().rng;
@@ -489,7 +499,7 @@ impl Ddl<'_> {
         Ok(Verifier::new(password, salt))
     }
 
-    fn check_new_name(&self, name: &str) -> Result<()> {
+    fn check_new_role_name(&self, name: &str) -> Result<()> {
         if name.starts_with("pg_") {
             return Err(reserved(name).detail("Role names starting with \"pg_\" are reserved."));
         }
@@ -499,18 +509,18 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// The role that a statement changes.
-    pub(super) fn changeable(&self, name: &RoleName) -> Result<Arc<Role>> {
+    /// Resolves a role that is to be altered. Fails for a reserved `pg_` role.
+    pub(super) fn resolve_alterable_role(&self, name: &RoleName) -> Result<Arc<Role>> {
         if let RoleName::Named(name) = name
             && name.name.starts_with("pg_")
         {
             return Err(reserved(&name.name).detail("Cannot alter reserved roles."));
         }
-        self.named(name)
+        self.resolve_role(name)
     }
 
-    /// The role that a statement names.
-    pub(super) fn named(&self, name: &RoleName) -> Result<Arc<Role>> {
+    /// Resolves a role specification.
+    pub(super) fn resolve_role(&self, name: &RoleName) -> Result<Arc<Role>> {
         let name = match name {
             RoleName::Named(name) => &name.name,
             RoleName::CurrentUser => return self.role(self.acting.current.id),
@@ -519,9 +529,9 @@ impl Ddl<'_> {
         self.catalog().roles.find(name).cloned().ok_or_else(|| undefined(name))
     }
 
-    /// Whether the current role may do what owners may.
+    /// Returns whether the current role has the privileges of the object's owner.
     pub(super) fn owns(&self, object: &TableDesc) -> bool {
-        self.catalog().acts_for(self.acting.current.id, object.owner)
+        self.catalog().has_privs_of_role(self.acting.current.id, object.owner)
     }
 
     pub(super) fn role(&self, id: Oid) -> Result<Arc<Role>> {
@@ -539,7 +549,7 @@ impl Ddl<'_> {
         // This locks a cluster-wide key, so skip it once a committed role has raised the format.
         let is_first = self.node.catalog().roles.iter().all(|role| role.id < FIRST_USER_OID);
         if is_first {
-            ExecEnv::need_roles(self.txn).await?;
+            ExecEnv::require_roles_format(self.txn).await?;
         }
         store::write_role(self.txn, &role).await?;
         // `role` was read through the overlay, so it includes the pending change.

@@ -1,23 +1,24 @@
-//! CREATE RULE and DROP RULE; new names of rules and triggers.
+//! CREATE RULE and DROP RULE, the renaming of rules and triggers, and checks for renames that would
+//! break a stored rule or routine body.
 
 use super::Ddl;
-use super::trigger::has_triggers;
-use crate::ast::{DropRule, RenameMember};
+use super::trigger::supports_triggers;
+use crate::ast::{DropRule, RenameTriggerOrRule};
 use crate::catalog::dependency::{ObjectRef, Part};
 use crate::catalog::{NamedMember, RelationKind, RuleDesc, TableDesc};
 use crate::plan::NewRule;
 use crate::{Result, SqlError, SqlState};
 
 impl Ddl<'_> {
-    /// CREATE RULE.
+    /// Executes CREATE RULE.
     pub async fn create_rule(&mut self, create: &NewRule) -> Result<()> {
-        let table = self.lock_relation(&create.table, has_triggers).await?;
-        self.must_own(&table)?;
-        self.hold_as_bound(&create.uses).await?;
+        let table = self.lock_relation(&create.table, supports_triggers).await?;
+        self.check_owner(&table)?;
+        self.lock_bound_objects(&create.uses).await?;
         let name = &create.rule.name;
         let old = table.rules.iter().position(|rule| rule.name == *name);
         if old.is_some() && !create.replace {
-            return Err(duplicate(name, &table));
+            return Err(duplicate_rule(name, &table));
         }
         let id = match old {
             Some(old) => table.rules[old].id,
@@ -34,9 +35,9 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// DROP RULE.
+    /// Executes DROP RULE.
     pub async fn drop_rule(&mut self, drop: &DropRule) -> Result<()> {
-        let locked = self.lock_to_drop_member(&drop.table, drop.if_exists, has_triggers).await?;
+        let locked = self.lock_to_drop_member(&drop.table, drop.if_exists, supports_triggers).await?;
         let Some(table) = locked else { return Ok(()) };
         let (name, mut changed) = (&drop.name.name, (*table).clone());
         changed.rules.retain(|rule| rule.name != *name);
@@ -44,7 +45,7 @@ impl Ddl<'_> {
             self.put(changed).await?;
             return Ok(());
         }
-        self.skip_member(&format!("rule \"{name}\""), &table, drop.if_exists, no_rule(name, &table))
+        self.skip_member(&format!("rule \"{name}\""), &table, drop.if_exists, undefined_rule(name, &table))
     }
 
     /// Fails if `new` renames a field or constraint that a rule or routine body refers to by name,
@@ -53,9 +54,9 @@ impl Ddl<'_> {
         let catalog = self.catalog();
         let Some(old) = catalog.get(new.id) else { return Ok(()) };
         let mut lost = Vec::new();
-        for (place, field) in (1i16..).zip(old.fields().unwrap_or_default()) {
+        for (position, field) in (1i16..).zip(old.fields().unwrap_or_default()) {
             if !new.fields().unwrap_or_default().contains(field) {
-                lost.push(Part::Column(place));
+                lost.push(Part::Column(position));
             }
         }
         let columns = old
@@ -76,17 +77,17 @@ impl Ddl<'_> {
         let is_lost = |member: &&NamedMember| {
             member.object == old.id && member.find(old).is_some_and(|part| lost.contains(&part))
         };
-        for user in catalog.possible_users(old).into_iter().filter_map(|id| catalog.get(id)) {
-            for (part, bindings) in user.bindings() {
+        for dependent in catalog.candidate_dependents(old).into_iter().filter_map(|id| catalog.get(id)) {
+            for (part, bindings) in dependent.bindings() {
                 let Some(member) = bindings.members.iter().find(is_lost) else { continue };
-                let user = self.names().describe(&ObjectRef { object: user.id, part });
+                let dependent = self.catalog_view().describe(&ObjectRef { object: dependent.id, part });
                 let kind = if member.is_constraint { "constraint" } else { "column" };
                 let message = format!(
-                    "cannot alter {kind} \"{}\" of \"{}\" because {user} refers to it by name",
+                    "cannot alter {kind} \"{}\" of \"{}\" because {dependent} refers to it by name",
                     member.name, old.name
                 );
                 return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message)
-                    .hint(format!("Drop {user} first, and create it again afterwards.")));
+                    .hint(format!("Drop {dependent} first, and create it again afterwards.")));
             }
         }
         Ok(())
@@ -101,42 +102,42 @@ impl Ddl<'_> {
         if (&old.name, old.schema) != (&new.name, new.schema) {
             lost.push((Part::Whole, &old.name));
         }
-        for (column, now) in old.columns.iter().zip(&new.columns) {
-            if column.attnum == now.attnum && column.name != now.name {
+        for (column, new_column) in old.columns.iter().zip(&new.columns) {
+            if column.attnum == new_column.attnum && column.name != new_column.name {
                 lost.push((Part::Column(column.attnum), &column.name));
             }
         }
         for (part, name) in lost {
             let renamed = ObjectRef { object: old.id, part };
-            let is_meant = |used: &ObjectRef| match old.kind {
+            let is_affected = |used: &ObjectRef| match old.kind {
                 RelationKind::Schema => catalog.get(used.object).is_some_and(|used| used.schema == old.id),
                 _ => *used == renamed,
             };
             let mut rules =
                 catalog.tables().flat_map(|table| table.rules.iter().map(move |rule| (table, rule)));
             if let Some((table, rule)) =
-                rules.find(|(_, rule)| rule.uses.iter().any(is_meant) && rule.has_word(name))
+                rules.find(|(_, rule)| rule.uses.iter().any(is_affected) && rule.has_word(name))
             {
-                let names = self.names();
+                let names = self.catalog_view();
                 let rule = names.describe(&ObjectRef { object: table.id, part: Part::Rule(rule.id) });
-                let what = format!("another name for {}, which {rule} names,", names.describe(&renamed));
-                return Err(
-                    SqlError::unsupported(what).hint("Drop the rule before, and create it again afterwards.")
-                );
+                let feature =
+                    format!("renaming {} while {rule} refers to it by name", names.describe(&renamed));
+                return Err(SqlError::unsupported(feature)
+                    .hint("Drop the rule first, and create it again afterwards."));
             }
         }
         Ok(())
     }
 
-    /// ALTER RULE and ALTER TRIGGER … RENAME TO.
-    pub async fn rename_member(&mut self, rename: &RenameMember) -> Result<()> {
-        let table = self.lock_relation(&rename.table, has_triggers).await?;
-        self.must_own(&table)?;
+    /// Executes ALTER RULE … RENAME TO or ALTER TRIGGER … RENAME TO.
+    pub async fn rename_member(&mut self, rename: &RenameTriggerOrRule) -> Result<()> {
+        let table = self.lock_relation(&rename.table, supports_triggers).await?;
+        self.check_owner(&table)?;
         let (from, to) = (&rename.name.name, &rename.to.name);
         if !rename.is_rule {
             return self.rename_trigger(&table, from, to).await;
         }
-        // A view's query is one, too.
+        // A view's query counts as a rule named `_RETURN`.
         let is_query = |name: &str| name == "_RETURN" && table.is_view();
         if is_query(from) {
             let message = "renaming an ON SELECT rule is not allowed";
@@ -145,10 +146,10 @@ impl Ddl<'_> {
         let mut changed = (*table).clone();
         let is_taken = is_query(to) || changed.rules.iter().any(|rule| rule.name == *to);
         let Some(rule) = changed.rules.iter_mut().find(|rule| rule.name == *from) else {
-            return Err(no_rule(from, &table));
+            return Err(undefined_rule(from, &table));
         };
         if is_taken {
-            return Err(duplicate(to, &table));
+            return Err(duplicate_rule(to, &table));
         }
         rule.name.clone_from(to);
         changed.rules.sort_by(|a, b| a.name.cmp(&b.name));
@@ -157,12 +158,12 @@ impl Ddl<'_> {
     }
 }
 
-fn no_rule(name: &str, table: &TableDesc) -> SqlError {
+fn undefined_rule(name: &str, table: &TableDesc) -> SqlError {
     let message = format!("rule \"{name}\" for relation \"{}\" does not exist", table.name);
     SqlError::new(SqlState::UNDEFINED_OBJECT, message)
 }
 
-fn duplicate(name: &str, table: &TableDesc) -> SqlError {
+fn duplicate_rule(name: &str, table: &TableDesc) -> SqlError {
     let message = format!("rule \"{name}\" for relation \"{}\" already exists", table.name);
     SqlError::new(SqlState::DUPLICATE_OBJECT, message)
 }

@@ -1,29 +1,32 @@
-//! CREATE, ALTER and DROP SCHEMA; SET SCHEMA.
+//! CREATE, ALTER and DROP SCHEMA, and the SET SCHEMA and OWNER TO actions that many kinds of
+//! objects share.
 
-use super::{Ddl, exists};
+use super::{Ddl, duplicate_relation};
 use crate::ast::{AlterSchema, CreateSchema, Drop, Ident, NamespaceChange, ObjectName, RoleName};
 use crate::catalog::dependency::ObjectRef;
 use crate::catalog::namespace::is_built_in;
-use crate::catalog::privilege::{Granted, Rights, grant};
+use crate::catalog::privilege::{AclItem, Privileges, grant};
 use crate::catalog::{RelationKind, TableDesc};
-use crate::plan::needs::Needs;
-use crate::role::denied;
+use crate::plan::privileges::RequiredPrivileges;
+use crate::role::permission_denied;
 use crate::types::Oid;
 use crate::{Result, SqlError, SqlState};
 
 impl Ddl<'_> {
-    /// CREATE SCHEMA.
+    /// Executes CREATE SCHEMA.
     pub async fn create_schema(&mut self, new: &CreateSchema) -> Result<()> {
         let owner = match &new.owner {
-            Some(owner) => self.named(owner)?,
+            Some(owner) => self.resolve_role(owner)?,
             None => self.acting.current.clone(),
         };
         let name = new.name.as_ref().map_or(&owner.name, |name| &name.name).clone();
-        check_name(&name)?;
+        check_schema_name(&name)?;
         let database = self.catalog().database;
-        self.may(database, Rights::CREATE)?;
-        if owner.id != self.acting.current.id && !self.catalog().acts_for(self.acting.current.id, owner.id) {
-            return Err(denied(format!("must be member of role \"{}\"", owner.name)));
+        self.check_privilege(database, Privileges::CREATE)?;
+        if owner.id != self.acting.current.id
+            && !self.catalog().has_privs_of_role(self.acting.current.id, owner.id)
+        {
+            return Err(permission_denied(format!("must be member of role \"{}\"", owner.name)));
         }
         if !self.lock_name(database, &name).await? || self.catalog().schema_named(&name).is_some() {
             let message = format!("schema \"{name}\" already exists");
@@ -34,33 +37,33 @@ impl Ddl<'_> {
             return Err(SqlError::new(SqlState(*b"42P06"), message));
         }
         let id = self.node.new_oid().await?;
-        self.put(namespace(id, database, &name, RelationKind::Schema, owner.id)).await?;
+        self.put(new_descriptor(id, database, &name, RelationKind::Schema, owner.id)).await?;
         Ok(())
     }
 
-    /// ALTER SCHEMA.
+    /// Executes ALTER SCHEMA.
     pub async fn alter_schema(&mut self, alter: &AlterSchema) -> Result<()> {
-        let missing = || no_schema(&alter.name.name);
+        let missing = || undefined_schema(&alter.name.name);
         let found = self.catalog().schema_named(&alter.name.name).ok_or_else(missing)?;
-        let schema = self.lock_own(found).await?.ok_or_else(missing)?;
+        let schema = self.lock_owned(found).await?.ok_or_else(missing)?;
         let mut changed = (*schema).clone();
         match &alter.change {
             NamespaceChange::RenameTo(to) => {
-                self.may(schema.schema, Rights::CREATE)?;
-                check_name(&to.name)?;
+                self.check_privilege(schema.schema, Privileges::CREATE)?;
+                check_schema_name(&to.name)?;
                 if !self.lock_name(schema.schema, &to.name).await? {
                     let message = format!("schema \"{}\" already exists", to.name);
                     return Err(SqlError::new(SqlState(*b"42P06"), message));
                 }
                 changed.name = to.name.clone();
             }
-            NamespaceChange::OwnerTo(role) => changed = self.owned_by(&schema, role)?,
+            NamespaceChange::OwnerTo(role) => changed = self.with_new_owner(&schema, role)?,
         }
         self.put(changed).await?;
         Ok(())
     }
 
-    /// DROP SCHEMA.
+    /// Executes DROP SCHEMA.
     pub async fn drop_schemas(&mut self, drop: &Drop) -> Result<()> {
         let mut roots = Vec::new();
         for ObjectName { name, .. } in &drop.names {
@@ -71,48 +74,49 @@ impl Ddl<'_> {
                     return Err(SqlError::new(SqlState::DEPENDENT_OBJECTS, message));
                 }
                 Some(schema) => {
-                    if let Some(schema) = self.lock_own(schema).await? {
+                    if let Some(schema) = self.lock_owned(schema).await? {
                         roots.push(ObjectRef::whole(schema.id));
                     }
                 }
                 None if drop.if_exists => {
                     self.notice(SqlState::SUCCESS, format!("schema \"{name}\" does not exist, skipping"));
                 }
-                None => return Err(no_schema(name)),
+                None => return Err(undefined_schema(name)),
             }
         }
         self.drop_objects(&roots, drop.cascade).await
     }
 
-    /// The schema that a name is of, as one to create something in.
-    pub(super) fn schema_for(&self, name: &str) -> Result<Oid> {
+    /// Resolves the name of a schema in which an object is to be created. Rejects `pg_temp`.
+    pub(super) fn resolve_target_schema(&self, name: &str) -> Result<Oid> {
         if name == "pg_temp" {
             return Err(SqlError::unsupported("a temporary object"));
         }
-        self.catalog().schema_named(name).ok_or_else(|| no_schema(name))
+        self.catalog().schema_named(name).ok_or_else(|| undefined_schema(name))
     }
 
-    /// The schema that SET SCHEMA names, where one may put something from another one.
-    pub(super) fn schema_to(&self, from: Oid, to: &Ident) -> Result<Oid> {
-        let schema = self.schema_for(&to.name)?;
+    /// Resolves the target of SET SCHEMA, and checks that the current role may move an object there
+    /// from the schema `from`.
+    pub(super) fn resolve_new_schema(&self, from: Oid, to: &Ident) -> Result<Oid> {
+        let schema = self.resolve_target_schema(&to.name)?;
         if is_built_in(schema) {
             let message = format!("permission denied for schema {}", to.name);
             return Err(SqlError::new(SqlState::INSUFFICIENT_PRIVILEGE, message));
         }
         if schema != from {
-            self.may(schema, Rights::CREATE)?;
+            self.check_privilege(schema, Privileges::CREATE)?;
         }
         Ok(schema)
     }
 
-    /// SET SCHEMA of a locked object, with its indexes and the sequences that its columns own.
+    /// Executes SET SCHEMA on a locked object. Its indexes and owned sequences move with it.
     pub(super) async fn set_schema(&mut self, object: &TableDesc, to: &Ident) -> Result<()> {
         if object.is_temporary() || to.name == "pg_temp" {
-            // What holds its rows is garbage as soon as the session ends.
+            // A temporary relation's data becomes garbage as soon as the session ends.
             let message = "cannot move objects into or out of temporary schemas";
             return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));
         }
-        let schema = self.schema_to(object.schema, to)?;
+        let schema = self.resolve_new_schema(object.schema, to)?;
         if schema == object.schema {
             return Ok(());
         }
@@ -123,23 +127,23 @@ impl Ddl<'_> {
                 .detail(format!("Sequence \"{}\" is linked to table \"{table}\".", object.name)));
         }
         if object.sequence.is_some() {
-            self.store_users_anew(object.id).await?;
+            self.rewrite_sequence_dependents(object.id).await?;
         }
-        self.move_to(object, schema).await?;
+        self.move_to_schema(object, schema).await?;
         for owned in self.owned_sequences(object.id) {
-            self.store_users_anew(owned).await?;
+            self.rewrite_sequence_dependents(owned).await?;
             if let Some(owned) = self.lock(owned).await? {
-                self.move_to(&owned, schema).await?;
+                self.move_to_schema(&owned, schema).await?;
             }
         }
         Ok(())
     }
 
-    async fn move_to(&mut self, object: &TableDesc, schema: Oid) -> Result<()> {
+    async fn move_to_schema(&mut self, object: &TableDesc, schema: Oid) -> Result<()> {
         let indexes = object.indexes.iter().map(|index| &index.name).filter(|name| !name.is_empty());
         for name in [&object.name].into_iter().chain(indexes) {
             let is_free = self.lock_name(schema, name).await?;
-            // The rows of tables and views are types.
+            // Tables and views have row types, so their names can also conflict with types.
             let (catalog, is_relation) = (self.catalog(), object.kind != RelationKind::Type);
             let is_typed =
                 |found: &TableDesc| found.kind == RelationKind::Type || found.has_rows() || found.is_view();
@@ -150,12 +154,12 @@ impl Ddl<'_> {
                 && is_typed(object)
                 && other.is_some_and(|other| is_typed(other));
             if is_relation_taken || is_type {
-                let (word, state) = match is_type {
+                let (noun, state) = match is_type {
                     true => ("type", SqlState::DUPLICATE_OBJECT),
-                    false => ("relation", exists(name).state()),
+                    false => ("relation", duplicate_relation(name).state()),
                 };
                 let to = self.catalog().schema_name(schema).to_owned();
-                let message = format!("{word} \"{name}\" already exists in schema \"{to}\"");
+                let message = format!("{noun} \"{name}\" already exists in schema \"{to}\"");
                 return Err(SqlError::new(state, message));
             }
         }
@@ -163,50 +167,61 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// Changes the owner of a locked object, and of the sequences that its columns own.
+    /// Changes the owner of a locked object and of its owned sequences.
     pub(super) async fn set_owner(&mut self, object: &TableDesc, to: &RoleName) -> Result<()> {
-        self.put(self.owned_by(object, to)?).await?;
+        self.put(self.with_new_owner(object, to)?).await?;
         for owned in self.owned_sequences(object.id) {
             if let Some(owned) = self.lock(owned).await? {
-                self.put(self.owned_by(&owned, to)?).await?;
+                self.put(self.with_new_owner(&owned, to)?).await?;
             }
         }
         Ok(())
     }
 
-    /// An object as another role's, with the rights that its owner had.
-    pub(super) fn owned_by(&self, object: &TableDesc, to: &RoleName) -> Result<TableDesc> {
-        let (owner, current) = (self.named(to)?, &self.acting.current);
+    /// Returns the descriptor with a new owner, who takes the old owner's place in the ACLs. Checks
+    /// that the current role may make this change.
+    pub(super) fn with_new_owner(&self, object: &TableDesc, to: &RoleName) -> Result<TableDesc> {
+        let (owner, current) = (self.resolve_role(to)?, &self.acting.current);
         if !current.is_superuser {
-            if !self.catalog().acts_for(current.id, owner.id) {
-                return Err(denied(format!("must be member of role \"{}\"", owner.name)));
+            if !self.catalog().has_privs_of_role(current.id, owner.id) {
+                return Err(permission_denied(format!("must be member of role \"{}\"", owner.name)));
             }
             if let Some(schema) = self.catalog().get(object.schema).filter(|s| s.kind == RelationKind::Schema)
             {
-                let mut needs = Needs::default();
-                needs.add(0, schema.id, Rights::CREATE);
-                needs.check(&self.catalog(), owner.id)?;
+                let mut required = RequiredPrivileges::default();
+                required.add(0, schema.id, Privileges::CREATE);
+                required.check(&self.catalog(), owner.id)?;
             }
         }
         let mut changed = object.clone();
         changed.owner = owner.id;
-        for list in changed.grants.values_mut() {
+        for acl in changed.grants.values_mut() {
             let mut moved = Vec::new();
-            for granted in list.drain(..) {
-                let now = |role: Oid| if role == object.owner { owner.id } else { role };
-                grant(&mut moved, Granted { to: now(granted.to), by: now(granted.by), ..granted });
+            for item in acl.drain(..) {
+                let remap = |role: Oid| if role == object.owner { owner.id } else { role };
+                grant(
+                    &mut moved,
+                    AclItem { grantee: remap(item.grantee), grantor: remap(item.grantor), ..item },
+                );
             }
-            *list = moved;
+            *acl = moved;
         }
         Ok(changed)
     }
 }
 
-/// A new schema or database.
-pub(super) fn namespace(id: Oid, within: Oid, name: &str, kind: RelationKind, owner: Oid) -> TableDesc {
+/// Builds a descriptor that has only a name, a container and an owner, as for a new schema,
+/// database or extension.
+pub(super) fn new_descriptor(
+    id: Oid,
+    container: Oid,
+    name: &str,
+    kind: RelationKind,
+    owner: Oid,
+) -> TableDesc {
     TableDesc {
         id,
-        schema: within,
+        schema: container,
         name: name.to_owned(),
         kind,
         owner,
@@ -215,7 +230,7 @@ pub(super) fn namespace(id: Oid, within: Oid, name: &str, kind: RelationKind, ow
     }
 }
 
-fn check_name(name: &str) -> Result<()> {
+fn check_schema_name(name: &str) -> Result<()> {
     if name.starts_with("pg_") {
         let message = format!("unacceptable schema name \"{name}\"");
         return Err(SqlError::new(SqlState::RESERVED_NAME, message)
@@ -224,6 +239,6 @@ fn check_name(name: &str) -> Result<()> {
     Ok(())
 }
 
-pub(super) fn no_schema(name: &str) -> SqlError {
+pub(super) fn undefined_schema(name: &str) -> SqlError {
     SqlError::new(SqlState::INVALID_SCHEMA_NAME, format!("schema \"{name}\" does not exist"))
 }

@@ -1,10 +1,11 @@
-//! CREATE and ALTER SEQUENCE.
+//! CREATE SEQUENCE and ALTER SEQUENCE. See `catalog/sequence.rs` for how a change replaces the
+//! sequence's counter.
 
 use std::sync::Arc;
 
 use super::column::column_position;
-use super::identity::linked;
-use super::{Ddl, exists, not_a};
+use super::identity::linked_sequence_error;
+use super::{Ddl, duplicate_relation, wrong_object_type};
 use crate::ast::{AlterSequence, CreateSequence, Ident, ObjectName, SequenceChange, SequenceOptions};
 use crate::catalog::sequence::{SequenceState, limits, set_position};
 use crate::catalog::session::CatalogSession;
@@ -13,9 +14,9 @@ use crate::types::{Oid, Type, TypeKind};
 use crate::{Result, SqlError, SqlState};
 
 impl Ddl<'_> {
-    /// CREATE SEQUENCE.
+    /// Executes CREATE SEQUENCE.
     pub async fn create_sequence(&mut self, new: &CreateSequence) -> Result<()> {
-        let schema = self.schema_of_new(&new.name, new.temporary)?;
+        let schema = self.schema_for_new_object(&new.name, new.temporary)?;
         let name = &new.name.name;
         if !self.lock_name(schema, name).await? {
             if new.if_not_exists {
@@ -23,12 +24,13 @@ impl Ddl<'_> {
                 self.notice(SqlState::DUPLICATE_TABLE, message);
                 return Ok(());
             }
-            return Err(exists(name));
+            return Err(duplicate_relation(name));
         }
         let id = self.node.new_oid().await?;
-        let mut sequence = described(None, type_of(&new.options)?, &new.options, id)?;
+        let mut sequence =
+            build_sequence_desc(None, declared_sequence_type(&new.options)?, &new.options, id)?;
         if let Some(owner) = &new.options.owned_by {
-            sequence.owned_by = self.owner(owner.as_ref(), schema, self.acting.current.id).await?;
+            sequence.owned_by = self.resolve_owned_by(owner.as_ref(), schema, self.acting.current.id).await?;
         }
         self.put_sequence(id, schema, name, sequence, new.unlogged).await?;
         Ok(())
@@ -56,8 +58,9 @@ impl Ddl<'_> {
         .await
     }
 
-    /// The column of OWNED BY, for a sequence in a schema that belongs to a role.
-    async fn owner(
+    /// Resolves the column of OWNED BY. Its table must be in the sequence's `schema` and belong to
+    /// the sequence's owner `role`.
+    async fn resolve_owned_by(
         &mut self,
         owner: Option<&(ObjectName, Ident)>,
         schema: Oid,
@@ -65,9 +68,9 @@ impl Ddl<'_> {
     ) -> Result<Option<(Oid, i16)>> {
         let Some((table, column)) = owner else { return Ok(None) };
         let table = self.lock_table(table).await?;
-        let (is_of_role, is_in_schema) = (table.owner == role, table.schema == schema);
-        if !is_of_role || !is_in_schema {
-            let message = match is_of_role {
+        let (has_same_owner, is_in_schema) = (table.owner == role, table.schema == schema);
+        if !has_same_owner || !is_in_schema {
+            let message = match has_same_owner {
                 false => "sequence must have same owner as table it is linked to",
                 true => "sequence must be in same schema as table it is linked to",
             };
@@ -77,19 +80,21 @@ impl Ddl<'_> {
         Ok(Some((table.id, table.columns[position].attnum)))
     }
 
-    /// ALTER SEQUENCE.
+    /// Executes ALTER SEQUENCE.
     pub async fn alter_sequence(&mut self, alter: &AlterSequence) -> Result<()> {
-        self.may_look_in(alter.name.schema.as_deref())?;
+        self.check_schema_usage(alter.name.schema.as_deref())?;
         let Some(found) = self.find(&alter.name) else {
             if !alter.if_exists {
-                return Err(self.undefined(&alter.name));
+                return Err(self.undefined_relation(&alter.name));
             }
             let message = format!("relation \"{}\" does not exist, skipping", alter.name.name);
             self.notice(SqlState::SUCCESS, message);
             return Ok(());
         };
-        let Some(table) = self.lock_own(found.id).await? else { return Err(self.undefined(&alter.name)) };
-        let Some(sequence) = &table.sequence else { return Err(not_a("sequence", &table.name)) };
+        let Some(table) = self.lock_owned(found.id).await? else {
+            return Err(self.undefined_relation(&alter.name));
+        };
+        let Some(sequence) = &table.sequence else { return Err(wrong_object_type("sequence", &table.name)) };
         let options = match &alter.change {
             SequenceChange::Options(options) => &**options,
             SequenceChange::SetUnlogged(unlogged) => return self.set_unlogged(&table, *unlogged).await,
@@ -97,12 +102,12 @@ impl Ddl<'_> {
             SequenceChange::SetSchema(schema) => return self.set_schema(&table, schema).await,
             SequenceChange::RenameTo(to) => return self.rename_sequence(&table, &to.name).await,
         };
-        let ty = type_of(options)?;
+        let ty = declared_sequence_type(options)?;
         let Some(owner) = &options.owned_by else { return self.change_sequence(&table, ty, options).await };
-        if let Some((user, _)) = self.identity_of(&table) {
-            return Err(linked(&table, &user));
+        if let Some((dependent, _)) = self.identity_column_of(&table) {
+            return Err(linked_sequence_error(&table, &dependent));
         }
-        let owned_by = self.owner(owner.as_ref(), table.schema, table.owner).await?;
+        let owned_by = self.resolve_owned_by(owner.as_ref(), table.schema, table.owner).await?;
         let given = SequenceDesc { owned_by, ..sequence.clone() };
         let table = self.put(TableDesc { sequence: Some(given), ..(*table).clone() }).await?;
         let others = SequenceOptions { owned_by: None, ..options.clone() };
@@ -112,32 +117,33 @@ impl Ddl<'_> {
         self.change_sequence(&table, ty, &others).await
     }
 
-    /// Gives a locked sequence other options, but for its owner.
+    /// Applies options, except OWNED BY, to a locked sequence.
     pub(super) async fn change_sequence(
         &mut self,
         table: &TableDesc,
         ty: Option<TypeKind>,
         options: &SequenceOptions,
     ) -> Result<()> {
-        let sequence = table.sequence.as_ref().expect("it is one");
-        let mut changed = described(Some(sequence), ty, options, sequence.state)?;
+        let sequence = table.sequence.as_ref().expect("the descriptor is a sequence");
+        let mut changed = build_sequence_desc(Some(sequence), ty, options, sequence.state_id)?;
         let restart = options.restart.map(|value| value.unwrap_or(changed.start));
-        self.start_anew(&mut changed, sequence, restart).await?;
+        self.replace_sequence_state(&mut changed, sequence, restart).await?;
         self.put(TableDesc { sequence: Some(changed), ..table.clone() }).await?;
         Ok(())
     }
 
-    /// Goes on with a new state: from `restart`, or from where the sequence stands.
-    async fn start_anew(
+    /// Gives the sequence a new state, which starts at `restart` or, if that is `None`, at the
+    /// current position.
+    async fn replace_sequence_state(
         &mut self,
         new: &mut SequenceDesc,
         old: &SequenceDesc,
         restart: Option<i64>,
     ) -> Result<()> {
         self.eval.session.release_sequences().await;
-        let (stands_at, leaving) = self.node.sequences.leave(self.node.db(), self.txn, old).await?;
-        self.changes.leaving.push(leaving);
-        let state = restart.map_or(stands_at, SequenceState::next_is);
+        let (position, guard) = self.node.sequences.suspend(self.node.db(), self.txn, old).await?;
+        self.changes.suspended_sequences.push(guard);
+        let state = restart.map_or(position, SequenceState::next_is);
         let value = state.value;
         if value < new.min {
             let message = format!("RESTART value ({value}) cannot be less than MINVALUE ({})", new.min);
@@ -147,48 +153,50 @@ impl Ddl<'_> {
             let message = format!("RESTART value ({value}) cannot be greater than MAXVALUE ({})", new.max);
             return Err(invalid(message));
         }
-        new.state = self.node.new_oid().await?;
-        // Nobody sees it before this transaction commits. Without a stored state a sequence is at its start.
+        new.state_id = self.node.new_oid().await?;
+        // No other transaction can see the new state before this one commits. A sequence without a
+        // stored state is at its start value.
         if state != SequenceState::next_is(new.start) {
-            let options = self.eval.session.beside();
+            let options = self.eval.session.aux_txn_options();
             set_position(self.node.db(), &options, &new.counter(), state).await?;
         }
         Ok(())
     }
 
-    /// Starts a sequence over, as TRUNCATE … RESTART IDENTITY does.
+    /// Resets a sequence to its start value, for TRUNCATE … RESTART IDENTITY.
     pub(super) async fn restart_sequence(&mut self, id: Oid) -> Result<()> {
         let Some(table) = self.lock(id).await? else { return Ok(()) };
         let Some(old) = &table.sequence else { return Ok(()) };
         let mut new = old.clone();
-        self.start_anew(&mut new, old, Some(old.start)).await?;
+        self.replace_sequence_state(&mut new, old, Some(old.start)).await?;
         self.put(TableDesc { sequence: Some(new), ..(*table).clone() }).await?;
         Ok(())
     }
 
     pub(super) async fn rename_sequence(&mut self, sequence: &TableDesc, to: &str) -> Result<()> {
         if !self.lock_name(sequence.schema, to).await? {
-            return Err(exists(to));
+            return Err(duplicate_relation(to));
         }
-        self.store_users_anew(sequence.id).await?;
+        self.rewrite_sequence_dependents(sequence.id).await?;
         self.put(TableDesc { name: to.to_owned(), ..sequence.clone() }).await?;
         Ok(())
     }
 
-    /// Defaults that call a sequence may be stored with the name that it is about to lose, as earlier versions wrote them:
-    /// from now on with its OID.
-    pub(super) async fn store_users_anew(&mut self, sequence: Oid) -> Result<()> {
-        for user in self.catalog().users_of(sequence) {
-            if let Some(user) = self.lock(user).await? {
-                self.put((*user).clone()).await?;
+    /// Writes new versions of a sequence's dependents before it is renamed or moved. Earlier
+    /// versions of Cairn stored defaults with the sequence's name, and this stores them with its
+    /// OID.
+    pub(super) async fn rewrite_sequence_dependents(&mut self, sequence: Oid) -> Result<()> {
+        for dependent in self.catalog().dependents_of(sequence) {
+            if let Some(dependent) = self.lock(dependent).await? {
+                self.put((*dependent).clone()).await?;
             }
         }
         Ok(())
     }
 }
 
-/// AS.
-pub(super) fn type_of(options: &SequenceOptions) -> Result<Option<TypeKind>> {
+/// Returns the data type given in the AS clause, if any.
+pub(super) fn declared_sequence_type(options: &SequenceOptions) -> Result<Option<TypeKind>> {
     match options.ty.as_ref().map(|ty| ty.name.as_str()) {
         None => Ok(None),
         Some("int8") => Ok(Some(TypeKind::Int8)),
@@ -198,13 +206,14 @@ pub(super) fn type_of(options: &SequenceOptions) -> Result<Option<TypeKind>> {
     }
 }
 
-/// A sequence by its options, on top of what it was, but for OWNED BY and RESTART. `given` is its type, if one was said;
-/// `state` is where its state will be.
-pub(super) fn described(
+/// Builds and validates a sequence definition by applying `options`, except OWNED BY and RESTART,
+/// to `old` or to the defaults. `given` is the declared data type, if any. `state_id` is the id of
+/// the sequence's state.
+pub(super) fn build_sequence_desc(
     old: Option<&SequenceDesc>,
     given: Option<TypeKind>,
     options: &SequenceOptions,
-    state: Oid,
+    state_id: Oid,
 ) -> Result<SequenceDesc> {
     let ty = given.or(old.map(|old| old.ty)).unwrap_or(TypeKind::Int8);
     let (type_min, type_max) = limits(ty);
@@ -212,17 +221,17 @@ pub(super) fn described(
     if increment == 0 {
         return Err(invalid("INCREMENT must not be zero".into()));
     }
-    let up = increment > 0;
-    // A limit that was the type's goes with the type.
-    let (old_least, old_greatest) = old.map(|old| limits(old.ty)).unwrap_or_default();
-    let old_max = old.map(|old| old.max).filter(|max| given.is_none() || *max != old_greatest);
-    let old_min = old.map(|old| old.min).filter(|min| given.is_none() || *min != old_least);
-    let max = options.max.unwrap_or(old_max).unwrap_or(if up { type_max } else { -1 });
+    let ascending = increment > 0;
+    // When the type changes, a limit that equalled the old type's limit follows the new type.
+    let (old_type_min, old_type_max) = old.map(|old| limits(old.ty)).unwrap_or_default();
+    let old_max = old.map(|old| old.max).filter(|max| given.is_none() || *max != old_type_max);
+    let old_min = old.map(|old| old.min).filter(|min| given.is_none() || *min != old_type_min);
+    let max = options.max.unwrap_or(old_max).unwrap_or(if ascending { type_max } else { -1 });
     if max > type_max || max < type_min {
         let ty = Type::new(ty);
         return Err(invalid(format!("MAXVALUE ({max}) is out of range for sequence data type {ty}")));
     }
-    let min = options.min.unwrap_or(old_min).unwrap_or(if up { 1 } else { type_min });
+    let min = options.min.unwrap_or(old_min).unwrap_or(if ascending { 1 } else { type_min });
     if min > type_max || min < type_min {
         let ty = Type::new(ty);
         return Err(invalid(format!("MINVALUE ({min}) is out of range for sequence data type {ty}")));
@@ -230,7 +239,7 @@ pub(super) fn described(
     if min >= max {
         return Err(invalid(format!("MINVALUE ({min}) must be less than MAXVALUE ({max})")));
     }
-    let start = options.start.or(old.map(|old| old.start)).unwrap_or(if up { min } else { max });
+    let start = options.start.or(old.map(|old| old.start)).unwrap_or(if ascending { min } else { max });
     if start < min {
         return Err(invalid(format!("START value ({start}) cannot be less than MINVALUE ({min})")));
     }
@@ -243,7 +252,7 @@ pub(super) fn described(
     }
     let cycle = options.cycle.or(old.map(|old| old.cycle)).unwrap_or(false);
     let owned_by = old.and_then(|old| old.owned_by);
-    Ok(SequenceDesc { start, increment, min, max, cycle, ty, cache, owned_by, state })
+    Ok(SequenceDesc { start, increment, min, max, cycle, ty, cache, owned_by, state_id })
 }
 
 fn invalid(message: String) -> SqlError {

@@ -1,49 +1,49 @@
-//! CREATE TABLE, TRUNCATE.
+//! CREATE TABLE and TRUNCATE, and the construction and naming of the indexes that back constraints.
 
 use std::sync::Arc;
 
 use super::inheritance::wrong_type;
 use super::user_type::type_exists;
-use super::{Ddl, exists};
-use crate::ast::{ExclusionConstraint, Ident, KeyConstraint, Like, Truncate};
-use crate::bind::{MAX_PARTS, check_column_name};
+use super::{Ddl, duplicate_relation};
+use crate::ast::{ExclusionConstraint, Ident, KeyConstraint, TableLikeClause, Truncate};
+use crate::bind::{MAX_INDEX_COLUMNS, check_column_name};
 use crate::catalog::dependency::Part;
-use crate::catalog::privilege::Rights;
+use crate::catalog::privilege::Privileges;
 use crate::catalog::sequence::nextval;
-use crate::catalog::storage_option::{Storage, checked};
+use crate::catalog::storage_option::{OptionTarget, validate};
 use crate::catalog::{
-    ColumnDesc, ColumnStorage, IndexColumn, IndexDesc, IndexMethod, LateKey, RelationKind, TableDesc,
+    ColumnDesc, ColumnStorage, DeferredKey, IndexColumn, IndexDesc, IndexMethod, RelationKind, TableDesc,
 };
 use crate::plan::{NewColumn, NewTable};
 use crate::types::{Oid, Type, TypeKind};
 use crate::{Result, SqlError, SqlState};
 
-/// Longest name, bytes.
+/// Maximum length of a name in bytes.
 const MAX_NAME: usize = 63;
 
-/// Why a table may not be called like a type.
-pub(super) const TYPE_OF_TABLE: &str = "A relation has an associated type of the same name, so you must use a name that doesn't conflict with any existing type.";
+/// The hint for a relation whose name conflicts with a type.
+pub(super) const ROW_TYPE_NAME_HINT: &str = "A relation has an associated type of the same name, so you must use a name that doesn't conflict with any existing type.";
 
-/// Most columns of a table, as in PostgreSQL.
+/// Maximum number of columns in a table, as in PostgreSQL.
 const MAX_COLUMNS: usize = 1600;
 
 impl Ddl<'_> {
-    /// CREATE TABLE; `None`: it exists and IF NOT EXISTS was said.
+    /// Executes CREATE TABLE. Returns `None` if the table exists and IF NOT EXISTS was specified.
     pub async fn create_table(&mut self, new: &NewTable) -> Result<Option<Arc<TableDesc>>> {
-        let Some(written) = &new.written else { return self.make_table(new).await };
-        let new = self.with_parents(written).await?;
+        let Some(create) = &new.written else { return self.make_table(new).await };
+        let new = self.bind_with_parents(create).await?;
         let Some(table) = Box::pin(self.make_table(&new)).await? else { return Ok(None) };
-        if let Some((_, values)) = &written.partition_of {
+        if let Some((_, values)) = &create.partition_of {
             self.check_bound(&table, values)?;
-            self.check_default(&table).await?;
-            Box::pin(self.follow(table.id, None)).await?;
+            self.check_default_partition(&table).await?;
+            Box::pin(self.clone_from_parent(table.id, None)).await?;
         }
         Ok(Some(self.locked(table.id)))
     }
 
     async fn make_table(&mut self, new: &NewTable) -> Result<Option<Arc<TableDesc>>> {
-        let schema = self.schema_of_new(&new.name, new.temporary)?;
-        new.likes.iter().try_for_each(|(_, source)| self.may(source.id, Rights::SELECT))?;
+        let schema = self.schema_for_new_object(&new.name, new.temporary)?;
+        new.likes.iter().try_for_each(|(_, source)| self.check_privilege(source.id, Privileges::SELECT))?;
         let name = &new.name.name;
         if !self.lock_name(schema, name).await? {
             if new.if_not_exists {
@@ -51,12 +51,12 @@ impl Ddl<'_> {
                 self.notice(SqlState::DUPLICATE_TABLE, message);
                 return Ok(None);
             }
-            return Err(exists(name));
+            return Err(duplicate_relation(name));
         }
         if self.catalog().find_type(schema, name).is_some() {
-            return Err(type_exists(name).hint(TYPE_OF_TABLE));
+            return Err(type_exists(name).hint(ROW_TYPE_NAME_HINT));
         }
-        check_count(new.columns.len())?;
+        check_column_count(new.columns.len())?;
         let id = self.node.new_oid().await?;
         let mut table = TableDesc {
             id,
@@ -66,14 +66,14 @@ impl Ddl<'_> {
             unlogged: new.unlogged,
             next_attnum: 1,
             on_commit: new.on_commit,
-            of: new.of,
+            of_type: new.of,
             parents: new.parents.clone(),
-            partitioned: new.partitioned.clone(),
+            partition_key: new.partitioned.clone(),
             bound: new.bound.clone(),
             ..TableDesc::default()
         };
         if let Some(view) = &new.view {
-            self.hold_as_bound(&new.uses).await?;
+            self.lock_bound_objects(&new.uses).await?;
             (table.kind, table.view) = (RelationKind::MaterializedView, Some(view.clone()));
         }
         for column in &new.columns {
@@ -94,22 +94,24 @@ impl Ddl<'_> {
             Some(constraint) => self.primary_index(&mut table, constraint).await?,
             None => self.hidden_index(&mut table).await?,
         };
-        if index.late.is_some() {
-            // The rows are elsewhere, as it may have a key twice for a while.
+        if index.deferred_key.is_some() {
+            // A deferrable primary key may temporarily have duplicates, so the rows are keyed by a
+            // hidden row id.
             let rows = self.hidden_index(&mut table).await?;
             table.indexes.push(rows);
         }
         table.indexes.push(index);
         for constraint in new.keys.iter().filter(|c| !c.primary_key) {
             let index = self.unique_index(&table, constraint).await?;
-            // A constraint over the same columns as another adds nothing.
-            let adds_nothing = |i: &IndexDesc| {
+            // Skip an unnamed constraint that duplicates an earlier one.
+            let is_redundant = |i: &IndexDesc| {
                 i.constraint
                     && constraint.name.is_none()
                     && (&i.columns, &i.included) == (&index.columns, &index.included)
-                    && (i.nulls_not_distinct, i.late) == (index.nulls_not_distinct, index.late)
+                    && (i.nulls_not_distinct, i.deferred_key)
+                        == (index.nulls_not_distinct, index.deferred_key)
             };
-            if !table.indexes.iter().any(adds_nothing) {
+            if !table.indexes.iter().any(is_redundant) {
                 table.indexes.push(index);
             }
         }
@@ -118,7 +120,7 @@ impl Ddl<'_> {
             table.indexes.push(index);
         }
         for index in table.indexes.iter().filter(|index| !index.name.is_empty()) {
-            self.check_unique(&table, index)?;
+            self.check_partitioned_unique(&table, index)?;
         }
         for check in &new.checks {
             self.push_check(&mut table, check).await?;
@@ -126,24 +128,24 @@ impl Ddl<'_> {
         let mut table = self.put(table).await?;
         for key in &new.foreign_keys {
             self.add_foreign_key(&table, key, true).await?;
-            table = self.catalog().get(table.id).expect("just put").clone();
+            table = self.catalog().get(table.id).expect("the table was just stored").clone();
         }
         for index in &new.indexes {
             let mut index = index.clone();
             index.table.schema = Some(self.catalog().schema_name(schema).to_owned());
             index.table.name.clone_from(name);
             self.create_index(&index).await?;
-            table = self.catalog().get(table.id).expect("just put").clone();
+            table = self.catalog().get(table.id).expect("the table was just stored").clone();
         }
         if !new.likes.is_empty() {
-            let mut described = (*table).clone();
-            new.likes.iter().for_each(|(like, source)| describe_like(&mut described, like, source));
-            table = self.put(described).await?;
+            let mut changed = (*table).clone();
+            new.likes.iter().for_each(|(like, source)| copy_like_attributes(&mut changed, like, source));
+            table = self.put(changed).await?;
         }
         Ok(Some(table))
     }
 
-    /// The descriptor of a primary key's index; its columns become NOT NULL.
+    /// Builds the index descriptor for a primary key, and marks its columns NOT NULL.
     pub(super) async fn primary_index(
         &mut self,
         table: &mut TableDesc,
@@ -155,14 +157,13 @@ impl Ddl<'_> {
         }
         let name = match &constraint.name {
             Some(name) => name.name.clone(),
-            None => self.free_name(table, &[], "pkey"),
+            None => self.choose_relation_name(table, &[], "pkey"),
         };
         self.claim_index_name(table, &name).await?;
         Ok(IndexDesc { id: self.node.new_oid().await?, name, primary_key: true, ..index })
     }
 
-    /// The primary index of a table without primary key, over a hidden row id, which is added to
-    /// the columns.
+    /// Adds a hidden row id column, and returns a primary index on it.
     pub(super) async fn hidden_index(&mut self, table: &mut TableDesc) -> Result<IndexDesc> {
         let mut name = String::from("rowid");
         while table.columns.iter().any(|c| c.name == name) {
@@ -186,7 +187,7 @@ impl Ddl<'_> {
         })
     }
 
-    /// The descriptor of a UNIQUE constraint's index.
+    /// Builds the index descriptor for a UNIQUE constraint.
     pub(super) async fn unique_index(
         &mut self,
         table: &TableDesc,
@@ -195,37 +196,38 @@ impl Ddl<'_> {
         let index = key_index(table, constraint)?;
         let name = match &constraint.name {
             Some(name) => name.name.clone(),
-            None => self.free_name(table, &index.column_names(table), "key"),
+            None => self.choose_relation_name(table, &index.column_names(table), "key"),
         };
         self.claim_index_name(table, &name).await?;
         Ok(IndexDesc { id: self.node.new_oid().await?, name, ..index })
     }
 
-    /// The descriptor of an exclusion constraint's index.
+    /// Builds the index descriptor for an exclusion constraint.
     pub(super) async fn exclusion_index(
         &mut self,
         table: &TableDesc,
         new: &ExclusionConstraint,
     ) -> Result<IndexDesc> {
-        let mut index = self.bind(|binder| binder.new_exclusion(table, new))?;
+        let mut index = self.bind(|binder| binder.bind_exclusion_constraint(table, new))?;
         if new.index.name.is_none() {
-            index.name = self.free_name(table, &index.column_names(table), "excl");
+            index.name = self.choose_relation_name(table, &index.column_names(table), "excl");
         }
         self.claim_index_name(table, &index.name).await?;
         Ok(IndexDesc { id: self.node.new_oid().await?, ..index })
     }
 
-    /// Locks an index's name; fails when it is taken.
+    /// Locks a name for an index. Fails if it is taken.
     pub(super) async fn claim_index_name(&mut self, table: &TableDesc, name: &str) -> Result<()> {
         let taken = table.indexes.iter().any(|i| i.name == name) || table.name == name;
         if taken || !self.lock_name(table.schema, name).await? {
-            return Err(exists(name));
+            return Err(duplicate_relation(name));
         }
         Ok(())
     }
 
-    /// A free name `table_columns_suffix` for a relation, as PostgreSQL chooses it.
-    pub(super) fn free_name(&self, table: &TableDesc, columns: &[String], suffix: &str) -> String {
+    /// Chooses an unused relation name of the form `table_columns_suffix`, like PostgreSQL's
+    /// `ChooseRelationName`.
+    pub(super) fn choose_relation_name(&self, table: &TableDesc, columns: &[String], suffix: &str) -> String {
         let catalog = self.catalog();
         choose_name(table, columns, suffix, |name| {
             let taken = table.indexes.iter().any(|i| i.name == name) || table.name == name;
@@ -233,8 +235,14 @@ impl Ddl<'_> {
         })
     }
 
-    /// The same for a constraint without an index: no other of its schema has it.
-    pub(super) fn free_constraint_name(&self, table: &TableDesc, columns: &[String], suffix: &str) -> String {
+    /// Chooses a name for a constraint without an index, such that no other constraint in the
+    /// schema has it.
+    pub(super) fn choose_constraint_name(
+        &self,
+        table: &TableDesc,
+        columns: &[String],
+        suffix: &str,
+    ) -> String {
         let catalog = self.catalog();
         choose_name(table, columns, suffix, |name| {
             let mut others = catalog.tables().filter(|other| other.schema == table.schema);
@@ -242,7 +250,7 @@ impl Ddl<'_> {
         })
     }
 
-    /// Adds a column at the end; returns the sequence that was made for it.
+    /// Appends a column to the descriptor. Returns the sequence created for it, if any.
     pub(super) async fn push_column(
         &mut self,
         table: &mut TableDesc,
@@ -273,7 +281,7 @@ impl Ddl<'_> {
         Ok(sequence)
     }
 
-    /// Sequences owned by columns of a table.
+    /// Returns the sequences that the table's columns own.
     pub(super) fn owned_sequences(&self, table: Oid) -> Vec<Oid> {
         let owned = |t: &Arc<TableDesc>| {
             let (owner, _) = t.sequence.as_ref()?.owned_by?;
@@ -282,47 +290,48 @@ impl Ddl<'_> {
         self.catalog().tables().filter_map(owned).collect()
     }
 
-    /// TRUNCATE: new, empty indexes; what the old ones hold is garbage.
+    /// Executes TRUNCATE. The tables get new, empty indexes, and the old ones become garbage.
     pub async fn truncate(&mut self, truncate: &Truncate) -> Result<()> {
         let mut named = Vec::new();
         for name in &truncate.tables {
             let table = self.lock_table(name).await?;
-            self.may(table.id, Rights::TRUNCATE)?;
+            self.check_privilege(table.id, Privileges::TRUNCATE)?;
             if name.only && table.is_partitioned() {
                 let message = "cannot truncate only a partitioned table";
                 return Err(wrong_type(message).hint(
                     "Do not specify the ONLY keyword, or use TRUNCATE ONLY on the partitions directly.",
                 ));
             }
-            let below = if name.only { Vec::new() } else { self.lock_below(table.id).await? };
-            for table in [table.id].into_iter().chain(below) {
-                // For some it is a part of the table still, while others count on its rows to stay.
-                self.check_none_leaves(&self.locked(table))?;
+            let descendants = if name.only { Vec::new() } else { self.lock_descendants(table.id).await? };
+            for table in [table.id].into_iter().chain(descendants) {
+                // Some transactions still treat a partition that is pending detach as part of the
+                // table, while others rely on its rows being kept.
+                self.check_no_pending_detach(&self.locked(table))?;
                 if !named.contains(&table) {
                     named.push(table);
                 }
             }
         }
-        let all = self.truncated(named, truncate.cascade).await?;
+        let all = self.truncate_targets(named, truncate.cascade).await?;
         if truncate.restart_identity {
             for sequence in all.iter().flat_map(|table| self.owned_sequences(*table)) {
-                self.must_own(&self.locked(sequence))?;
+                self.check_owner(&self.locked(sequence))?;
             }
         }
-        self.empty(all, truncate.restart_identity).await
+        self.empty_tables(all, truncate.restart_identity).await
     }
 
-    /// Gives tables new indexes, without rows.
-    pub(super) async fn empty(&mut self, tables: Vec<Oid>, restart_identity: bool) -> Result<()> {
+    /// Empties tables by giving all their indexes new ids.
+    pub(super) async fn empty_tables(&mut self, tables: Vec<Oid>, restart_identity: bool) -> Result<()> {
         for id in tables {
             let Some(table) = self.lock(id).await? else { continue };
-            self.check_idle(&table)?;
+            self.check_no_pending_events(&table)?;
             let mut table = (*table).clone();
-            // The rows of a partitioned table are those of others.
+            // A partitioned table stores no rows itself.
             let indexes = if table.is_partitioned() { 0 } else { table.indexes.len() };
             for position in 0..indexes {
                 self.drop_index_data(table.indexes[position].id).await?;
-                self.renew_index(&mut table, position).await?;
+                self.assign_new_index_id(&mut table, position).await?;
             }
             table.stats = None;
             let table = self.put(table).await?;
@@ -336,41 +345,46 @@ impl Ddl<'_> {
     }
 }
 
-/// Gives a new table what LIKE copies and is only shown.
-fn describe_like(table: &mut TableDesc, like: &Like, source: &TableDesc) {
-    // Parts there and here.
+/// Copies the storage settings, compression methods and comments that a LIKE clause includes.
+fn copy_like_attributes(table: &mut TableDesc, like: &TableLikeClause, source: &TableDesc) {
+    // Pairs of corresponding parts in the source and in the new table.
     let mut parts = Vec::new();
-    for theirs in source.columns.iter().filter(|column| !column.hidden) {
-        let Some(own) = table.columns.iter_mut().find(|own| own.name == theirs.name) else { continue };
+    for in_source in source.columns.iter().filter(|column| !column.hidden) {
+        let Some(in_table) = table.columns.iter_mut().find(|in_table| in_table.name == in_source.name) else {
+            continue;
+        };
         if like.storage {
-            own.storage.storage = theirs.storage.storage;
+            in_table.storage.storage = in_source.storage.storage;
         }
         if like.compression {
-            own.storage.compression = theirs.storage.compression;
+            in_table.storage.compression = in_source.storage.compression;
         }
-        parts.push((Part::Column(theirs.attnum), Part::Column(own.attnum)));
+        parts.push((Part::Column(in_source.attnum), Part::Column(in_table.attnum)));
     }
-    for theirs in source.checks.iter().filter(|_| like.constraints) {
-        let own = table.checks.iter().find(|own| own.name == theirs.name);
-        parts.extend(own.map(|own| (Part::Constraint(theirs.id), Part::Constraint(own.id))));
+    for in_source in source.checks.iter().filter(|_| like.constraints) {
+        let in_table = table.checks.iter().find(|in_table| in_table.name == in_source.name);
+        parts
+            .extend(in_table.map(|in_table| (Part::Constraint(in_source.id), Part::Constraint(in_table.id))));
     }
-    for theirs in source.indexes.iter().filter(|_| like.indexes) {
-        let Some(copy) = theirs.over(source, table) else { continue };
-        let is_copy = |own: &&IndexDesc| {
-            (&own.columns, &own.predicate, &own.included) == (&copy.columns, &copy.predicate, &copy.included)
-                && (own.unique, own.primary_key, own.method) == (copy.unique, copy.primary_key, copy.method)
-                && parts.iter().all(|(_, taken)| *taken != Part::Index(own.id))
+    for in_source in source.indexes.iter().filter(|_| like.indexes) {
+        let Some(copy) = in_source.remap(source, table) else { continue };
+        let is_copy = |in_table: &&IndexDesc| {
+            (&in_table.columns, &in_table.predicate, &in_table.included)
+                == (&copy.columns, &copy.predicate, &copy.included)
+                && (in_table.unique, in_table.primary_key, in_table.method)
+                    == (copy.unique, copy.primary_key, copy.method)
+                && parts.iter().all(|(_, taken)| *taken != Part::Index(in_table.id))
         };
-        let own = table.indexes.iter().find(is_copy);
-        parts.extend(own.map(|own| (Part::Index(theirs.id), Part::Index(own.id))));
+        let in_table = table.indexes.iter().find(is_copy);
+        parts.extend(in_table.map(|in_table| (Part::Index(in_source.id), Part::Index(in_table.id))));
     }
-    for (theirs, own) in parts.into_iter().filter(|_| like.comments) {
-        table.comments.extend(source.comments.get(&theirs).map(|text| (own, text.clone())));
+    for (in_source, in_table) in parts.into_iter().filter(|_| like.comments) {
+        table.comments.extend(source.comments.get(&in_source).map(|text| (in_table, text.clone())));
     }
 }
 
-/// Refuses more columns than a table may have.
-pub(super) fn check_count(columns: usize) -> Result<()> {
+/// Fails if the number of columns exceeds the limit.
+pub(super) fn check_column_count(columns: usize) -> Result<()> {
     if columns > MAX_COLUMNS {
         let message = format!("tables can have at most {MAX_COLUMNS} columns");
         return Err(SqlError::new(SqlState(*b"54011"), message));
@@ -378,7 +392,7 @@ pub(super) fn check_count(columns: usize) -> Result<()> {
     Ok(())
 }
 
-/// The index that a constraint asks for, but for its OID and name.
+/// Builds the index descriptor for a key constraint, without its OID and name.
 fn key_index(table: &TableDesc, constraint: &KeyConstraint) -> Result<IndexDesc> {
     let position = |ident: &Ident| {
         let found = table.columns.iter().position(|c| c.name == ident.name && !c.hidden);
@@ -401,29 +415,29 @@ fn key_index(table: &TableDesc, constraint: &KeyConstraint) -> Result<IndexDesc>
         check_key_type(table.columns[column].ty)?;
         columns.push(IndexColumn::new(column));
     }
-    if columns.len() + constraint.included.len() > MAX_PARTS {
-        let message = format!("cannot use more than {MAX_PARTS} columns in an index");
+    if columns.len() + constraint.included.len() > MAX_INDEX_COLUMNS {
+        let message = format!("cannot use more than {MAX_INDEX_COLUMNS} columns in an index");
         return Err(SqlError::new(SqlState(*b"54011"), message));
     }
     Ok(IndexDesc {
         unique: !constraint.deferrable,
-        late: late_key(constraint),
+        deferred_key: deferred_key(constraint),
         columns,
         constraint: true,
         included: constraint.included.iter().map(position).collect::<Result<_>>()?,
         nulls_not_distinct: constraint.nulls_not_distinct,
-        options: checked(Storage::Index(IndexMethod::default().name()), &constraint.options)?,
+        options: validate(OptionTarget::Index(IndexMethod::default().name()), &constraint.options)?,
         ..IndexDesc::default()
     })
 }
 
-/// When a key is looked at, if not at once.
-pub(super) fn late_key(constraint: &KeyConstraint) -> Option<LateKey> {
+/// Returns the deferral settings of a key constraint, or `None` if it is not deferrable.
+pub(super) fn deferred_key(constraint: &KeyConstraint) -> Option<DeferredKey> {
     let KeyConstraint { deferrable, deferred, .. } = *constraint;
-    deferrable.then_some(LateKey { exclusion: false, deferrable, deferred })
+    deferrable.then_some(DeferredKey { exclusion: false, deferrable, deferred })
 }
 
-/// Whether a column of the type can be indexed.
+/// Checks that a column of this type can be part of a B-tree key.
 pub(super) fn check_key_type(ty: Type) -> Result<()> {
     if matches!(ty.kind, TypeKind::Json | TypeKind::JsonPath) {
         let name = ty.kind.name();
@@ -454,13 +468,14 @@ pub(super) fn choose_name(
         let suffix = if number == 0 { suffix.to_owned() } else { format!("{suffix}{number}") };
         make_name(&table.name, &columns, &suffix)
     });
-    names.into_iter().find(|name| !is_taken(name)).expect("some number is free")
+    names.into_iter().find(|name| !is_taken(name)).expect("some numeric suffix is unused")
 }
 
-/// `a_b_suffix` cut to the longest name: the longer of `a` and `b` is shortened first.
+/// Returns `a_b_suffix`, truncated to the maximum name length. The longer of `a` and `b` is
+/// shortened first.
 fn make_name(a: &str, b: &str, suffix: &str) -> String {
-    let joints = if b.is_empty() { 1 } else { 2 };
-    let room = MAX_NAME - suffix.len() - joints;
+    let separators = if b.is_empty() { 1 } else { 2 };
+    let room = MAX_NAME - suffix.len() - separators;
     let (mut left, mut right) = (a.len(), b.len());
     while left + right > room {
         if left > right { left -= 1 } else { right -= 1 }

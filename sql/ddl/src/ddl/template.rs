@@ -1,8 +1,10 @@
-//! What CREATE DATABASE takes over from its template: all objects under new OIDs, and their entries under new prefixes.
+//! Copies a template database for CREATE DATABASE: all objects get new OIDs, and their index
+//! entries get new key prefixes.
 //!
-//! Descriptors and entries are read at one snapshot, so they fit one another, and unlike in PostgreSQL others may go on using
-//! the template. Entries are copied as the bytes that they are: nothing is evaluated, and no index is sorted. Only rows
-//! with composite values are encoded anew.
+//! Descriptors and entries are read from one snapshot, so they are consistent. Unlike in
+//! PostgreSQL, other sessions may continue to use the template. Entries are copied as raw bytes,
+//! without evaluating expressions or sorting. Only rows with composite values are re-encoded,
+//! because those contain type OIDs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,30 +26,30 @@ use crate::storage::row::{RowLayout, xid_of};
 use crate::types::{Datum, Oid, Repr, TypeKind};
 use crate::{Result, SqlError, SqlState};
 
-/// An index of the template.
-struct Source {
+/// An index of the template that is to be copied.
+struct TemplateIndex {
     index: Oid,
-    /// Where its entries are rows with composite values.
+    /// Set if the entries are rows that contain composite values, which must be re-encoded.
     rows: Option<RowLayout>,
 }
 
-impl Source {
-    /// The value of an entry, for the copy.
-    fn value(&self, key: &[u8], value: &[u8], new: &Renumbering) -> Result<Bytes> {
+impl TemplateIndex {
+    /// Returns an entry's value as it is to be stored in the copy.
+    fn copy_value(&self, key: &[u8], value: &[u8], renumbering: &Renumbering) -> Result<Bytes> {
         let Some(layout) = &self.rows else { return Ok(Bytes::copy_from_slice(value)) };
         let (mut row, mut out) = (Vec::new(), Vec::new());
         layout.decode(key, value, &mut row)?;
-        let row: Vec<Datum> = row.iter().map(|value| new.value(value)).collect();
+        let row: Vec<Datum> = row.iter().map(|value| renumbering.map_value(value)).collect();
         layout.encode(&row, xid_of(value), &mut out)?;
         Ok(out.into())
     }
 }
 
 impl Ddl<'_> {
-    /// Makes a database with all that a template has.
+    /// Creates `database` as a copy of `template`.
     pub(super) async fn copy_database(&mut self, template: Oid, database: TableDesc) -> Result<()> {
-        let (isolation, beside) = (Isolation::RepeatableRead, self.eval.session.beside());
-        let mut reader = self.node.db().begin(TxnOptions { isolation, read_only: true, ..beside });
+        let (isolation, options) = (Isolation::RepeatableRead, self.eval.session.aux_txn_options());
+        let mut reader = self.node.db().begin(TxnOptions { isolation, read_only: true, ..options });
         let copied = self.copy_from(&mut reader, template, database).await;
         reader.rollback().await;
         copied
@@ -64,64 +66,67 @@ impl Ddl<'_> {
             catalog.all().filter(|object| is_within(object)).cloned().collect();
         let mut old: BTreeSet<Oid> = Renumbering::own_oids(source).into_iter().collect();
         for object in &objects {
-            check_values(reader, &catalog, object).await?;
+            check_copyable(reader, &catalog, object).await?;
             old.extend(Renumbering::own_oids(object));
         }
-        // In their order, which is that of dumps and of what DROP tells.
-        let mut new = Renumbering::default();
+        // Assign the new OIDs in the order of the old ones, which determines the order of dumps and
+        // of DROP messages.
+        let mut renumbering = Renumbering::default();
         for oid in old {
-            new.0.insert(oid, if oid == template { database.id } else { self.node.new_oid().await? });
+            renumbering.0.insert(oid, if oid == template { database.id } else { self.node.new_oid().await? });
         }
         let (id, mut roles) = (database.id, BTreeSet::new());
-        let large_objects = Source { index: large_object::home(template), rows: None };
-        let mut indexes = BTreeMap::from([(large_object::home(id), large_objects)]);
+        let large_objects = TemplateIndex { index: large_object::storage_index_id(template), rows: None };
+        let mut indexes = BTreeMap::from([(large_object::storage_index_id(id), large_objects)]);
         for object in &objects {
-            let copy = new.copy(object)?;
+            let copy = renumbering.copy(object)?;
             let has_records = object.columns.iter().any(|column| is_composite(column.ty.kind));
             for (position, (to, from)) in copy.indexes.iter().zip(&object.indexes).enumerate() {
                 let rows = (position == 0 && has_records).then(|| RowLayout::new(&copy));
-                indexes.insert(to.id, Source { index: from.id, rows });
+                indexes.insert(to.id, TemplateIndex { index: from.id, rows });
             }
             if let Some((from, to)) = object.sequence.as_ref().zip(copy.sequence.as_ref()) {
                 copy_position(self.node.db(), (&mut *reader, from), (&mut *self.txn, to)).await?;
             }
             roles.extend(roles_in(&copy));
-            // What it needs is as new as itself, and known to nobody else.
+            // Its dependencies need no locks, because they are also new and invisible to other
+            // transactions.
             store::write(self.txn, &copy).await?;
-            self.changes.touched.insert(copy.id, Some(Arc::new(copy)));
+            self.changes.descriptors.insert(copy.id, Some(Arc::new(copy)));
             self.changes.count += 1;
         }
         if !roles.is_empty() {
-            self.hold_roles(&Vec::from_iter(roles)).await?;
+            self.lock_referenced_roles(&Vec::from_iter(roles)).await?;
         }
-        let TableDesc { event_triggers, future_rights, .. } = new.copy(source)?;
-        self.put(TableDesc { event_triggers, future_rights, ..database }).await?;
+        let TableDesc { event_triggers, default_privileges, .. } = renumbering.copy(source)?;
+        self.put(TableDesc { event_triggers, default_privileges, ..database }).await?;
         if !objects.iter().any(|object| object.kind == RelationKind::Schema) {
             let schema = self.node.new_oid().await?;
             self.put(TableDesc { next_attnum: 1, ..public(schema, id) }).await?;
         }
-        self.copy_entries(reader, indexes, &new).await
+        self.copy_entries(reader, indexes, &renumbering).await
     }
 
-    /// Fills new indexes with the entries of old ones. Those of many small ones are written together.
+    /// Copies the entries of the template's indexes to the new ones. Entries of small indexes are
+    /// batched together.
     async fn copy_entries(
         &mut self,
         reader: &mut Txn,
-        indexes: BTreeMap<Oid, Source>,
-        new: &Renumbering,
+        indexes: BTreeMap<Oid, TemplateIndex>,
+        renumbering: &Renumbering,
     ) -> Result<()> {
         let (mut entries, mut bytes) = (Vec::new(), 0);
         for (to, from) in indexes {
-            let (prefix, mut rest) = (key::index_prefix(to), Some(all_of(from.index)));
+            let (prefix, mut rest) = (key::index_prefix(to), Some(index_scan(from.index)));
             while let Some(scan) = rest {
                 self.eval.session.check_cancel()?;
                 let mut failure = None;
                 let mut take = |key: &[u8], value: &[u8]| {
-                    let own = &key[PREFIX_LEN..];
-                    match from.value(own, value, new) {
+                    let key_suffix = &key[PREFIX_LEN..];
+                    match from.copy_value(key_suffix, value, renumbering) {
                         Ok(value) => {
                             bytes += key.len() + value.len();
-                            entries.push((Bytes::from([&prefix[..], own].concat()), value));
+                            entries.push((Bytes::from([&prefix[..], key_suffix].concat()), value));
                         }
                         Err(error) => failure = Some(error),
                     }
@@ -140,55 +145,58 @@ impl Ddl<'_> {
     }
 }
 
-fn all_of(index: Oid) -> Scan {
+fn index_scan(index: Oid) -> Scan {
     let (start, end) = (key::index_prefix(index), key::index_end(index));
     Scan { start: Bytes::copy_from_slice(&start), end: Bytes::copy_from_slice(&end), reverse: false }
 }
 
-/// Fails where a table has values that would go on naming the template's objects.
-async fn check_values(reader: &mut Txn, catalog: &Catalog, table: &TableDesc) -> Result<()> {
-    let is_held = table.columns.iter().any(|column| holds_oids(catalog, column.ty.kind))
-        || table.row_expressions().any(|expression| holds_oids(catalog, expression.ty.kind));
-    // The bounds of partitions are values, too.
-    let parts = table.partitioned.as_ref().map_or(&[][..], |key| key.columns.as_slice());
-    let mut has_some = parts.iter().any(|part| is_bound_to(catalog, part.ty(table).kind));
-    let mut rest = table.indexes.first().filter(|_| is_held).map(|rows| all_of(rows.id));
-    while let Some(scan) = rest.take().filter(|_| !has_some) {
-        let mut note = |_: &[u8], _: &[u8]| {
-            has_some = true;
+/// Fails if a table stores values that would still refer to the template's objects in the copy.
+async fn check_copyable(reader: &mut Txn, catalog: &Catalog, table: &TableDesc) -> Result<()> {
+    let has_oid_columns = table.columns.iter().any(|column| has_unmapped_oids(catalog, column.ty.kind))
+        || table.row_expressions().any(|expression| has_unmapped_oids(catalog, expression.ty.kind));
+    // Partition bounds are stored values too.
+    let parts = table.partition_key.as_ref().map_or(&[][..], |key| key.columns.as_slice());
+    let mut found_oids = parts.iter().any(|part| may_contain_oids(catalog, part.ty(table).kind));
+    let mut rest = table.indexes.first().filter(|_| has_oid_columns).map(|rows| index_scan(rows.id));
+    while let Some(scan) = rest.take().filter(|_| !found_oids) {
+        let mut on_row = |_: &[u8], _: &[u8]| {
+            found_oids = true;
             false
         };
-        let next = reader.scan(&scan, &mut note).await?;
+        let next = reader.scan(&scan, &mut on_row).await?;
         rest = next.map(|start| Scan { start, ..scan });
     }
-    if !has_some {
+    if !found_oids {
         return Ok(());
     }
-    Err(SqlError::unsupported(format!("a template whose table \"{}\" has OIDs in its values", table.name))
+    Err(SqlError::unsupported(format!("copying a template whose table \"{}\" stores object OIDs", table.name))
         .detail(
-            "These are of regclass and its like, and composite ones that are bounds of ranges or partitions.",
+            "This applies to regclass and similar types, and to composite values used as range or partition bounds.",
         ))
 }
 
-/// Whether values of a type have OIDs of a database's objects in them that [`Renumbering::value`] leaves as they are.
-fn holds_oids(catalog: &Catalog, kind: TypeKind) -> bool {
+/// Returns whether values of a type contain OIDs of database objects that
+/// [`Renumbering::map_value`] does not renumber.
+fn has_unmapped_oids(catalog: &Catalog, kind: TypeKind) -> bool {
     let kind = kind.element().unwrap_or(kind);
     if TypeKind::from_oid(kind.oid()).is_some() {
-        return kind.names_objects() && ![TypeKind::Regconfig, TypeKind::Regrole].contains(&kind);
+        return kind.is_oid_alias() && ![TypeKind::Regconfig, TypeKind::Regrole].contains(&kind);
     }
     let Some(ty) = catalog.get(kind.oid()) else { return false };
     match ty.definition.as_ref().map(|definition| &definition.form) {
-        Some(TypeForm::Range { of, .. } | TypeForm::Multirange(of)) => is_bound_to(catalog, *of),
+        Some(TypeForm::Range { subtype, .. } | TypeForm::Multirange(subtype)) => {
+            may_contain_oids(catalog, *subtype)
+        }
         _ => {
             let fields = ty.fields().unwrap_or_else(|| ty.row_fields());
-            fields.iter().any(|field| holds_oids(catalog, field.ty.kind))
+            fields.iter().any(|field| has_unmapped_oids(catalog, field.ty.kind))
         }
     }
 }
 
-/// Whether they may have any at all.
-fn is_bound_to(catalog: &Catalog, kind: TypeKind) -> bool {
-    is_composite(kind) || holds_oids(catalog, kind)
+/// Returns whether values of a type may contain any OIDs of database objects.
+fn may_contain_oids(catalog: &Catalog, kind: TypeKind) -> bool {
+    is_composite(kind) || has_unmapped_oids(catalog, kind)
 }
 
 fn is_composite(kind: TypeKind) -> bool {

@@ -1,9 +1,14 @@
 //! Temporary relations.
 //!
-//! Nobody but their session knows of them, so their descriptors are not stored: the session lays them over the node's catalog. That costs
-//! the cluster nothing, makes nobody's plans stale, and takes names from nobody. Their rows lie in the store like others; what holds
-//! them is listed as garbage from the beginning, under the session's own lock. Whoever gets that lock may clear them away: the
-//! session has ended, or its node has. What needs something that another session has dropped is left out when they are laid over.
+//! Only the creating session can see them, so their descriptors are not stored. The session
+//! overlays them on the node's catalog. Creating one therefore needs no catalog update in the
+//! cluster, invalidates no other session's plans and reserves no shared names.
+//!
+//! Their rows are stored like other rows. Their indexes are on the garbage list from the start,
+//! protected by a lock that the session holds. A collector that obtains this lock may clear them,
+//! because the session has ended or its node has failed.
+//!
+//! The overlay omits anything that depends on an object that another session has dropped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,22 +19,22 @@ use super::dependents::{remove_orphans, roles_in};
 use super::{Ddl, SchemaChanges, garbage, name_lock};
 use crate::ast::ObjectName;
 use crate::catalog::dependency::{ObjectRef, Part};
-use crate::catalog::privilege::Rights;
+use crate::catalog::privilege::Privileges;
 use crate::catalog::{Catalog, OnCommit, RelationKind, TableDesc, oids};
-use crate::role::denied;
+use crate::role::permission_denied;
 use crate::types::Oid;
 use crate::{Result, SqlError, SqlState};
 
-/// The temporary relations of a session, outside of a transaction.
+/// A session's committed temporary relations.
 #[derive(Debug, Default)]
-pub struct Temporary {
-    /// Under whose lock their rows are.
+pub struct TempRelations {
+    /// The OID of the session's lock, which protects the relations' data from the garbage
+    /// collector.
     pub owner: Oid,
-    /// By OID.
     pub relations: BTreeMap<Oid, Arc<TableDesc>>,
 }
 
-impl Temporary {
+impl TempRelations {
     /// Returns the lock that sessions share while their temporary objects refer to `role`.
     pub fn role_lock(role: Oid) -> Bytes {
         name_lock(role, "temporary objects")
@@ -40,48 +45,52 @@ impl Temporary {
         self.relations.values().flat_map(|table| roles_in(table)).collect()
     }
 
-    /// What is listed as garbage of them, as long as nobody has collected it.
-    pub fn listed(&self) -> Vec<Oid> {
-        self.relations.values().flat_map(|table| listed_ids(table)).collect()
+    /// Returns the ids of these relations that are on the garbage list, unless a collector has
+    /// removed them.
+    pub fn garbage_ids(&self) -> Vec<Oid> {
+        self.relations.values().flat_map(|table| storage_ids(table)).collect()
     }
 }
 
-/// What holds the rows of a temporary relation, or the state of a sequence.
-fn listed_ids(table: &TableDesc) -> Vec<Oid> {
-    let state = table.sequence.as_ref().map(|sequence| sequence.state);
+/// Returns the ids under which a temporary relation stores data: those of its indexes, or of a
+/// sequence's state.
+fn storage_ids(table: &TableDesc) -> Vec<Oid> {
+    let state = table.sequence.as_ref().map(|sequence| sequence.state_id);
     table.indexes.iter().map(|index| index.id).chain(state).collect()
 }
 
 impl SchemaChanges {
-    /// Whether the catalog is as the node has it.
-    pub fn is_plain(&self) -> bool {
+    /// Returns whether the session's catalog equals the node's: there are no changes and no
+    /// temporary relations.
+    pub fn has_no_overlay(&self) -> bool {
         self.is_empty() && self.temporary.relations.is_empty()
     }
 
-    /// Whether something changed that others know of.
-    pub fn is_shared(&self) -> bool {
+    /// Returns whether any role or non-temporary object was changed.
+    pub fn has_shared_changes(&self) -> bool {
         let is_temporary = |(id, table): (&Oid, &Option<Arc<TableDesc>>)| match table {
             Some(table) => table.is_temporary(),
             None => self.temporary.relations.contains_key(id),
         };
-        !self.roles.is_empty() || !self.touched.iter().all(is_temporary)
+        !self.roles.is_empty() || !self.descriptors.iter().all(is_temporary)
     }
 
-    /// What the session begins its next transaction with, when this one has committed.
-    pub fn settled(&self) -> SchemaChanges {
+    /// Returns the state with which the session starts its next transaction after this one has
+    /// committed.
+    pub fn after_commit(&self) -> SchemaChanges {
         let mut relations = self.temporary.relations.clone();
-        for (id, table) in self.touched.iter() {
+        for (id, table) in self.descriptors.iter() {
             match table {
                 Some(table) if table.is_temporary() => drop(relations.insert(*id, table.clone())),
                 Some(_) => {}
                 None => drop(relations.remove(id)),
             }
         }
-        let temporary = Arc::new(Temporary { owner: self.temporary.owner, relations });
+        let temporary = Arc::new(TempRelations { owner: self.temporary.owner, relations });
         SchemaChanges { temporary, count: self.count + 1, ..SchemaChanges::default() }
     }
 
-    /// Lays temporary relations over a catalog.
+    /// Adds the session's temporary schema and relations to a catalog.
     pub(super) fn overlay(&self, catalog: &mut Catalog) {
         if self.temporary.owner != 0 {
             let (id, name) = (oids::TEMPORARY, "pg_temp".to_owned());
@@ -92,9 +101,9 @@ impl SchemaChanges {
         remove_orphans(catalog, &self.temporary);
     }
 
-    /// Temporary tables of which something is to be done at the commit.
-    pub fn ending(&self, catalog: &Catalog) -> Vec<Arc<TableDesc>> {
-        let touched = self.touched.values().flatten().map(|table| table.id);
+    /// Returns the temporary tables with ON COMMIT DROP or ON COMMIT DELETE ROWS.
+    pub fn on_commit_tables(&self, catalog: &Catalog) -> Vec<Arc<TableDesc>> {
+        let touched = self.descriptors.values().flatten().map(|table| table.id);
         let ids = self.temporary.relations.keys().copied().chain(touched);
         let mut tables: BTreeMap<Oid, Arc<TableDesc>> = BTreeMap::new();
         for table in ids.filter_map(|id| catalog.get(id)) {
@@ -106,16 +115,19 @@ impl SchemaChanges {
     }
 }
 
-/// Fails where rows that go at each commit would be some of a permanent table `above` this one: each commit would change that,
-/// and so wait for all who use it, and keep them waiting.
-pub(super) fn check_heirs(catalog: &Catalog, table: &TableDesc, above: &[Oid]) -> Result<()> {
+/// Fails if a table with ON COMMIT DELETE ROWS would have a permanent ancestor. `ancestors` lists
+/// the ancestors of `table`. Every commit would change the permanent table's descriptor, and so
+/// would wait for, and block, all transactions that use it.
+pub(super) fn check_temp_inheritance(catalog: &Catalog, table: &TableDesc, ancestors: &[Oid]) -> Result<()> {
     let is_permanent = |id: &Oid| catalog.get(*id).is_some_and(|parent| !parent.is_temporary());
-    if !table.is_temporary() || !above.iter().any(is_permanent) {
+    if !table.is_temporary() || !ancestors.iter().any(is_permanent) {
         return Ok(());
     }
     let is_emptied = |table: &TableDesc| table.on_commit == OnCommit::DeleteRows;
-    let below = catalog.descendants(table.id);
-    if is_emptied(table) || below.iter().filter_map(|id| catalog.get(*id)).any(|child| is_emptied(child)) {
+    let descendants = catalog.descendants(table.id);
+    if is_emptied(table)
+        || descendants.iter().filter_map(|id| catalog.get(*id)).any(|child| is_emptied(child))
+    {
         return Err(SqlError::unsupported(
             "ON COMMIT DELETE ROWS of a table that inherits from a permanent one",
         ));
@@ -124,8 +136,9 @@ pub(super) fn check_heirs(catalog: &Catalog, table: &TableDesc, above: &[Oid]) -
 }
 
 impl Ddl<'_> {
-    /// The schema in which something is created that may be temporary.
-    pub(super) fn schema_of_new(&self, name: &ObjectName, temporary: bool) -> Result<Oid> {
+    /// Returns the schema for a new object that may be temporary, and checks the privilege to
+    /// create it there.
+    pub(super) fn schema_for_new_object(&self, name: &ObjectName, temporary: bool) -> Result<Oid> {
         if !temporary && name.schema.as_deref() != Some("pg_temp") {
             return self.creation_schema(name);
         }
@@ -133,16 +146,16 @@ impl Ddl<'_> {
             None | Some("pg_temp") => {
                 let catalog = self.catalog();
                 let database = catalog.get(self.database);
-                let may = |database: &Arc<TableDesc>| {
-                    let rights = catalog.rights(self.acting.current.id, database, Part::Whole);
-                    !rights.within(Rights::TEMPORARY).is_none()
+                let is_allowed = |database: &Arc<TableDesc>| {
+                    let privileges = catalog.privileges(self.acting.current.id, database, Part::Whole);
+                    !privileges.intersection(Privileges::TEMPORARY).is_empty()
                 };
-                if let Some(database) = database.filter(|database| !may(database)) {
+                if let Some(database) = database.filter(|database| !is_allowed(database)) {
                     let message = format!(
                         "permission denied to create temporary tables in database \"{}\"",
                         database.name
                     );
-                    return Err(denied(message));
+                    return Err(permission_denied(message));
                 }
                 self.eval.session.check_unrestricted("create temporary table")?;
                 Ok(oids::TEMPORARY)
@@ -154,26 +167,26 @@ impl Ddl<'_> {
         }
     }
 
-    /// Lists what holds the rows of a temporary relation as garbage, as far as it is new.
+    /// Adds the new storage ids of a temporary relation to the garbage list.
     pub(super) async fn list_temporary(&mut self, table: &TableDesc) -> Result<()> {
         let catalog = self.catalog();
-        let known: Vec<Oid> = catalog.get(table.id).map_or_else(Vec::new, |old| listed_ids(old));
-        let reason = garbage::Reason::Temporary(self.changes.temporary.owner);
-        for id in listed_ids(table) {
-            if !known.contains(&id) {
+        let already_listed: Vec<Oid> = catalog.get(table.id).map_or_else(Vec::new, |old| storage_ids(old));
+        let reason = garbage::GarbageReason::Temporary(self.changes.temporary.owner);
+        for id in storage_ids(table) {
+            if !already_listed.contains(&id) {
                 garbage::list(self.txn, id, reason).await?;
             }
         }
         Ok(())
     }
 
-    /// What is done at a commit with temporary tables whose rows do not outlive it.
-    pub async fn end_temporary(&mut self, tables: &[Arc<TableDesc>]) -> Result<()> {
+    /// Executes the ON COMMIT actions of temporary tables.
+    pub async fn run_on_commit_actions(&mut self, tables: &[Arc<TableDesc>]) -> Result<()> {
         let (dropped, emptied): (Vec<_>, Vec<_>) =
             tables.iter().partition(|table| table.on_commit == OnCommit::Drop);
         let dropped: Vec<ObjectRef> = dropped.iter().map(|table| ObjectRef::whole(table.id)).collect();
         self.drop_objects(&dropped, true).await?;
-        self.empty(emptied.iter().map(|table| table.id).collect(), false).await
+        self.empty_tables(emptied.iter().map(|table| table.id).collect(), false).await
     }
 
     /// Drops all temporary relations of the session.

@@ -1,14 +1,17 @@
-//! CREATE TRIGGER, DROP TRIGGER, and ALTER TABLE … ENABLE TRIGGER.
+//! CREATE TRIGGER, DROP TRIGGER, the renaming of triggers, and ALTER TABLE … ENABLE and DISABLE
+//! TRIGGER.
 
 use super::Ddl;
 use super::column::column_position;
-use crate::ast::{CreateTrigger, DropTrigger, SwitchTriggers, TriggerSelection, TriggerState, TriggerTiming};
+use crate::ast::{
+    CreateTrigger, DropTrigger, SetTriggerState, TriggerSelection, TriggerState, TriggerTiming,
+};
 use crate::catalog::dependency::{ObjectRef, Part};
-use crate::catalog::privilege::Rights;
+use crate::catalog::privilege::Privileges;
 use crate::catalog::{RelationKind, TableDesc, TriggerDesc};
-use crate::func::UPDATE_TRIGGER;
+use crate::func::TSVECTOR_UPDATE_TRIGGER;
 use crate::plan::NewTrigger;
-use crate::role::denied;
+use crate::role::permission_denied;
 use crate::types::Oid;
 use crate::{Result, SqlError, SqlState};
 
@@ -16,26 +19,26 @@ fn invalid(message: impl Into<String>) -> SqlError {
     SqlError::new(SqlState::INVALID_OBJECT_DEFINITION, message.into())
 }
 
-pub(super) fn has_triggers(relation: &TableDesc) -> bool {
+pub(super) fn supports_triggers(relation: &TableDesc) -> bool {
     matches!(relation.kind, RelationKind::Table | RelationKind::View)
 }
 
-/// What cannot be said of a trigger of a table.
-fn check(create: &CreateTrigger, table: &TableDesc) -> Result<()> {
-    let refused = |message: &'static str| Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));
+/// Checks that a trigger's options are valid together and for this relation.
+fn check_trigger_options(create: &CreateTrigger, table: &TableDesc) -> Result<()> {
+    let unsupported = |message: &'static str| Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));
     let [inserts, updates, deletes, truncates] = create.events;
     if table.is_view() {
         let message = format!("\"{}\" is a view", table.name);
         let detail = match create.timing {
             _ if truncates => "Views cannot have TRUNCATE triggers.",
             TriggerTiming::InsteadOf if !create.for_each_row => {
-                return refused("INSTEAD OF triggers must be FOR EACH ROW");
+                return unsupported("INSTEAD OF triggers must be FOR EACH ROW");
             }
             TriggerTiming::InsteadOf if create.condition.is_some() => {
-                return refused("INSTEAD OF triggers cannot have WHEN conditions");
+                return unsupported("INSTEAD OF triggers cannot have WHEN conditions");
             }
             TriggerTiming::InsteadOf if !create.columns.is_empty() => {
-                return refused("INSTEAD OF triggers cannot have column lists");
+                return unsupported("INSTEAD OF triggers cannot have column lists");
             }
             TriggerTiming::Before | TriggerTiming::After if create.for_each_row => {
                 "Views cannot have row-level BEFORE or AFTER triggers."
@@ -50,13 +53,13 @@ fn check(create: &CreateTrigger, table: &TableDesc) -> Result<()> {
         return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, message).detail(detail));
     }
     if truncates && create.for_each_row {
-        return refused("TRUNCATE FOR EACH ROW triggers are not supported");
+        return unsupported("TRUNCATE FOR EACH ROW triggers are not supported");
     }
     if create.is_constraint && (create.timing != TriggerTiming::After || !create.for_each_row) {
-        return refused("constraint triggers must be AFTER ROW triggers");
+        return unsupported("constraint triggers must be AFTER ROW triggers");
     }
     if !create.is_constraint && create.deferrable {
-        return refused("only constraint triggers can be deferred");
+        return unsupported("only constraint triggers can be deferred");
     }
     if create.old_table.is_none() && create.new_table.is_none() {
         return Ok(());
@@ -70,7 +73,7 @@ fn check(create: &CreateTrigger, table: &TableDesc) -> Result<()> {
             .detail("ROW triggers with transition tables are not supported on partitioned tables."));
     }
     if create.for_each_row && !table.parents.is_empty() {
-        return refused(match table.is_partition() {
+        return unsupported(match table.is_partition() {
             true => "ROW triggers with transition tables are not supported on partitions",
             false => "ROW triggers with transition tables are not supported on inheritance children",
         });
@@ -79,10 +82,10 @@ fn check(create: &CreateTrigger, table: &TableDesc) -> Result<()> {
         return Err(invalid("TRUNCATE triggers with transition tables are not supported"));
     }
     if create.events.iter().filter(|event| **event).count() > 1 {
-        return refused("transition tables cannot be specified for triggers with more than one event");
+        return unsupported("transition tables cannot be specified for triggers with more than one event");
     }
     if !create.columns.is_empty() {
-        return refused("transition tables cannot be specified for triggers with column lists");
+        return unsupported("transition tables cannot be specified for triggers with column lists");
     }
     if create.old_table.is_some() && !updates && !deletes {
         return Err(invalid("OLD TABLE can only be specified for a DELETE or UPDATE trigger"));
@@ -94,12 +97,12 @@ fn check(create: &CreateTrigger, table: &TableDesc) -> Result<()> {
 }
 
 impl Ddl<'_> {
-    /// CREATE TRIGGER.
+    /// Executes CREATE TRIGGER.
     pub async fn create_trigger(&mut self, new: &NewTrigger) -> Result<()> {
         let create = &new.create;
-        let table = self.lock_relation(&create.table, has_triggers).await?;
-        check(create, &table)?;
-        self.may(table.id, Rights::TRIGGER)?;
+        let table = self.lock_relation(&create.table, supports_triggers).await?;
+        check_trigger_options(create, &table)?;
+        self.check_privilege(table.id, Privileges::TRIGGER)?;
         let function = self.trigger_function(create)?;
         let name = &create.name.name;
         let old = table.triggers.iter().position(|trigger| trigger.name == *name);
@@ -126,7 +129,7 @@ impl Ddl<'_> {
         let referenced = match &create.referenced {
             Some(other) => {
                 let other = self.lock_table(other).await?.id;
-                self.may(other, Rights::TRIGGER)?;
+                self.check_privilege(other, Privileges::TRIGGER)?;
                 Some(other)
             }
             None => None,
@@ -166,37 +169,37 @@ impl Ddl<'_> {
         }
         changed.triggers.sort_by(|a, b| a.name.cmp(&b.name));
         self.put(changed).await?;
-        if create.for_each_row { self.spread(table.id, id).await } else { Ok(()) }
+        if create.for_each_row { self.clone_to_partitions(table.id, id).await } else { Ok(()) }
     }
 
-    /// The function that a trigger is to run.
+    /// Resolves a trigger's function, and checks its signature and the EXECUTE privilege.
     fn trigger_function(&self, create: &CreateTrigger) -> Result<Oid> {
         let (catalog, name) = (self.catalog(), &create.function);
         self.eval.text.check_schema(name.schema.as_deref())?;
         let found = self.in_path_of_routines(name, |schema| {
             let mut routines = catalog.find_routines(schema, &name.name);
-            let is_plain = |desc: &&std::sync::Arc<TableDesc>| {
+            let has_no_args = |desc: &&std::sync::Arc<TableDesc>| {
                 desc.routine.as_ref().is_some_and(|routine| routine.signature().is_empty())
             };
-            routines.find(is_plain).cloned()
+            routines.find(has_no_args).cloned()
         });
         let Some(found) = found else {
-            if name.name == UPDATE_TRIGGER.0 {
-                return Ok(UPDATE_TRIGGER.1);
+            if name.name == TSVECTOR_UPDATE_TRIGGER.0 {
+                return Ok(TSVECTOR_UPDATE_TRIGGER.1);
             }
             let message = format!("function {name}() does not exist");
             return Err(SqlError::new(SqlState::UNDEFINED_FUNCTION, message));
         };
-        self.may(found.id, Rights::EXECUTE)?;
+        self.check_privilege(found.id, Privileges::EXECUTE)?;
         if !found.routine.as_ref().is_some_and(|routine| routine.is_trigger()) {
             return Err(invalid(format!("function {name} must return type trigger")));
         }
         Ok(found.id)
     }
 
-    /// DROP TRIGGER.
+    /// Executes DROP TRIGGER.
     pub async fn drop_trigger(&mut self, drop: &DropTrigger) -> Result<()> {
-        let locked = self.lock_to_drop_member(&drop.table, drop.if_exists, has_triggers).await?;
+        let locked = self.lock_to_drop_member(&drop.table, drop.if_exists, supports_triggers).await?;
         let Some(table) = locked else { return Ok(()) };
         if let Some(trigger) = table.triggers.iter().find(|trigger| trigger.name == drop.name.name) {
             if trigger.parent.is_some() {
@@ -213,14 +216,17 @@ impl Ddl<'_> {
             return self.drop_objects(&[trigger], true).await;
         }
         let name = &drop.name.name;
-        let missing = SqlError::new(SqlState::UNDEFINED_OBJECT, no_trigger(name, &table.name));
+        let missing = SqlError::new(SqlState::UNDEFINED_OBJECT, undefined_trigger_message(name, &table.name));
         self.skip_member(&format!("trigger \"{name}\""), &table, drop.if_exists, missing)
     }
 
-    /// Gives a trigger another name, and so its copies in partitions.
+    /// Renames a trigger and its clones in partitions.
     pub(super) async fn rename_trigger(&mut self, table: &TableDesc, from: &str, to: &str) -> Result<()> {
         let Some(trigger) = table.triggers.iter().find(|trigger| trigger.name == from) else {
-            return Err(SqlError::new(SqlState::UNDEFINED_OBJECT, no_trigger(from, &table.name)));
+            return Err(SqlError::new(
+                SqlState::UNDEFINED_OBJECT,
+                undefined_trigger_message(from, &table.name),
+            ));
         };
         if trigger.parent.is_some() {
             let message = format!("cannot rename trigger \"{from}\" on table \"{}\"", table.name);
@@ -231,83 +237,90 @@ impl Ddl<'_> {
             );
             return Err(SqlError::new(SqlState::INTERNAL, message).hint(hint));
         }
-        let mut meant = vec![trigger.id];
-        let below = self.lock_below(table.id).await?;
-        for id in [table.id].into_iter().chain(below) {
+        let mut trigger_ids = vec![trigger.id];
+        let descendants = self.lock_descendants(table.id).await?;
+        for id in [table.id].into_iter().chain(descendants) {
             let mut changed = (*self.locked(id)).clone();
-            let is_meant = |trigger: &TriggerDesc| {
-                meant.contains(&trigger.id) || trigger.parent.is_some_and(|whole| meant.contains(&whole))
+            let is_target = |trigger: &TriggerDesc| {
+                trigger_ids.contains(&trigger.id)
+                    || trigger.parent.is_some_and(|parent_trigger| trigger_ids.contains(&parent_trigger))
             };
-            let Some(place) = changed.triggers.iter().position(is_meant) else { continue };
+            let Some(position) = changed.triggers.iter().position(is_target) else { continue };
             if changed.triggers.iter().any(|other| other.name == to) {
                 let message = format!("trigger \"{to}\" for relation \"{}\" already exists", changed.name);
                 return Err(SqlError::new(SqlState::DUPLICATE_OBJECT, message));
             }
-            meant.push(changed.triggers[place].id);
-            to.clone_into(&mut changed.triggers[place].name);
+            trigger_ids.push(changed.triggers[position].id);
+            to.clone_into(&mut changed.triggers[position].name);
             changed.triggers.sort_by(|a, b| a.name.cmp(&b.name));
             self.put(changed).await?;
         }
         Ok(())
     }
 
-    /// ENABLE and DISABLE TRIGGER.
-    pub(super) async fn switch_triggers(
+    /// Executes ENABLE TRIGGER or DISABLE TRIGGER.
+    pub(super) async fn set_trigger_states(
         &mut self,
         table: &TableDesc,
-        switch: &SwitchTriggers,
+        switch: &SetTriggerState,
         only: bool,
     ) -> Result<()> {
-        let is_meant = |trigger: &&TriggerDesc| match &switch.which {
+        let is_target = |trigger: &&TriggerDesc| match &switch.triggers {
             TriggerSelection::All | TriggerSelection::User => true,
             TriggerSelection::Named(name) => trigger.name == name.name,
         };
-        let mut meant: Vec<Oid> = table.triggers.iter().filter(is_meant).map(|trigger| trigger.id).collect();
-        // What enforces foreign keys is a trigger, too, which only ALL means.
-        let to_it = match &switch.which {
-            TriggerSelection::All => Some(self.keys_to(table)),
+        let mut trigger_ids: Vec<Oid> =
+            table.triggers.iter().filter(is_target).map(|trigger| trigger.id).collect();
+        // In PostgreSQL, internal triggers enforce foreign keys. Only ALL includes them.
+        let referencing = match &switch.triggers {
+            TriggerSelection::All => Some(self.referencing_keys(table)),
             _ => None,
         };
-        if let (TriggerSelection::Named(name), true) = (&switch.which, meant.is_empty()) {
-            return Err(SqlError::new(SqlState::UNDEFINED_OBJECT, no_trigger(&name.name, &table.name)));
+        if let (TriggerSelection::Named(name), true) = (&switch.triggers, trigger_ids.is_empty()) {
+            return Err(SqlError::new(
+                SqlState::UNDEFINED_OBJECT,
+                undefined_trigger_message(&name.name, &table.name),
+            ));
         }
-        // With their copies in partitions.
-        let below = if only { Vec::new() } else { self.catalog().descendants(table.id) };
-        for table in [table.id].into_iter().chain(below) {
+        // Also change the clones in partitions.
+        let descendants = if only { Vec::new() } else { self.catalog().descendants(table.id) };
+        for table in [table.id].into_iter().chain(descendants) {
             let mut changed = (*self.locked(table)).clone();
-            let known = meant.len();
-            let own = changed.foreign_keys.iter().map(|key| key.id);
-            let keys: Vec<Oid> = match &to_it {
-                Some(to_it) => own.chain(to_it.iter().copied()).collect(),
+            let count_before = trigger_ids.len();
+            let outgoing = changed.foreign_keys.iter().map(|key| key.id);
+            let keys: Vec<Oid> = match &referencing {
+                Some(referencing) => outgoing.chain(referencing.iter().copied()).collect(),
                 None => Vec::new(),
             };
             if let Some(key) = keys.first().filter(|_| !self.acting.current.is_superuser) {
                 let message =
                     format!("permission denied: \"RI_ConstraintTrigger_{key}\" is a system trigger");
-                return Err(denied(message));
+                return Err(permission_denied(message));
             }
             for trigger in &mut changed.triggers {
-                if meant.contains(&trigger.id) || trigger.parent.is_some_and(|whole| meant.contains(&whole)) {
+                if trigger_ids.contains(&trigger.id)
+                    || trigger.parent.is_some_and(|parent_trigger| trigger_ids.contains(&parent_trigger))
+                {
                     trigger.enabled = switch.state;
-                    meant.push(trigger.id);
+                    trigger_ids.push(trigger.id);
                 }
             }
-            let are_as_others = switch.state == TriggerState::Enabled;
+            let is_default_state = switch.state == TriggerState::Enabled;
             for key in &keys {
-                match are_as_others {
-                    true => changed.switched_keys.remove(key),
-                    false => changed.switched_keys.insert(*key, switch.state),
+                match is_default_state {
+                    true => changed.fk_trigger_states.remove(key),
+                    false => changed.fk_trigger_states.insert(*key, switch.state),
                 };
             }
-            if meant.len() > known || !keys.is_empty() {
+            if trigger_ids.len() > count_before || !keys.is_empty() {
                 self.put(changed).await?;
             }
         }
         Ok(())
     }
 
-    /// The foreign keys that refer to a table.
-    fn keys_to(&self, table: &TableDesc) -> Vec<Oid> {
+    /// Returns the foreign keys that reference a table.
+    fn referencing_keys(&self, table: &TableDesc) -> Vec<Oid> {
         let catalog = self.catalog();
         let others = table.referenced_by.iter().filter_map(|other| catalog.get(*other));
         let keys = others.flat_map(|other| &other.foreign_keys).filter(|key| key.table == table.id);
@@ -315,6 +328,6 @@ impl Ddl<'_> {
     }
 }
 
-pub(super) fn no_trigger(name: &str, table: &str) -> String {
+pub(super) fn undefined_trigger_message(name: &str, table: &str) -> String {
     format!("trigger \"{name}\" for table \"{table}\" does not exist")
 }

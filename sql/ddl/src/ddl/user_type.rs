@@ -1,21 +1,23 @@
-//! CREATE, ALTER and DROP of types.
+//! CREATE, ALTER and DROP for types and domains. `domain.rs` and `composite.rs` handle the changes
+//! that affect stored values.
 
 use std::sync::Arc;
 
 use super::domain::domain_of;
-use super::schema::no_schema;
-use super::{Ddl, not_a};
-use crate::ast::{AlterType, CreateType, Drop, Ident, LabelPlace, ObjectName, TypeChange, TypeDefinition};
+use super::schema::undefined_schema;
+use super::{Ddl, wrong_object_type};
+use crate::ast::{AlterType, CreateType, Drop, Ident, LabelPosition, ObjectName, TypeChange, TypeDefinition};
 use crate::catalog::dependency::{ObjectRef, Part};
 use crate::catalog::{RelationKind, TableDesc, TypeDesc, TypeForm};
-use crate::types::{Domain, Field, Labels, Oid, Repr, TypeKind, type_by_name};
+use crate::types::{Domain, EnumLabels, Field, Oid, Repr, TypeKind, type_by_name};
 use crate::{Result, SqlError, SqlState};
 
-/// Longest label, bytes.
+/// Maximum length of an enum label in bytes.
 const MAX_LABEL: usize = 63;
 
 impl Ddl<'_> {
-    /// CREATE TYPE; `fields` are those of a composite one, or what a range consists of.
+    /// Executes CREATE TYPE. `fields` holds the fields of a composite type, or the subtype of a
+    /// range type.
     pub async fn create_type(&mut self, new: &CreateType, fields: &[Field]) -> Result<()> {
         let schema = self.creation_schema(&new.name)?;
         self.lock_type_name(schema, &new.name.name).await?;
@@ -26,45 +28,47 @@ impl Ddl<'_> {
             }
             TypeDefinition::Composite(_) => TypeForm::Composite(fields.to_vec()),
             TypeDefinition::Range { multirange, .. } => {
-                let (within, many) = match multirange {
+                let (multirange_schema, multirange_type_name) = match multirange {
                     Some(name) => (self.creation_schema(name)?, name.name.clone()),
                     None => (schema, multirange_name(&new.name.name)),
                 };
-                let (one, many) = ((schema, new.name.name.as_str()), (within, many.as_str()));
-                return self.create_range(id, one, many, fields[0].ty.kind).await;
+                let (range_name, multirange_type_name) =
+                    ((schema, new.name.name.as_str()), (multirange_schema, multirange_type_name.as_str()));
+                return self.create_range(id, range_name, multirange_type_name, fields[0].ty.kind).await;
             }
         };
         let definition = TypeDesc { array: self.node.new_oid().await?, form };
         self.put_type(id, schema, &new.name.name, definition).await
     }
 
-    /// A type of ranges, and one of several such.
+    /// Creates a range type and its multirange type.
     async fn create_range(
         &mut self,
         id: Oid,
         (schema, name): (Oid, &str),
-        (within, many): (Oid, &str),
-        of: TypeKind,
+        (multirange_schema, multirange_type_name): (Oid, &str),
+        subtype: TypeKind,
     ) -> Result<()> {
-        if type_by_name(many).is_some() {
-            return Err(type_exists(many));
+        if type_by_name(multirange_type_name).is_some() {
+            return Err(type_exists(multirange_type_name));
         }
-        self.lock_type_name(within, many).await.map_err(|error| match error.state() {
+        self.lock_type_name(multirange_schema, multirange_type_name).await.map_err(|error| match error.state() {
             SqlState::DUPLICATE_OBJECT => error
                 .detail(format!("Failed while creating a multirange type for type \"{name}\"."))
                 .hint("You can manually specify a multirange type name using the \"multirange_type_name\" attribute."),
             _ => error,
         })?;
-        let (array, many_id) = (self.node.new_oid().await?, self.node.new_oid().await?);
-        let many_array = self.node.new_oid().await?;
+        let (array, multirange_id) = (self.node.new_oid().await?, self.node.new_oid().await?);
+        let multirange_array = self.node.new_oid().await?;
         let range = TypeKind::scalar(id, array, Repr::Range);
-        let multirange = TypeKind::scalar(many_id, many_array, Repr::Multirange);
-        self.put_type(id, schema, name, TypeDesc { array, form: TypeForm::Range { of, multirange } }).await?;
-        let definition = TypeDesc { array: many_array, form: TypeForm::Multirange(range) };
-        self.put_type(many_id, within, many, definition).await
+        let multirange = TypeKind::scalar(multirange_id, multirange_array, Repr::Multirange);
+        self.put_type(id, schema, name, TypeDesc { array, form: TypeForm::Range { subtype, multirange } })
+            .await?;
+        let definition = TypeDesc { array: multirange_array, form: TypeForm::Multirange(range) };
+        self.put_type(multirange_id, multirange_schema, multirange_type_name, definition).await
     }
 
-    /// CREATE DOMAIN.
+    /// Executes CREATE DOMAIN.
     pub async fn create_domain(&mut self, name: &ObjectName, domain: &Domain) -> Result<()> {
         let schema = self.creation_schema(name)?;
         self.lock_type_name(schema, &name.name).await?;
@@ -84,16 +88,16 @@ impl Ddl<'_> {
             definition: Some(definition),
             ..TableDesc::default()
         };
-        desc.make_ranges_known();
+        desc.register_range_type();
         self.put(desc).await?;
         Ok(())
     }
 
-    async fn new_labels(&mut self, id: Oid, name: &str, new: &[String]) -> Result<Labels> {
-        let mut labels = Labels::default();
+    async fn new_labels(&mut self, id: Oid, name: &str, new: &[String]) -> Result<EnumLabels> {
+        let mut labels = EnumLabels::default();
         for (i, label) in new.iter().enumerate() {
             check_label(label)?;
-            if labels.named(label).is_some() {
+            if labels.by_name(label).is_some() {
                 return Err(SqlError::new(
                     SqlState::UNIQUE_VIOLATION,
                     "duplicate key value violates unique constraint \"pg_enum_typid_label_index\"",
@@ -101,13 +105,13 @@ impl Ddl<'_> {
                 .detail(format!("Key (enumtypid, enumlabel)=({id}, {label}) already exists.")));
             }
             if !labels.insert(i, self.node.new_oid().await?, label) {
-                return Err(no_room(name));
+                return Err(no_label_position(name));
             }
         }
         Ok(labels)
     }
 
-    /// Locks a name for a type, which no table may have either.
+    /// Locks a name for a type. Fails if a type, table or view has it.
     async fn lock_type_name(&mut self, schema: Oid, name: &str) -> Result<()> {
         self.lock_name(schema, name).await?;
         let catalog = self.catalog();
@@ -118,16 +122,16 @@ impl Ddl<'_> {
         }
     }
 
-    /// ALTER TYPE.
+    /// Executes ALTER TYPE or ALTER DOMAIN.
     pub async fn alter_type(&mut self, alter: &AlterType) -> Result<()> {
         let found = self.find_type(&alter.name).map_err(|error| match error.state() {
             SqlState::DEPENDENT_OBJECTS => SqlError::unsupported("ALTER TYPE of a built-in type"),
             _ => error,
         })?;
         if alter.is_domain && found.domain().is_none() {
-            return Err(not_a("domain", &found.name));
+            return Err(wrong_object_type("domain", &found.name));
         }
-        let Some(found) = self.lock_own(found.id).await? else { return Err(undefined(&alter.name)) };
+        let Some(found) = self.lock_owned(found.id).await? else { return Err(undefined(&alter.name)) };
         let mut changed = (*found).clone();
         match &alter.change {
             TypeChange::SetDefault(default) => {
@@ -184,27 +188,28 @@ impl Ddl<'_> {
             TypeChange::OwnerTo(role) => return self.set_owner(&found, role).await,
             TypeChange::SetSchema(schema) => return self.set_schema(&found, schema).await,
             TypeChange::Fields(changes) => return Box::pin(self.change_fields(changed, changes)).await,
-            TypeChange::AddValue { label, if_not_exists, place } => {
+            TypeChange::AddValue { label, if_not_exists, position: place } => {
                 let labels = labels_of(&mut changed)?;
-                if labels.named(label).is_some() && *if_not_exists {
+                if labels.by_name(label).is_some() && *if_not_exists {
                     let message = format!("enum label \"{label}\" already exists, skipping");
                     self.notice(SqlState::DUPLICATE_OBJECT, message);
                     return Ok(());
                 }
-                check_new(labels, label)?;
-                let at = match place {
-                    LabelPlace::Last => labels.iter().len(),
-                    LabelPlace::Before(other) => position(labels, other)?,
-                    LabelPlace::After(other) => position(labels, other)? + 1,
+                check_new_label(labels, label)?;
+                let index = match place {
+                    LabelPosition::Last => labels.iter().len(),
+                    LabelPosition::Before(other) => position(labels, other)?,
+                    LabelPosition::After(other) => position(labels, other)? + 1,
                 };
-                if !labels.insert(at, self.node.new_oid().await?, label) {
-                    return Err(no_room(&found.name));
+                if !labels.insert(index, self.node.new_oid().await?, label) {
+                    return Err(no_label_position(&found.name));
                 }
             }
             TypeChange::RenameValue { from, to } => {
                 let labels = labels_of(&mut changed)?;
-                let id = labels.iter().nth(position(labels, from)?).expect("it was found").id;
-                check_new(labels, to)?;
+                let id =
+                    labels.iter().nth(position(labels, from)?).expect("the label's position is valid").id;
+                check_new_label(labels, to)?;
                 labels.rename(id, to);
             }
         }
@@ -212,7 +217,7 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// DROP TYPE, or DROP DOMAIN.
+    /// Executes DROP TYPE or DROP DOMAIN.
     pub async fn drop_types(&mut self, drop: &Drop, domains: bool) -> Result<()> {
         let mut roots = Vec::new();
         for name in &drop.names {
@@ -228,19 +233,19 @@ impl Ddl<'_> {
                 found => found?,
             };
             if domains && found.domain().is_none() {
-                return Err(not_a("domain", &found.name));
+                return Err(wrong_object_type("domain", &found.name));
             }
-            self.may_drop(&found)?;
+            self.check_drop_privilege(&found)?;
             let Some(found) = self.lock(found.id).await? else { return Err(undefined(name)) };
-            self.may_drop(&found)?;
+            self.check_drop_privilege(&found)?;
             roots.push(ObjectRef::whole(found.id));
         }
         self.drop_objects(&roots, drop.cascade).await
     }
 
-    /// Finds a user's type; fails as PostgreSQL does when there is none.
+    /// Finds a user-defined type. Fails with PostgreSQL's error if there is none.
     pub(super) fn find_type(&self, name: &ObjectName) -> Result<Arc<TableDesc>> {
-        self.may_look_in(name.schema.as_deref())?;
+        self.check_schema_usage(name.schema.as_deref())?;
         let catalog = self.catalog();
         if let Some(found) = self.in_path(name, |schema| catalog.find_type(schema, &name.name).cloned()) {
             return Ok(found);
@@ -256,20 +261,21 @@ impl Ddl<'_> {
             }
             None => {
                 let schema = name.schema.as_ref().filter(|schema| catalog.schema_named(schema).is_none());
-                schema.map_or_else(|| undefined(name), |schema| no_schema(schema))
+                schema.map_or_else(|| undefined(name), |schema| undefined_schema(schema))
             }
         })
     }
 }
 
-fn labels_of(found: &mut TableDesc) -> Result<&mut Labels> {
+fn labels_of(found: &mut TableDesc) -> Result<&mut EnumLabels> {
     match &mut found.definition {
         Some(TypeDesc { form: TypeForm::Enum(labels), .. }) => Ok(labels),
         _ => Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, format!("{} is not an enum", found.name))),
     }
 }
 
-/// `multirange` where the name says `range`, or else behind it.
+/// Returns the default multirange name: `range` in the name becomes `multirange`, or else
+/// `_multirange` is appended.
 fn multirange_name(name: &str) -> String {
     match name.find("range") {
         Some(place) => format!("{}multi{}", &name[..place], &name[place..]),
@@ -285,10 +291,10 @@ fn check_label(label: &str) -> Result<()> {
     Ok(())
 }
 
-/// Whether a label may join others.
-fn check_new(labels: &Labels, label: &str) -> Result<()> {
+/// Checks that a new enum label is valid and not yet in use.
+fn check_new_label(labels: &EnumLabels, label: &str) -> Result<()> {
     check_label(label)?;
-    match labels.named(label) {
+    match labels.by_name(label) {
         Some(_) => {
             Err(SqlError::new(SqlState::DUPLICATE_OBJECT, format!("enum label \"{label}\" already exists")))
         }
@@ -296,18 +302,18 @@ fn check_new(labels: &Labels, label: &str) -> Result<()> {
     }
 }
 
-fn position(labels: &Labels, name: &str) -> Result<usize> {
+fn position(labels: &EnumLabels, name: &str) -> Result<usize> {
     labels.iter().position(|label| label.name == name).ok_or_else(|| {
         SqlError::new(SqlState::INVALID_PARAMETER_VALUE, format!("\"{name}\" is not an existing enum label"))
     })
 }
 
-fn no_room(name: &str) -> SqlError {
+fn no_label_position(name: &str) -> SqlError {
     SqlError::new(
         SqlState::PROGRAM_LIMIT,
-        format!("there is no room for another label at this place of {name}"),
+        format!("no sort position is left for a new label at this point in enum {name}"),
     )
-    .hint("Use another type with all labels in their order.")
+    .hint("Create a new type that lists all labels in the required order.")
 }
 
 fn undefined(name: &ObjectName) -> SqlError {

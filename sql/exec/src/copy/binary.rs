@@ -1,20 +1,21 @@
-//! COPY's binary format: a header, then rows of counted fields in the types' binary forms, then an end marker.
+//! The binary COPY format: a header, rows of length-prefixed fields in each type's binary
+//! representation, and a trailer.
 
 use std::borrow::Cow;
 use std::ops::Range;
 
-use super::fields::MAX_LINE;
+use super::fields::MAX_LINE_BYTES;
 use crate::plan::OutputColumn;
-use crate::types::encoding::{Encoding, Way};
+use crate::types::encoding::{ConversionDirection, Encoding};
 use crate::types::{Datum, TextContext, write_binary};
 use crate::{Result, SqlError, SqlState};
 
 const SIGNATURE: &[u8] = b"PGCOPY\n\xff\r\n\0";
-/// Flags that a reader must know; Cairn knows none.
+/// The header flags that a reader must understand. Cairn supports none of them.
 const CRITICAL_FLAGS: u32 = 0xffff_0000;
-const END: i16 = -1;
+const TRAILER: i16 = -1;
 
-/// Appends the header, without flags and extension.
+/// Appends the header, with no flags and no extension area.
 pub fn write_header(out: &mut Vec<u8>) {
     out.extend_from_slice(SIGNATURE);
     out.extend_from_slice(&[0; 8]);
@@ -30,56 +31,61 @@ pub fn write_row(
 ) -> Result<()> {
     out.extend_from_slice(&(row.len() as i16).to_be_bytes());
     for (value, column) in row.iter().zip(columns) {
-        let at = out.len();
+        let length_offset = out.len();
         out.extend_from_slice(&(-1i32).to_be_bytes());
         if !value.is_null() {
             write_binary(value, column.ty, text, out);
-            if let Cow::Owned(converted) = encoding.binary(&out[at + 4..], column.ty.kind, Way::Out, text)? {
-                out.truncate(at + 4);
+            if let Cow::Owned(converted) = encoding.convert_binary(
+                &out[length_offset + 4..],
+                column.ty.kind,
+                ConversionDirection::ToClient,
+                text,
+            )? {
+                out.truncate(length_offset + 4);
                 out.extend(converted);
             }
-            let length = (out.len() - at - 4) as i32;
-            out[at..at + 4].copy_from_slice(&length.to_be_bytes());
+            let length = (out.len() - length_offset - 4) as i32;
+            out[length_offset..length_offset + 4].copy_from_slice(&length.to_be_bytes());
         }
     }
     Ok(())
 }
 
-/// Appends the end marker.
-pub fn write_end(out: &mut Vec<u8>) {
-    out.extend_from_slice(&END.to_be_bytes());
+/// Appends the trailer.
+pub fn write_trailer(out: &mut Vec<u8>) {
+    out.extend_from_slice(&TRAILER.to_be_bytes());
 }
 
-/// Collects chunks, cut anywhere, into rows.
+/// Reassembles rows from data chunks that may be split anywhere.
 #[derive(Default)]
-pub struct Rows {
+pub struct BinaryRowReader {
     buffer: Vec<u8>,
-    /// Where the next row begins.
+    /// The offset of the next row in `buffer`.
     start: usize,
     header_seen: bool,
-    /// The end marker was seen.
+    /// Whether the trailer has been read.
     ended: bool,
-    /// Fields of the row last returned.
+    /// The fields of the current row.
     fields: Vec<Option<Range<usize>>>,
-    /// Its number.
+    /// The number of the current row, starting at 1.
     pub number: u64,
 }
 
-fn bad(message: impl Into<std::borrow::Cow<'static, str>>) -> SqlError {
+fn bad_format(message: impl Into<std::borrow::Cow<'static, str>>) -> SqlError {
     SqlError::new(SqlState::BAD_COPY_FORMAT, message)
 }
 
-/// Takes bytes from a place on; `None`: there are not as many.
-struct Cursor<'a> {
+/// A read position in a byte slice. Its methods return `None` if too few bytes remain.
+struct ByteCursor<'a> {
     bytes: &'a [u8],
-    at: usize,
+    position: usize,
 }
 
-impl Cursor<'_> {
+impl ByteCursor<'_> {
     fn skip(&mut self, count: usize) -> Option<Range<usize>> {
-        let range = self.at..self.at.checked_add(count)?;
+        let range = self.position..self.position.checked_add(count)?;
         self.bytes.get(range.clone())?;
-        self.at = range.end;
+        self.position = range.end;
         Some(range)
     }
 
@@ -89,7 +95,7 @@ impl Cursor<'_> {
     }
 }
 
-impl Rows {
+impl BinaryRowReader {
     /// Appends a chunk.
     pub fn push(&mut self, data: &[u8]) {
         self.buffer.drain(..self.start);
@@ -97,65 +103,67 @@ impl Rows {
         self.buffer.extend_from_slice(data);
     }
 
-    /// Finds the next row, of `columns` fields; false: there is no whole one. `last`: nothing more will come.
-    pub fn next(&mut self, columns: usize, last: bool) -> Result<bool> {
+    /// Advances to the next row, which must have `columns` fields. Returns false if no complete row
+    /// is buffered. `is_final` means that no more data will arrive.
+    pub fn next(&mut self, columns: usize, is_final: bool) -> Result<bool> {
         if self.ended {
             return if self.start < self.buffer.len() {
-                Err(bad("received copy data after EOF marker"))
+                Err(bad_format("received copy data after EOF marker"))
             } else {
                 Ok(false)
             };
         }
-        let found = if self.header_seen { Some(()) } else { self.header()? };
+        let found = if self.header_seen { Some(()) } else { self.read_header()? };
         let found = match found {
-            Some(()) => self.row(columns)?,
+            Some(()) => self.read_row(columns)?,
             None => None,
         };
         match found {
-            Some(()) if self.ended => self.next(columns, last),
+            Some(()) if self.ended => self.next(columns, is_final),
             Some(()) => {
                 self.number += 1;
                 Ok(true)
             }
-            None if last && (!self.header_seen || self.start < self.buffer.len()) => {
-                Err(bad("unexpected EOF in COPY data"))
+            None if is_final && (!self.header_seen || self.start < self.buffer.len()) => {
+                Err(bad_format("unexpected EOF in COPY data"))
             }
-            None if self.buffer.len() - self.start > MAX_LINE => Err(SqlError::new(
+            None if self.buffer.len() - self.start > MAX_LINE_BYTES => Err(SqlError::new(
                 SqlState::PROGRAM_LIMIT,
-                format!("COPY row {} is longer than {MAX_LINE} bytes", self.number + 1),
+                format!("COPY row {} is longer than {MAX_LINE_BYTES} bytes", self.number + 1),
             )),
             None => Ok(false),
         }
     }
 
-    fn header(&mut self) -> Result<Option<()>> {
-        let known = self.buffer.len().min(SIGNATURE.len());
-        if self.buffer[..known] != SIGNATURE[..known] {
-            return Err(bad("COPY file signature not recognized"));
+    fn read_header(&mut self) -> Result<Option<()>> {
+        let available = self.buffer.len().min(SIGNATURE.len());
+        if self.buffer[..available] != SIGNATURE[..available] {
+            return Err(bad_format("COPY file signature not recognized"));
         }
-        let mut cursor = Cursor { bytes: &self.buffer, at: SIGNATURE.len() };
+        let mut cursor = ByteCursor { bytes: &self.buffer, position: SIGNATURE.len() };
         let Some(flags) = cursor.take().map(u32::from_be_bytes) else { return Ok(None) };
         if flags & CRITICAL_FLAGS != 0 {
-            return Err(bad("unrecognized critical flags in COPY file header"));
+            return Err(bad_format("unrecognized critical flags in COPY file header"));
         }
         let Some(length) = cursor.take().map(i32::from_be_bytes) else { return Ok(None) };
-        let length = usize::try_from(length).map_err(|_| bad("invalid COPY file header (missing length)"))?;
+        let length =
+            usize::try_from(length).map_err(|_| bad_format("invalid COPY file header (missing length)"))?;
         if cursor.skip(length).is_none() {
             return Ok(None);
         }
-        (self.start, self.header_seen) = (cursor.at, true);
+        (self.start, self.header_seen) = (cursor.position, true);
         Ok(Some(()))
     }
 
-    fn row(&mut self, columns: usize) -> Result<Option<()>> {
-        let mut cursor = Cursor { bytes: &self.buffer, at: self.start };
+    fn read_row(&mut self, columns: usize) -> Result<Option<()>> {
+        let mut cursor = ByteCursor { bytes: &self.buffer, position: self.start };
         let Some(count) = cursor.take().map(i16::from_be_bytes) else { return Ok(None) };
-        if count == END {
-            (self.start, self.ended) = (cursor.at, true);
+        if count == TRAILER {
+            (self.start, self.ended) = (cursor.position, true);
             return Ok(Some(()));
         }
         if usize::try_from(count) != Ok(columns) {
-            return Err(bad(format!("row field count is {count}, expected {columns}")));
+            return Err(bad_format(format!("row field count is {count}, expected {columns}")));
         }
         self.fields.clear();
         for _ in 0..columns {
@@ -166,14 +174,14 @@ impl Rows {
                     None => return Ok(None),
                 },
                 Err(_) if length == -1 => None,
-                Err(_) => return Err(bad("invalid field size")),
+                Err(_) => return Err(bad_format("invalid field size")),
             });
         }
-        self.start = cursor.at;
+        self.start = cursor.position;
         Ok(Some(()))
     }
 
-    /// A field of the row last found; `None`: NULL.
+    /// Returns a field of the current row, or `None` for NULL.
     pub fn field(&self, i: usize) -> Option<&[u8]> {
         self.fields[i].clone().map(|range| &self.buffer[range])
     }
@@ -185,7 +193,7 @@ mod tests {
     use crate::types::{Type, TypeKind};
 
     #[test]
-    fn rows_are_found_however_the_data_is_cut() {
+    fn rows_are_read_across_chunk_boundaries() {
         let column = |kind| OutputColumn { name: String::new(), ty: Type::new(kind), source: (0, 0) };
         let columns = [column(TypeKind::Int4), column(TypeKind::Text)];
         let mut data = Vec::new();
@@ -206,11 +214,11 @@ mod tests {
             &mut data,
         )
         .unwrap();
-        write_end(&mut data);
+        write_trailer(&mut data);
         for size in 1..=data.len() {
-            let (mut rows, mut found) = (Rows::default(), Vec::new());
-            let mut read = |rows: &mut Rows, last| {
-                while rows.next(2, last).expect("well formed") {
+            let (mut rows, mut found) = (BinaryRowReader::default(), Vec::new());
+            let mut read = |rows: &mut BinaryRowReader, is_final| {
+                while rows.next(2, is_final).expect("well formed") {
                     found.push((rows.field(0).map(<[u8]>::to_vec), rows.field(1).map(<[u8]>::to_vec)));
                 }
             };
@@ -219,8 +227,8 @@ mod tests {
                 read(&mut rows, false);
             }
             read(&mut rows, true);
-            let wanted = [(Some(vec![0, 0, 0, 7]), Some(b"seven".to_vec())), (None, Some(Vec::new()))];
-            assert_eq!(found, wanted, "in pieces of {size}");
+            let expected = [(Some(vec![0, 0, 0, 7]), Some(b"seven".to_vec())), (None, Some(Vec::new()))];
+            assert_eq!(found, expected, "chunk size {size}");
         }
     }
 }

@@ -1,24 +1,24 @@
-//! Lines and fields of COPY's formats.
+//! Splits COPY text and CSV input into lines and fields.
 
 use memchr::{memchr2, memchr3};
 
-use super::Options;
+use super::ResolvedCopyOptions;
 use crate::{Result, SqlError, SqlState};
 
-/// Fields of one line: ends in `bytes`, and which are NULL.
+/// The decoded fields of one line. `ends` holds each field's end offset in `bytes` and its NULL
+/// flag.
 #[derive(Default)]
-pub struct Fields {
+pub struct LineFields {
     bytes: Vec<u8>,
     ends: Vec<(usize, bool)>,
 }
 
-impl Fields {
-    /// Number of fields.
+impl LineFields {
     pub fn len(&self) -> usize {
         self.ends.len()
     }
 
-    /// A field; `None`: NULL.
+    /// Returns field `i`, or `None` for NULL.
     pub fn get(&self, i: usize) -> Option<&[u8]> {
         let start = if i == 0 { 0 } else { self.ends[i - 1].0 };
         let (end, null) = self.ends[i];
@@ -30,8 +30,8 @@ impl Fields {
         self.ends.clear();
     }
 
-    /// Splits a line.
-    pub fn split(&mut self, line: &[u8], options: &Options) -> Result<()> {
+    /// Parses a line, replacing the previous fields.
+    pub fn split(&mut self, line: &[u8], options: &ResolvedCopyOptions) -> Result<()> {
         self.clear();
         if options.csv {
             self.split_csv(line, options)
@@ -41,84 +41,85 @@ impl Fields {
         Ok(())
     }
 
-    fn split_text(&mut self, line: &[u8], options: &Options) {
-        let mut at = 0;
+    fn split_text(&mut self, line: &[u8], options: &ResolvedCopyOptions) {
+        let mut position = 0;
         loop {
-            // A field ends at the delimiter, unless a backslash stands before it.
-            let start = at;
+            // A field ends at the first delimiter that is not escaped by a backslash.
+            let start = position;
             let mut escaped = false;
             loop {
-                at += memchr2(options.delimiter, b'\\', &line[at..]).unwrap_or(line.len() - at);
-                if line.get(at).is_none_or(|byte| *byte == options.delimiter) {
+                position +=
+                    memchr2(options.delimiter, b'\\', &line[position..]).unwrap_or(line.len() - position);
+                if line.get(position).is_none_or(|byte| *byte == options.delimiter) {
                     break;
                 }
-                (escaped, at) = (true, line.len().min(at + 2));
+                (escaped, position) = (true, line.len().min(position + 2));
             }
-            let raw = &line[start..at];
+            let raw = &line[start..position];
             let null = raw == options.null;
             if !null {
                 if escaped { unescape(raw, &mut self.bytes) } else { self.bytes.extend_from_slice(raw) }
             }
             self.ends.push((self.bytes.len(), null));
-            if at >= line.len() {
+            if position >= line.len() {
                 return;
             }
-            at += 1;
+            position += 1;
         }
     }
 
-    fn split_csv(&mut self, line: &[u8], options: &Options) {
-        let mut at = 0;
+    fn split_csv(&mut self, line: &[u8], options: &ResolvedCopyOptions) {
+        let mut position = 0;
         loop {
             let start = self.bytes.len();
-            let (mut quoted, mut within) = (false, false);
-            while at < line.len() {
-                let byte = line[at];
-                if within {
-                    let next = line.get(at + 1).copied();
+            let (mut quoted, mut in_quotes) = (false, false);
+            while position < line.len() {
+                let byte = line[position];
+                if in_quotes {
+                    let next = line.get(position + 1).copied();
                     if byte == options.escape
                         && next.is_some_and(|n| n == options.quote || n == options.escape)
                     {
                         self.bytes.extend(next);
-                        at += 2;
+                        position += 2;
                         continue;
                     }
                     if byte == options.quote {
-                        within = false;
+                        in_quotes = false;
                     } else {
                         self.bytes.push(byte);
                     }
                 } else if byte == options.quote {
-                    (quoted, within) = (true, true);
+                    (quoted, in_quotes) = (true, true);
                 } else if byte == options.delimiter {
                     break;
                 } else {
                     self.bytes.push(byte);
                 }
-                at += 1;
+                position += 1;
             }
             let null = !quoted && self.bytes[start..] == options.null[..];
             self.ends.push((self.bytes.len(), null));
-            if at >= line.len() {
+            if position >= line.len() {
                 return;
             }
-            at += 1;
+            position += 1;
         }
     }
 }
 
-/// Replaces backslash sequences of the text format.
+/// Decodes the backslash escapes of the text format.
 fn unescape(raw: &[u8], out: &mut Vec<u8>) {
-    let mut at = 0;
-    while at < raw.len() {
-        let byte = raw[at];
-        at += 1;
-        if byte != b'\\' || at == raw.len() {
+    let mut position = 0;
+    while position < raw.len() {
+        let byte = raw[position];
+        position += 1;
+        if byte != b'\\' || position == raw.len() {
             out.push(byte);
             continue;
         }
-        let code = raw[at];
-        at += 1;
+        let code = raw[position];
+        position += 1;
         match code {
             b'b' => out.push(8),
             b'f' => out.push(12),
@@ -129,22 +130,22 @@ fn unescape(raw: &[u8], out: &mut Vec<u8>) {
             b'0'..=b'7' => {
                 let mut value = (code - b'0') as u32;
                 for _ in 0..2 {
-                    match raw.get(at) {
+                    match raw.get(position) {
                         Some(digit @ b'0'..=b'7') => value = value * 8 + (digit - b'0') as u32,
                         _ => break,
                     }
-                    at += 1;
+                    position += 1;
                 }
                 out.push(value as u8);
             }
-            b'x' if raw.get(at).is_some_and(u8::is_ascii_hexdigit) => {
+            b'x' if raw.get(position).is_some_and(u8::is_ascii_hexdigit) => {
                 let mut value = 0;
                 for _ in 0..2 {
-                    match raw.get(at).and_then(|b| (*b as char).to_digit(16)) {
+                    match raw.get(position).and_then(|b| (*b as char).to_digit(16)) {
                         Some(digit) => value = value * 16 + digit,
                         None => break,
                     }
-                    at += 1;
+                    position += 1;
                 }
                 out.push(value as u8);
             }
@@ -153,80 +154,88 @@ fn unescape(raw: &[u8], out: &mut Vec<u8>) {
     }
 }
 
-/// Collects chunks, cut anywhere, into lines.
+/// Reassembles lines from data chunks that may be split anywhere.
 #[derive(Default)]
-pub struct Lines {
+pub struct LineReader {
     buffer: Vec<u8>,
-    /// Where the next line begins.
+    /// The offset of the next line in `buffer`.
     start: usize,
-    /// How far it has been looked at, and whether that is within csv quotes.
-    seen: usize,
+    /// The offset up to which `buffer` has been searched for a line end. `quoted` is true if that
+    /// is inside CSV quotes.
+    scanned: usize,
     quoted: bool,
-    /// Number of the line last returned.
+    /// The number of the current line, starting at 1.
     pub number: u64,
-    /// The end marker `\.` was seen.
+    /// Whether the end-of-data marker `\.` has been read.
     pub ended: bool,
 }
 
-/// Longest line.
-pub(super) const MAX_LINE: usize = 64 << 20;
+/// Maximum length of a line or binary row.
+pub(super) const MAX_LINE_BYTES: usize = 64 << 20;
 
-impl Lines {
+impl LineReader {
     /// Appends a chunk.
     pub fn push(&mut self, data: &[u8]) {
         if self.start > 0 {
             self.buffer.drain(..self.start);
-            self.seen -= self.start;
+            self.scanned -= self.start;
             self.start = 0;
         }
         self.buffer.extend_from_slice(data);
     }
 
-    /// The next whole line; with `last`, also what has no line end. Line ends are \n and \r\n.
-    pub fn next(&mut self, options: &Options, last: bool) -> Result<Option<std::ops::Range<usize>>> {
+    /// Returns the next complete line. If `is_final` is true, a final line without a terminator is
+    /// returned too. Lines end with `\n` or `\r\n`.
+    pub fn next(
+        &mut self,
+        options: &ResolvedCopyOptions,
+        is_final: bool,
+    ) -> Result<Option<std::ops::Range<usize>>> {
         if self.ended {
             return Ok(None);
         }
-        let mut at = self.seen;
+        let mut position = self.scanned;
         let (quote, escape) = if options.csv { (options.quote, options.escape) } else { (b'\\', b'\\') };
-        while at < self.buffer.len() {
-            at += memchr3(b'\n', quote, escape, &self.buffer[at..]).unwrap_or(self.buffer.len() - at);
-            let Some(&byte) = self.buffer.get(at) else { break };
+        while position < self.buffer.len() {
+            position += memchr3(b'\n', quote, escape, &self.buffer[position..])
+                .unwrap_or(self.buffer.len() - position);
+            let Some(&byte) = self.buffer.get(position) else { break };
             if options.csv {
-                // An escaped quote toggles twice, which comes to the same.
+                // A doubled quote toggles the state twice, which leaves it unchanged.
                 if byte == options.quote {
                     self.quoted = !self.quoted;
                 } else if self.quoted && byte == options.escape && options.escape != options.quote {
-                    if at + 1 == self.buffer.len() && !last {
+                    if position + 1 == self.buffer.len() && !is_final {
                         break;
                     }
-                    at += 1;
+                    position += 1;
                 }
             } else if byte == b'\\' {
-                if at + 1 >= self.buffer.len() && !last {
+                if position + 1 >= self.buffer.len() && !is_final {
                     break;
                 }
-                // A backslash before the line end makes it data, but `\.` ends the copy.
-                at += 2;
+                // Skip the escaped byte, so that an escaped newline is data. `\.` is recognized
+                // once the line is complete.
+                position += 2;
                 continue;
             }
             if byte == b'\n' && !self.quoted {
-                let mut end = at;
+                let mut end = position;
                 if end > self.start && self.buffer[end - 1] == b'\r' {
                     end -= 1;
                 }
-                return Ok(self.take(end, at + 1));
+                return Ok(self.take(end, position + 1));
             }
-            at += 1;
+            position += 1;
         }
-        self.seen = at.min(self.buffer.len());
-        if self.seen - self.start > MAX_LINE {
+        self.scanned = position.min(self.buffer.len());
+        if self.scanned - self.start > MAX_LINE_BYTES {
             return Err(SqlError::new(
                 SqlState::PROGRAM_LIMIT,
-                format!("COPY line {} is longer than {MAX_LINE} bytes", self.number + 1),
+                format!("COPY line {} is longer than {MAX_LINE_BYTES} bytes", self.number + 1),
             ));
         }
-        if last && self.start < self.buffer.len() {
+        if is_final && self.start < self.buffer.len() {
             if self.quoted {
                 return Err(SqlError::new(SqlState::BAD_COPY_FORMAT, "unterminated CSV quoted field"));
             }
@@ -239,7 +248,7 @@ impl Lines {
     fn take(&mut self, end: usize, next: usize) -> Option<std::ops::Range<usize>> {
         let line = self.start..end;
         self.start = next;
-        self.seen = next;
+        self.scanned = next;
         self.number += 1;
         if &self.buffer[line.clone()] == b"\\." {
             self.ended = true;
@@ -248,7 +257,7 @@ impl Lines {
         Some(line)
     }
 
-    /// A line's bytes.
+    /// Returns the bytes of a range returned by [`LineReader::next`].
     pub fn line(&self, range: std::ops::Range<usize>) -> &[u8] {
         &self.buffer[range]
     }

@@ -1,95 +1,102 @@
-//! COPY FROM STDIN.
+//! COPY FROM STDIN: parses the client's data and inserts the rows.
+//!
+//! There are two paths. If no user-defined routine runs for the rows, they are written without a
+//! session, in bulk after the first ones. If triggers or user-defined functions are involved,
+//! [`CopyChunkOperator`] inserts the rows one at a time inside an execution context.
 
 use std::ops::Range;
 use std::sync::Arc;
 
-use cairn_kv::seam::BoxFuture;
+use cairn_kv::env::BoxFuture;
 use cairn_txn::{CancelToken, Isolation, Txn};
 
-use super::binary::Rows;
-use super::fields::{Fields, Lines};
-use super::{Options, chosen};
+use super::binary::BinaryRowReader;
+use super::fields::{LineFields, LineReader};
+use super::{ResolvedCopyOptions, option_column_flags};
 use crate::batch::Batch;
 use crate::catalog::TableDesc;
 use crate::exec::ExecEnv;
-use crate::exec::bulk::{self, Bulks};
-use crate::exec::load::Filling;
-use crate::exec::references::{Events, Links};
-use crate::exec::triggers::Event;
+use crate::exec::bulk::{self, InsertBuffers};
+use crate::exec::foreign_key::{ForeignKeyChecks, StatementEvents};
+use crate::exec::load::BulkLoader;
+use crate::exec::triggers::TriggerOp;
 use crate::exec::writer::{TableWriter, WriteOperation, WriteState};
-use crate::exec::{Context, Memory, Operator};
+use crate::exec::{Context, MemoryAccount, Operator};
 use crate::expr::{EvalContext, Program, Scalar, SequenceRef, collect_sequences};
 use crate::interrupt;
-use crate::plan::Rules;
-use crate::types::binary::utf8;
-use crate::types::encoding::Way;
+use crate::plan::WriteConstraints;
+use crate::types::binary::validate_utf8;
+use crate::types::encoding::ConversionDirection;
 use crate::types::{Datum, TextContext, parse_text, read_binary};
 use crate::{Result, SqlError, SqlState};
 
-/// Row ids reserved at a time.
-const RESERVE: u64 = 1024;
+/// Number of hidden row IDs to reserve at once.
+const ROW_ID_BATCH: u64 = 1024;
 
-/// Bounds of the number of rows for which sequence values are reserved at a time.
+/// Limits on the number of rows for which sequence values are reserved at once.
 const MIN_SEQUENCE_BATCH: u64 = 32;
 const MAX_SEQUENCE_BATCH: u64 = 65_536;
 
-/// How often the defaults of one row may find their sequence values taken.
+/// Maximum number of retries per row if other sessions have consumed the sequence values reserved
+/// for its defaults.
 const MAX_DEFAULT_RETRIES: u32 = 10;
 
-/// A COPY FROM under way.
+/// The state of a running COPY FROM.
 pub struct CopyIn {
     writer: TableWriter,
-    links: Option<Arc<Links>>,
-    options: Options,
-    /// Positions in the table's columns of the fields.
+    foreign_keys: Option<Arc<ForeignKeyChecks>>,
+    options: ResolvedCopyOptions,
+    /// The table column of each input field.
     columns: Vec<usize>,
-    /// Values of other columns.
+    /// Default expressions of the columns that are not in the input.
     defaults: Vec<(usize, Program)>,
-    /// Those that call users' functions.
-    calling_defaults: Vec<(usize, Program)>,
-    /// Users' routines run for its rows.
-    calls: bool,
-    /// Triggers that come before all have run.
-    has_begun: bool,
-    /// Values of columns that belong to a domain, over the row as it was read.
-    restricted: Vec<(usize, Program)>,
-    /// Those whose domains call users' functions.
-    calling_restricted: Vec<(usize, Program)>,
-    /// WHERE.
+    /// The defaults that call user-defined functions.
+    routine_defaults: Vec<(usize, Program)>,
+    /// Whether user-defined routines run for the rows.
+    calls_routines: bool,
+    /// Whether the BEFORE STATEMENT triggers have fired.
+    started: bool,
+    /// For each column of a domain type, an expression over the parsed row that checks the domain's
+    /// constraints.
+    domain_checks: Vec<(usize, Program)>,
+    /// The domain checks that call user-defined functions.
+    routine_domain_checks: Vec<(usize, Program)>,
+    /// The WHERE clause.
     filter: Option<Program>,
-    /// By field: it is never NULL by what it says, and also where that is quoted.
-    forced: Vec<[bool; 2]>,
+    /// For each field, whether FORCE_NOT_NULL and FORCE_NULL apply.
+    force_flags: Vec<[bool; 2]>,
     sequences: Vec<SequenceRef>,
-    lines: Lines,
-    fields: Fields,
-    /// Rows of the binary format, which has no lines.
-    binary: Rows,
+    lines: LineReader,
+    fields: LineFields,
+    /// Used instead of `lines` and `fields` for the binary format.
+    binary: BinaryRowReader,
     row: Vec<Datum>,
     state: WriteState,
-    bulk: Bulks,
+    bulk: InsertBuffers,
     row_ids: std::ops::Range<u64>,
-    /// That of the row at hand, if it needs one.
+    /// The hidden row ID of the current row, if it needs one.
     row_id: u64,
     eval: EvalContext,
-    memory: Memory,
+    memory: MemoryAccount,
     isolation: Isolation,
     cancel: CancelToken,
     rows: u64,
-    header_due: bool,
-    /// The query string's statement was its last.
-    pub last: bool,
+    expects_header: bool,
+    /// Whether COPY is the last statement of its query string.
+    pub is_last_statement: bool,
 }
 
 impl CopyIn {
-    /// Begins. Of the columns' values some are defaults, others must belong to a domain.
+    /// Starts a COPY. `defaults` has the values of omitted columns, and `domain_checks` has the
+    /// domain checks.
     pub fn new(
         table: Arc<TableDesc>,
         columns: Vec<usize>,
-        [defaults, restricted]: [&[(usize, Scalar)]; 2],
+        [defaults, domain_checks]: [&[(usize, Scalar)]; 2],
         filter: Option<&Scalar>,
-        rules: &Arc<Rules>,
-        options: Options,
-        (eval, memory, isolation, cancel): (EvalContext, Memory, Isolation, CancelToken),
+        rules: &Arc<WriteConstraints>,
+        options: ResolvedCopyOptions,
+        (eval, memory, isolation, cancel): (EvalContext, MemoryAccount, Isolation, CancelToken),
     ) -> Result<CopyIn> {
         let mut sequences = Vec::new();
         for scalar in defaults.iter().map(|(_, value)| value).chain(filter) {
@@ -98,10 +105,10 @@ impl CopyIn {
         let compiled = |values: &[(usize, Scalar)]| -> Result<Vec<(usize, Program)>> {
             values.iter().map(|(column, scalar)| Ok((*column, Program::compile(scalar)?))).collect()
         };
-        let (calling_defaults, defaults): (Vec<_>, Vec<_>) =
+        let (routine_defaults, defaults): (Vec<_>, Vec<_>) =
             compiled(defaults)?.into_iter().partition(|(_, value)| value.calls_routines());
-        let (calling_restricted, restricted): (Vec<_>, Vec<_>) =
-            compiled(restricted)?.into_iter().partition(|(_, value)| value.calls_routines());
+        let (routine_domain_checks, domain_checks): (Vec<_>, Vec<_>) =
+            compiled(domain_checks)?.into_iter().partition(|(_, value)| value.calls_routines());
         let filter = filter.map(Program::compile).transpose()?;
         let names: Vec<&str> = columns.iter().map(|column| table.columns[*column].name.as_str()).collect();
         for column in options.force_not_null.iter().chain(&options.force_null) {
@@ -111,33 +118,33 @@ impl CopyIn {
                 return Err(SqlError::new(SqlState::UNDEFINED_COLUMN, message));
             }
         }
-        let not_null = chosen("FORCE_NOT_NULL", &options.force_not_null, &names)?;
-        let null = chosen("FORCE_NULL", &options.force_null, &names)?;
-        let forced = not_null.into_iter().zip(null).map(<[bool; 2]>::from).collect();
+        let not_null = option_column_flags("FORCE_NOT_NULL", &options.force_not_null, &names)?;
+        let null = option_column_flags("FORCE_NULL", &options.force_null, &names)?;
+        let force_flags = not_null.into_iter().zip(null).map(<[bool; 2]>::from).collect();
         Ok(CopyIn {
-            calls: rules.call_routines()
-                || !calling_defaults.is_empty()
-                || !calling_restricted.is_empty()
+            calls_routines: rules.calls_routines()
+                || !routine_defaults.is_empty()
+                || !routine_domain_checks.is_empty()
                 || filter.as_ref().is_some_and(Program::calls_routines),
-            has_begun: false,
-            calling_defaults,
+            started: false,
+            routine_defaults,
             row: vec![Datum::Null; table.columns.len()],
             writer: TableWriter::with_members(table, rules, WriteOperation::default())?,
-            links: Links::new(rules)?,
-            header_due: options.header,
+            foreign_keys: ForeignKeyChecks::new(rules)?,
+            expects_header: options.header,
             options,
             columns,
             defaults,
-            restricted,
-            calling_restricted,
+            domain_checks,
+            routine_domain_checks,
             filter,
-            forced,
+            force_flags,
             sequences,
-            lines: Lines::default(),
-            fields: Fields::default(),
-            binary: Rows::default(),
+            lines: LineReader::default(),
+            fields: LineFields::default(),
+            binary: BinaryRowReader::default(),
             state: WriteState::new(false),
-            bulk: Bulks::default(),
+            bulk: InsertBuffers::default(),
             row_ids: 0..0,
             row_id: 0,
             eval,
@@ -145,72 +152,77 @@ impl CopyIn {
             isolation,
             cancel,
             rows: 0,
-            last: false,
+            is_last_statement: false,
         })
     }
 
-    /// Whether rows are looked for in the table when all are there.
-    pub fn looks_at_rows(&self) -> bool {
-        self.links.is_some()
+    /// Returns true if foreign key or deferrable constraint checks run at the end.
+    pub fn has_deferred_checks(&self) -> bool {
+        self.foreign_keys.is_some()
     }
 
-    /// As [`TableWriter::has_keys`].
-    pub fn has_keys(&self) -> bool {
-        self.writer.has_keys()
+    /// See [`TableWriter::has_unique_keys`].
+    pub fn has_unique_keys(&self) -> bool {
+        self.writer.has_unique_keys()
     }
 
-    /// The table is the transaction's own.
-    pub fn load_with(&mut self, filling: Filling) {
-        self.bulk.load_with(filling);
+    /// Switches to bulk loading. The table must be private to this transaction.
+    pub fn set_loader(&mut self, loader: BulkLoader) {
+        self.bulk.set_loader(loader);
     }
 
-    /// `COPY t, line 3`.
-    pub fn position(&self) -> String {
-        self.position_of(self.number())
+    /// Returns the error context for the current line, such as `COPY t, line 3`.
+    pub fn error_context(&self) -> String {
+        self.error_context_at(self.line_number())
     }
 
-    /// Number of the line or row last read.
-    fn number(&self) -> u64 {
+    /// Returns the number of the current line or binary row.
+    fn line_number(&self) -> u64 {
         if self.options.binary { self.binary.number } else { self.lines.number }
     }
 
-    fn position_of(&self, line: u64) -> String {
+    fn error_context_at(&self, line: u64) -> String {
         format!("COPY {}, line {}", self.writer.table.name, line.max(1))
     }
 
-    /// Rows inserted.
+    /// Returns the number of rows inserted.
     pub fn rows(&self) -> u64 {
         self.rows
     }
 
-    /// Whether users' routines run for its rows: then [`Calling`] takes them.
-    pub fn calls(&self) -> bool {
-        self.calls
+    /// Returns true if user-defined routines run for the rows. The data must then go through
+    /// [`CopyChunkOperator`].
+    pub fn calls_routines(&self) -> bool {
+        self.calls_routines
     }
 
-    /// What its expressions are evaluated in.
+    /// Returns a copy of the context in which the COPY's expressions are evaluated.
     pub fn context(&self) -> EvalContext {
         self.eval.clone()
     }
 
-    /// Inserts the rows of what has come so far, with all that users' routines do.
-    async fn run_calling(&mut self, cx: &mut Context<'_>, data: Option<&[u8]>) -> Result<()> {
-        if !std::mem::replace(&mut self.has_begun, true) {
-            self.writer.before_statement(cx, &mut self.state.events, &[Event::Insert]).await?;
+    /// Inserts the complete rows received so far, running triggers and user-defined functions.
+    /// `data` is the next chunk, or `None` at the end.
+    async fn run_with_routines(&mut self, cx: &mut Context<'_>, data: Option<&[u8]>) -> Result<()> {
+        if !std::mem::replace(&mut self.started, true) {
+            self.writer.before_statement(cx, &mut self.state.events, &[TriggerOp::Insert]).await?;
         }
         match data {
             Some(data) if self.options.binary => self.binary.push(data),
-            Some(data) => self.lines.push(&self.options.encoding.text(data, Way::In)?),
+            Some(data) => {
+                self.lines.push(&self.options.encoding.convert_text(data, ConversionDirection::FromClient)?)
+            }
             None => {}
         }
         let text = self.eval.text.clone();
         while self.read_row(data.is_none(), &text)? {
-            for (column, program) in &self.calling_restricted {
+            for (column, program) in &self.routine_domain_checks {
                 let value = cx.evaluate(program, &self.row).await;
-                self.row[*column] = value.map_err(|error| error.context(self.position_in(*column)))?;
+                self.row[*column] =
+                    value.map_err(|error| error.context(self.column_error_context(*column)))?;
             }
-            self.fill(cx.node).await?;
-            for (column, program) in &self.calling_defaults {
+            self.fill_defaults(cx.node).await?;
+            for (column, program) in &self.routine_defaults {
                 self.row[*column] = cx.evaluate(program, &[]).await?;
             }
             if let Some(filter) = &self.filter
@@ -219,169 +231,186 @@ impl CopyIn {
                 continue;
             }
             let mut row = self.row.clone();
-            let written = self.insert_calling(cx, &mut row).await;
-            self.rows += u64::from(written.map_err(|error| error.context(self.position()))?);
+            let written = self.insert_with_routines(cx, &mut row).await;
+            self.rows += u64::from(written.map_err(|error| error.context(self.error_context()))?);
         }
         if data.is_some() {
-            self.writer.settle_some(cx.txn, &mut self.state).await?;
-            self.state.events.keep(cx)?;
-            return cx.memory.take(self.state.memory());
+            self.writer.check_references_early(cx.txn, &mut self.state).await?;
+            self.state.events.spill_if_full(cx)?;
+            return cx.memory.reserve(self.state.memory());
         }
-        self.state.part_is_through(&self.writer, &[Event::Insert]);
-        self.state.finish(cx, self.links.as_ref()).await?;
+        self.state.end_operation(&self.writer, &[TriggerOp::Insert]);
+        self.state.finish(cx, self.foreign_keys.as_ref()).await?;
         self.eval.session.release_sequences().await;
         Ok(())
     }
 
-    async fn insert_calling(&mut self, cx: &mut Context<'_>, row: &mut Vec<Datum>) -> Result<bool> {
-        let place = self.writer.place(row, cx.eval)?;
-        let writer = self.writer.at(place)?;
-        if let Some(member) = self.writer.member(place) {
-            *row = writer.as_own(member, std::mem::take(row), self.row_id);
+    async fn insert_with_routines(&mut self, cx: &mut Context<'_>, row: &mut Vec<Datum>) -> Result<bool> {
+        let partition = self.writer.route_row(row, cx.eval)?;
+        let writer = self.writer.writer_for(partition)?;
+        if let Some(member) = self.writer.member(partition) {
+            *row = writer.to_member_row(member, std::mem::take(row), self.row_id);
         }
         if !writer.before_insert(cx, row).await? {
             return Ok(false);
         }
-        self.writer.check_place(place, row, cx.eval)?;
-        writer.generate(row, cx.eval)?;
-        writer.check_calls(cx, row).await?;
+        self.writer.check_partition(partition, row, cx.eval)?;
+        writer.compute_generated(row, cx.eval)?;
+        writer.check_routine_constraints(cx, row).await?;
         writer.insert(cx.txn, &mut self.state, row, cx.eval).await?;
-        writer.after_row(cx, &mut self.state.events, Event::Insert, None, Some(row)).await?;
-        if let Some(member) = self.writer.member(place) {
-            self.writer.after_member(&mut self.state.events, Event::Insert, member, None, Some(row));
+        writer.queue_after_row(cx, &mut self.state.events, TriggerOp::Insert, None, Some(row)).await?;
+        if let Some(member) = self.writer.member(partition) {
+            self.writer.queue_member_transition(
+                &mut self.state.events,
+                TriggerOp::Insert,
+                member,
+                None,
+                Some(row),
+            );
         }
         Ok(true)
     }
 
-    /// Takes a chunk.
+    /// Processes a chunk of data.
     pub async fn push(&mut self, node: &Arc<ExecEnv>, txn: &mut Txn, data: &[u8]) -> Result<()> {
         if self.options.binary {
             self.binary.push(data)
         } else {
-            self.lines.push(&self.options.encoding.text(data, Way::In)?)
+            self.lines.push(&self.options.encoding.convert_text(data, ConversionDirection::FromClient)?)
         }
         self.run(node, txn, false).await
     }
 
-    /// The data is complete.
+    /// Processes the remaining data, flushes the buffered rows, and runs the end-of-statement
+    /// constraint checks.
     pub async fn finish(&mut self, node: &Arc<ExecEnv>, txn: &mut Txn) -> Result<()> {
         self.run(node, txn, true).await?;
         self.eval.session.release_sequences().await;
         self.write_bulk(txn).await?;
-        self.bulk.settle().await?;
-        let Some(links) = self.links.clone() else { return Ok(()) };
-        let (mut cx, events) = self.parts(node, txn);
-        links.settle(&mut cx, events).await
+        self.bulk.wait_for_writes().await?;
+        let Some(foreign_keys) = self.foreign_keys.clone() else { return Ok(()) };
+        let (mut cx, events) = self.context_and_events(node, txn);
+        foreign_keys.run_checks(&mut cx, events).await
     }
 
-    /// What plans run in, and what is to be looked at in the end.
-    fn parts<'a>(&'a mut self, node: &'a Arc<ExecEnv>, txn: &'a mut Txn) -> (Context<'a>, &'a mut Events) {
+    /// Returns an execution context and the queued events.
+    fn context_and_events<'a>(
+        &'a mut self,
+        node: &'a Arc<ExecEnv>,
+        txn: &'a mut Txn,
+    ) -> (Context<'a>, &'a mut StatementEvents) {
         let CopyIn { eval, memory, isolation, cancel, state, .. } = self;
         let cx = Context { txn, node, eval, memory, isolation: *isolation, cancel, session: None };
         (cx, &mut state.events)
     }
 
     async fn write_bulk(&mut self, txn: &mut Txn) -> Result<()> {
-        let written = self.bulk.write(txn, &self.writer, &self.eval.text).await;
+        let written = self.bulk.flush(txn, &self.writer, &self.eval.text).await;
         written.map_err(|(line, error)| match line {
-            Some(line) => error.context(self.position_of(line)),
-            None => error.context(self.position()),
+            Some(line) => error.context(self.error_context_at(line)),
+            None => error.context(self.error_context()),
         })
     }
 
-    /// Most clients send a line at a time: the future, which is moved for each, must be small, so that
-    /// of what is rare is boxed.
-    async fn run(&mut self, node: &Arc<ExecEnv>, txn: &mut Txn, last: bool) -> Result<()> {
+    /// Inserts the complete rows received so far. Most clients send one line per message, and this
+    /// future is moved for each, so it must stay small. Rarely used futures are therefore boxed.
+    async fn run(&mut self, node: &Arc<ExecEnv>, txn: &mut Txn, is_final: bool) -> Result<()> {
         let text = self.eval.text.clone();
-        while self.read_row(last, &text)? {
-            self.fill(node).await?;
+        while self.read_row(is_final, &text)? {
+            self.fill_defaults(node).await?;
             if let Some(filter) = &self.filter
                 && !matches!(filter.eval_row(&self.eval, &self.row)?, Datum::Bool(true))
             {
                 continue;
             }
-            let place = self.place().map_err(|error| error.context(self.position()))?;
-            let writer = self.writer.at(place)?;
-            writer.generate(&mut self.row, &self.eval)?;
-            let written = if self.rows < bulk::FEW && !(place.is_none() && self.bulk.loads()) {
+            let partition = self.route_row().map_err(|error| error.context(self.error_context()))?;
+            let writer = self.writer.writer_for(partition)?;
+            writer.compute_generated(&mut self.row, &self.eval)?;
+            let written = if self.rows < bulk::BULK_THRESHOLD_ROWS
+                && !(partition.is_none() && self.bulk.is_loading())
+            {
                 Box::pin(writer.insert(txn, &mut self.state, &self.row, &self.eval)).await
             } else {
-                let number = self.number();
-                self.bulk.of(place).add(writer, &mut self.state, &self.row, &self.eval, number)
+                let number = self.line_number();
+                self.bulk.buffer_for(partition).add(writer, &mut self.state, &self.row, &self.eval, number)
             };
-            if place.is_some() {
+            if partition.is_some() {
                 self.row = vec![Datum::Null; self.writer.table.columns.len()];
             }
-            written.map_err(|error| error.context(self.position()))?;
+            written.map_err(|error| error.context(self.error_context()))?;
             self.rows += 1;
             if self.bulk.is_full() {
                 Box::pin(self.write_bulk(txn)).await?;
-                Box::pin(self.writer.settle_some(txn, &mut self.state)).await?;
-                let (cx, events) = self.parts(node, txn);
-                events.keep(&cx)?;
+                Box::pin(self.writer.check_references_early(txn, &mut self.state)).await?;
+                let (cx, events) = self.context_and_events(node, txn);
+                events.spill_if_full(&cx)?;
             }
         }
         Ok(())
     }
 
-    /// The partition of the row at hand, which becomes one of it.
-    fn place(&mut self) -> Result<Option<usize>> {
-        let place = self.writer.place(&self.row, &self.eval)?;
-        if let Some(member) = self.writer.member(place) {
+    /// Routes the current row to a partition and converts it to that partition's layout.
+    fn route_row(&mut self) -> Result<Option<usize>> {
+        let partition = self.writer.route_row(&self.row, &self.eval)?;
+        if let Some(member) = self.writer.member(partition) {
             let row = std::mem::take(&mut self.row);
-            self.row = self.writer.at(place)?.as_own(member, row, self.row_id);
+            self.row = self.writer.writer_for(partition)?.to_member_row(member, row, self.row_id);
         }
-        Ok(place)
+        Ok(partition)
     }
 
-    /// Reads the next row; false: there is no whole one.
-    fn read_row(&mut self, last: bool, text: &TextContext) -> Result<bool> {
+    /// Parses the next row into `row`. Returns false if no complete row is buffered.
+    fn read_row(&mut self, is_final: bool, text: &TextContext) -> Result<bool> {
         if self.options.binary {
-            return self.read_binary_row(last, text);
+            return self.read_binary_row(is_final, text);
         }
         loop {
-            let range = match self.lines.next(&self.options, last) {
+            let range = match self.lines.next(&self.options, is_final) {
                 Ok(Some(range)) => range,
                 Ok(None) => return Ok(false),
-                Err(error) => return Err(error.context(self.position())),
+                Err(error) => return Err(error.context(self.error_context())),
             };
             let line = self.lines.line(range.clone());
             self.fields.split(line, &self.options)?;
-            if std::mem::replace(&mut self.header_due, false) {
+            if std::mem::replace(&mut self.expects_header, false) {
                 self.check_header(range)?;
                 continue;
             }
             self.parse_fields(range, text)?;
-            self.restrict()?;
+            self.check_domains()?;
             return Ok(true);
         }
     }
 
-    fn read_binary_row(&mut self, last: bool, text: &TextContext) -> Result<bool> {
-        let found = self.binary.next(self.columns.len(), last);
-        if !found.map_err(|error| error.context(self.position_of(self.binary.number + 1)))? {
+    fn read_binary_row(&mut self, is_final: bool, text: &TextContext) -> Result<bool> {
+        let found = self.binary.next(self.columns.len(), is_final);
+        if !found.map_err(|error| error.context(self.error_context_at(self.binary.number + 1)))? {
             return Ok(false);
         }
         for (i, position) in self.columns.iter().enumerate() {
             let column = &self.writer.table.columns[*position];
             let encoding = self.options.encoding;
             let read = |bytes: &[u8]| {
-                read_binary(&encoding.binary(bytes, column.ty.kind, Way::In, text)?, column.ty, text)
+                read_binary(
+                    &encoding.convert_binary(bytes, column.ty.kind, ConversionDirection::FromClient, text)?,
+                    column.ty,
+                    text,
+                )
             };
             let value = self.binary.field(i).map(read).transpose();
             self.row[*position] = value
-                .map_err(|error| error.context(format!("{}, column {}", self.position(), column.name)))?
+                .map_err(|error| error.context(format!("{}, column {}", self.error_context(), column.name)))?
                 .unwrap_or(Datum::Null);
         }
-        self.restrict()?;
+        self.check_domains()?;
         Ok(true)
     }
 
-    /// An error that shows its line.
-    fn bad_line(&self, line: Range<usize>, what: String) -> SqlError {
-        SqlError::new(SqlState::BAD_COPY_FORMAT, what).context(format!(
+    /// Builds a format error whose context quotes the line.
+    fn bad_line(&self, line: Range<usize>, message: String) -> SqlError {
+        SqlError::new(SqlState::BAD_COPY_FORMAT, message).context(format!(
             "{}: \"{}\"",
-            self.position(),
+            self.error_context(),
             shorten(&String::from_utf8_lossy(self.lines.line(line)))
         ))
     }
@@ -391,10 +420,10 @@ impl CopyIn {
             return Ok(());
         }
         let table = &self.writer.table;
-        let refused = |what: String| Err(self.bad_line(line.clone(), what));
+        let header_error = |message: String| Err(self.bad_line(line.clone(), message));
         let (found, expected) = (self.fields.len(), self.columns.len());
         if found != expected {
-            return refused(format!(
+            return header_error(format!(
                 "wrong number of fields in header line: got {found}, expected {expected}"
             ));
         }
@@ -404,7 +433,7 @@ impl CopyIn {
                 let found =
                     found.map_or("null value".into(), |f| format!("\"{}\"", String::from_utf8_lossy(f)));
                 let number = i + 1;
-                return refused(format!(
+                return header_error(format!(
                     "column name mismatch in header line field {number}: got {found}, expected \"{name}\""
                 ));
             }
@@ -423,7 +452,7 @@ impl CopyIn {
                 return Err(self.bad_line(line, format!("missing data for column \"{}\"", column.name)));
             }
             let null = &*self.options.null;
-            let bytes = match (self.fields.get(i), self.forced[i]) {
+            let bytes = match (self.fields.get(i), self.force_flags[i]) {
                 (None, [true, _]) => Some(null),
                 (Some(bytes), [_, true]) if bytes == null => None,
                 (field, _) => field,
@@ -432,29 +461,30 @@ impl CopyIn {
                 self.row[*position] = Datum::Null;
                 continue;
             };
-            let input = utf8(bytes).map_err(|error| error.context(self.position()))?;
+            let input = validate_utf8(bytes).map_err(|error| error.context(self.error_context()))?;
             self.row[*position] =
                 interrupt::catch(|| parse_text(input, column.ty, text)).map_err(|error| {
                     let context =
-                        format!("{}, column {}: \"{}\"", self.position(), column.name, shorten(input));
+                        format!("{}, column {}: \"{}\"", self.error_context(), column.name, shorten(input));
                     error.context(context)
                 })?;
         }
         Ok(())
     }
 
-    /// Sees to it that values belong to their columns' domains.
-    fn restrict(&mut self) -> Result<()> {
-        for (position, program) in &self.restricted {
+    /// Checks the domain constraints that call no user-defined function.
+    fn check_domains(&mut self) -> Result<()> {
+        for (position, program) in &self.domain_checks {
             let value = program.eval_row(&self.eval, &self.row);
-            self.row[*position] = value.map_err(|error| error.context(self.position_in(*position)))?;
+            self.row[*position] =
+                value.map_err(|error| error.context(self.column_error_context(*position)))?;
         }
         Ok(())
     }
 
-    /// `COPY t, line 3, column a: "x"`.
-    fn position_in(&self, position: usize) -> String {
-        let column = format!("{}, column {}", self.position(), self.writer.table.columns[position].name);
+    /// Returns the error context for a column, such as `COPY t, line 3, column a: "x"`.
+    fn column_error_context(&self, position: usize) -> String {
+        let column = format!("{}, column {}", self.error_context(), self.writer.table.columns[position].name);
         let field = self.columns.iter().position(|column| *column == position);
         match field.and_then(|i| self.fields.get(i)) {
             _ if self.options.binary => column,
@@ -466,20 +496,20 @@ impl CopyIn {
     /// Reserves sequence values for as many rows as have been read: the total is unknown, and
     /// doubling keeps both the number of requests and the surplus small.
     async fn reserve_sequences(&mut self) -> Result<()> {
-        let rows = self.number().clamp(MIN_SEQUENCE_BATCH, MAX_SEQUENCE_BATCH);
+        let rows = self.line_number().clamp(MIN_SEQUENCE_BATCH, MAX_SEQUENCE_BATCH);
         self.eval.reserve_sequences(&self.sequences, rows).await
     }
 
-    /// Defaults and row id.
-    async fn fill(&mut self, node: &Arc<ExecEnv>) -> Result<()> {
+    /// Fills in the defaults and the hidden row ID.
+    async fn fill_defaults(&mut self, node: &Arc<ExecEnv>) -> Result<()> {
         if !self.sequences.is_empty() && !self.eval.missing_values(&self.sequences, 1).is_empty() {
             Box::pin(self.reserve_sequences()).await?;
         }
         let (mut done, mut retries) = (0, 0);
         while let Some((column, program)) = self.defaults.get(done) {
             match program.eval_row(&self.eval, &[]) {
-                // On the leaseholder's node other sessions share the logged values, and COPY
-                // cannot restart.
+                // On the leaseholder's node, other sessions share the logged sequence values. COPY
+                // cannot be retried as a whole, so reserve more and retry here.
                 Err(error) if error.fields().retryable && retries < MAX_DEFAULT_RETRIES => {
                     retries += 1;
                     Box::pin(self.reserve_sequences()).await?;
@@ -490,35 +520,34 @@ impl CopyIn {
                 }
             }
         }
-        if self.writer.takes_ids() {
+        if self.writer.needs_row_ids() {
             if self.row_ids.is_empty() {
-                let first = Box::pin(node.new_row_ids(RESERVE)).await?;
-                self.row_ids = first..first + RESERVE;
+                let first = Box::pin(node.new_row_ids(ROW_ID_BATCH)).await?;
+                self.row_ids = first..first + ROW_ID_BATCH;
             }
             self.row_id = self.row_ids.next().expect("just refilled");
         }
-        if let Some(hidden) = self.writer.hidden {
+        if let Some(hidden) = self.writer.row_id_column {
             self.row[hidden] = Datum::Int8(self.row_id as i64);
         }
         Ok(())
     }
 }
 
-/// A COPY at work on a chunk of data, or its end, where users' routines run for the rows. It returns none.
-pub struct Calling<'c> {
-    /// The COPY.
+/// An operator that feeds one chunk to a COPY that runs user-defined routines. It returns no rows.
+pub struct CopyChunkOperator<'c> {
     pub copy: &'c mut CopyIn,
-    /// A chunk, cut anywhere; absent at the end.
+    /// The next chunk, which may be split anywhere, or `None` at the end of the data.
     pub data: Option<&'c [u8]>,
 }
 
-impl Operator for Calling<'_> {
+impl Operator for CopyChunkOperator<'_> {
     fn next<'a>(&'a mut self, cx: &'a mut Context<'_>) -> BoxFuture<'a, Result<Option<Batch>>> {
-        Box::pin(async move { self.copy.run_calling(cx, self.data).await.map(|()| None) })
+        Box::pin(async move { self.copy.run_with_routines(cx, self.data).await.map(|()| None) })
     }
 }
 
-/// At most 100 characters, as contexts show.
+/// Truncates a value to 100 characters for an error context.
 fn shorten(text: &str) -> String {
     match text.char_indices().nth(100) {
         None => text.to_owned(),

@@ -1,63 +1,64 @@
-//! COPY: text, csv and binary, in and out.
+//! COPY FROM STDIN and COPY TO STDOUT, in the text, CSV and binary formats. See "COPY" in the
+//! PostgreSQL manual for the formats and options.
 
 mod binary;
 mod fields;
 mod from;
 mod to;
 
-pub use from::{Calling, CopyIn};
-pub use to::Writer;
+pub use from::{CopyChunkOperator, CopyIn};
+pub use to::CopyWriter;
 
 use crate::ast::{CopyFormat, CopyOptions, Ident};
 use crate::types::encoding::Encoding;
 use crate::{Result, SqlError, SqlState};
 
-/// Options with their defaults filled in.
+/// Validated COPY options, with defaults filled in.
 #[derive(Clone, Debug)]
-pub struct Options {
-    /// Binary rather than text; the other options do not matter then.
+pub struct ResolvedCopyOptions {
+    /// FORMAT binary. The other options are then ignored.
     pub binary: bool,
-    /// CSV rather than text.
+    /// FORMAT csv.
     pub csv: bool,
-    /// Delimiter.
     pub delimiter: u8,
-    /// What stands for NULL.
+    /// The string that represents NULL.
     pub null: Vec<u8>,
-    /// Header line.
+    /// Whether the data has a header line.
     pub header: bool,
-    /// The header must match.
+    /// HEADER MATCH: the header must match the column names.
     pub header_match: bool,
-    /// Quote.
     pub quote: u8,
-    /// Escape within quotes.
+    /// The escape character inside quoted values.
     pub escape: u8,
-    /// Columns whose values are always quoted; no names: all.
+    /// FORCE_QUOTE: columns whose values are always quoted. An empty list means all columns.
     pub force_quote: Option<Vec<Ident>>,
-    /// Columns in which nothing is NULL, unless that is quoted and they are among the next.
+    /// FORCE_NOT_NULL: columns in which an unquoted NULL string is read as text.
     pub force_not_null: Vec<Ident>,
-    /// Columns in which a quoted NULL is one.
+    /// FORCE_NULL: columns in which a quoted NULL string is read as NULL.
     pub force_null: Vec<Ident>,
-    /// Encoding of the data.
+    /// The character encoding of the data.
     pub encoding: Encoding,
 }
 
-impl Options {
-    /// How the client is told that the fields are sent.
+impl ResolvedCopyOptions {
+    /// Returns the format code for the CopyInResponse or CopyOutResponse message.
     pub fn wire_format(&self) -> Format {
         if self.binary { Format::Binary } else { Format::Text }
     }
 
-    /// Checks and completes options, for a client of an encoding.
-    pub fn new(given: &CopyOptions, from: bool, client: Encoding) -> Result<Options> {
-        let refused = |what: &str| Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, what.to_owned()));
+    /// Validates options and fills in defaults. `from` is true for COPY FROM, and `client` is the
+    /// client encoding.
+    pub fn new(given: &CopyOptions, from: bool, client: Encoding) -> Result<ResolvedCopyOptions> {
+        let unsupported = |what: &str| Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, what.to_owned()));
         let csv = given.format == CopyFormat::Csv;
         let binary = given.format == CopyFormat::Binary;
-        let of_text = [
+        let text_options = [
             ("DELIMITER", given.delimiter.is_some(), SqlState::SYNTAX_ERROR),
             ("NULL", given.null.is_some(), SqlState::SYNTAX_ERROR),
             ("HEADER", given.header, SqlState::FEATURE_NOT_SUPPORTED),
         ];
-        if let Some((name, _, state)) = of_text.into_iter().find(|(_, is_given, _)| binary && *is_given) {
+        if let Some((name, _, state)) = text_options.into_iter().find(|(_, is_given, _)| binary && *is_given)
+        {
             return Err(SqlError::new(state, format!("cannot specify {name} in BINARY mode")));
         }
         let byte = |name: &str, value: &Option<String>, default: u8| match value.as_deref().map(str::as_bytes)
@@ -70,34 +71,35 @@ impl Options {
             )),
         };
         if given.header_match && !from {
-            return refused("cannot use \"match\" with HEADER in COPY TO");
+            return unsupported("cannot use \"match\" with HEADER in COPY TO");
         }
-        // Name, whether it is given, and the direction that it is for.
-        let of_csv = [
+        // Each entry has the option's name, whether it was given, and whether it applies to COPY
+        // FROM.
+        let csv_options = [
             ("quote", given.quote.is_some(), from),
             ("escape", given.escape.is_some(), from),
             ("force quote", given.force_quote.is_some(), false),
             ("force not null", !given.force_not_null.is_empty(), true),
             ("force null", !given.force_null.is_empty(), true),
         ];
-        for (name, _, direction) in of_csv.into_iter().filter(|(_, is_given, _)| *is_given) {
+        for (name, _, direction) in csv_options.into_iter().filter(|(_, is_given, _)| *is_given) {
             if !csv {
-                return refused(&format!("COPY {name} available only in CSV mode"));
+                return unsupported(&format!("COPY {name} available only in CSV mode"));
             }
             if direction != from {
                 let direction = if direction { "FROM" } else { "TO" };
-                return refused(&format!("COPY {name} only available using COPY {direction}"));
+                return unsupported(&format!("COPY {name} only available using COPY {direction}"));
             }
         }
         let named = |name: &str| {
-            Encoding::named(name)
+            Encoding::from_name(name)
                 .ok_or_else(|| SqlError::unsupported(format_args!("COPY in encoding \"{name}\"")))
         };
-        // Binary forms are always the client's.
+        // Binary data always uses the client encoding.
         let encoding =
             given.encoding.as_deref().map(named).transpose()?.filter(|_| !binary).unwrap_or(client);
         let quote = byte("quote", &given.quote, b'"')?;
-        Ok(Options {
+        Ok(ResolvedCopyOptions {
             binary,
             csv,
             delimiter: byte("delimiter", &given.delimiter, if csv { b',' } else { b'\t' })?,
@@ -114,8 +116,9 @@ impl Options {
     }
 }
 
-/// Which of some columns an option is for. Fails where it names others.
-fn chosen(option: &str, named: &[Ident], columns: &[&str]) -> Result<Vec<bool>> {
+/// Returns, for each of `columns`, whether an option names it. Fails if the option names any other
+/// column.
+fn option_column_flags(option: &str, named: &[Ident], columns: &[&str]) -> Result<Vec<bool>> {
     for column in named {
         if !columns.contains(&column.name.as_str()) {
             let message = format!("{option} column \"{}\" not referenced by COPY", column.name);
@@ -128,8 +131,6 @@ fn chosen(option: &str, named: &[Ident], columns: &[&str]) -> Result<Vec<bool>> 
 /// Wire format of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
-    /// Text.
     Text,
-    /// Binary.
     Binary,
 }

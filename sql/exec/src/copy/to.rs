@@ -1,35 +1,34 @@
-//! COPY TO STDOUT.
+//! COPY TO STDOUT: formats rows as text, CSV or binary.
 
 use std::borrow::Cow;
 
-use super::{Options, binary, chosen};
+use super::{ResolvedCopyOptions, binary, option_column_flags};
 use crate::Result;
 use crate::interrupt;
 use crate::plan::OutputColumn;
-use crate::types::encoding::Way;
+use crate::types::encoding::ConversionDirection;
 use crate::types::{Datum, TextContext, write_text};
 
-/// Writes rows.
-pub struct Writer {
-    options: Options,
-    /// By column: its values are quoted.
+/// Formats the rows of a COPY TO.
+pub struct CopyWriter {
+    options: ResolvedCopyOptions,
+    /// For each column, whether FORCE_QUOTE applies.
     quoted: Vec<bool>,
     value: Vec<u8>,
 }
 
-impl Writer {
-    /// A writer of rows with these columns.
-    pub fn new(options: Options, columns: &[OutputColumn]) -> Result<Writer> {
+impl CopyWriter {
+    pub fn new(options: ResolvedCopyOptions, columns: &[OutputColumn]) -> Result<CopyWriter> {
         let names: Vec<&str> = columns.iter().map(|column| &*column.name).collect();
         let quoted = match &options.force_quote {
             None => vec![false; names.len()],
             Some(all) if all.is_empty() => vec![true; names.len()],
-            Some(named) => chosen("FORCE_QUOTE", named, &names)?,
+            Some(named) => option_column_flags("FORCE_QUOTE", named, &names)?,
         };
-        Ok(Writer { options, quoted, value: Vec::new() })
+        Ok(CopyWriter { options, quoted, value: Vec::new() })
     }
 
-    /// Appends what comes before the first row.
+    /// Appends the binary header or the header line, if any.
     pub fn begin(&mut self, columns: &[OutputColumn], out: &mut Vec<u8>) -> Result<()> {
         if self.options.binary {
             binary::write_header(out);
@@ -49,10 +48,10 @@ impl Writer {
         self.end_line(start, out)
     }
 
-    /// Appends what comes after the last row.
+    /// Appends the binary trailer, if any.
     pub fn end(&self, out: &mut Vec<u8>) {
         if self.options.binary {
-            binary::write_end(out);
+            binary::write_trailer(out);
         }
     }
 
@@ -93,9 +92,11 @@ impl Writer {
         self.end_line(start, out)
     }
 
-    /// Ends the line that begins at `start`, and brings it into the encoding.
+    /// Converts the line that begins at `start` to the target encoding, and terminates it.
     fn end_line(&self, start: usize, out: &mut Vec<u8>) -> Result<()> {
-        if let Cow::Owned(converted) = self.options.encoding.text(&out[start..], Way::Out)? {
+        if let Cow::Owned(converted) =
+            self.options.encoding.convert_text(&out[start..], ConversionDirection::ToClient)?
+        {
             out.truncate(start);
             out.extend(converted);
         }
@@ -103,14 +104,14 @@ impl Writer {
         Ok(())
     }
 
-    fn put_value(&self, only: bool, quoted: bool, out: &mut Vec<u8>) {
+    fn put_value(&self, is_only_column: bool, quoted: bool, out: &mut Vec<u8>) {
         let o = &self.options;
         if o.csv {
             let special = |b: &u8| *b == o.delimiter || *b == o.quote || *b == b'\n' || *b == b'\r';
             let quote = quoted
                 || self.value == o.null
                 || self.value.iter().any(special)
-                || (only && self.value == b"\\.");
+                || (is_only_column && self.value == b"\\.");
             if !quote {
                 out.extend_from_slice(&self.value);
                 return;

@@ -1,78 +1,81 @@
-//! Rows of several inputs: tables that are read as one, and UNION ALL.
+//! Append and MergeAppend, which combine the rows of several inputs. Used for inheritance trees,
+//! partitioned tables and UNION ALL.
 
 use std::sync::Arc;
 
-use cairn_kv::seam::BoxFuture;
+use cairn_kv::env::BoxFuture;
 
-use super::merge::Merge;
+use super::runtime_filter::RuntimeFilter;
 use super::sort::SortColumn;
-use super::wanted::Wanted;
-use super::{Context, Meters, Operator, Plan, PlanRef};
+use super::sorted_merge::SortedMerge;
+use super::{Context, ExecState, Operator, Plan, PlanRef};
 use crate::Result;
 use crate::batch::Batch;
-use crate::plan::choice::ChoicePlan;
+use crate::plan::choice::PruningPlan;
 use crate::types::TypeKind;
 
-/// Inputs, one after the other or merged.
+/// Concatenates or merges several inputs.
 pub struct AppendPlan {
-    /// Inputs.
     pub inputs: Vec<PlanRef>,
-    /// They are merged by these columns, by which each is sorted. Empty: they come one after the other.
+    /// The sort order of every input, which the merge preserves. If empty, the inputs are
+    /// concatenated.
     pub order: Arc<[SortColumn]>,
-    /// What tells those that need not be read.
-    pub choice: Option<Arc<ChoicePlan>>,
+    /// Run-time partition pruning, which selects the inputs to read.
+    pub pruning: Option<Arc<PruningPlan>>,
     /// Types of the columns.
     pub kinds: Arc<[TypeKind]>,
 }
 
-/// Inputs that are yet to be opened.
-struct Waiting {
+/// Inputs that have not been opened yet.
+struct PendingInputs {
     inputs: std::vec::IntoIter<PlanRef>,
-    choice: Option<Arc<ChoicePlan>>,
-    meters: Meters,
-    /// What joins want of each.
-    wanted: Vec<Wanted>,
+    pruning: Option<Arc<PruningPlan>>,
+    exec_state: ExecState,
+    /// Runtime filters to pass to each input when it is opened.
+    runtime_filters: Vec<RuntimeFilter>,
 }
 
 struct Append {
-    waiting: Waiting,
+    pending: PendingInputs,
     current: Option<Box<dyn Operator>>,
 }
 
-/// The rows of sorted inputs in their order.
+/// Merges sorted inputs and preserves their order.
 struct MergeAppend {
-    waiting: Waiting,
+    pending: PendingInputs,
     kinds: Arc<[TypeKind]>,
     order: Arc<[SortColumn]>,
-    merge: Option<Merge>,
+    merge: Option<SortedMerge>,
 }
 
 impl Plan for AppendPlan {
-    fn open(&self, meters: &Meters) -> Box<dyn Operator> {
-        let waiting = Waiting {
+    fn open(&self, exec_state: &ExecState) -> Box<dyn Operator> {
+        let pending = PendingInputs {
             inputs: self.inputs.clone().into_iter(),
-            choice: self.choice.clone(),
-            meters: meters.clone(),
-            wanted: Vec::new(),
+            pruning: self.pruning.clone(),
+            exec_state: exec_state.clone(),
+            runtime_filters: Vec::new(),
         };
         if self.order.is_empty() {
-            return Box::new(Append { waiting, current: None });
+            return Box::new(Append { pending, current: None });
         }
-        Box::new(MergeAppend { waiting, kinds: self.kinds.clone(), order: self.order.clone(), merge: None })
+        Box::new(MergeAppend { pending, kinds: self.kinds.clone(), order: self.order.clone(), merge: None })
     }
 }
 
-impl Waiting {
-    /// Opens the next input that has to be read.
-    fn open(&mut self, cx: &Context<'_>) -> Result<Option<Box<dyn Operator>>> {
-        if let Some(choice) = self.choice.take() {
+impl PendingInputs {
+    /// Opens the next input, or returns `None` if there are no more. The first call performs
+    /// partition pruning.
+    fn open_next(&mut self, cx: &Context<'_>) -> Result<Option<Box<dyn Operator>>> {
+        if let Some(pruning) = self.pruning.take() {
             let inputs = self.inputs.as_slice();
-            let left: Vec<PlanRef> = choice.inputs(cx.eval)?.into_iter().map(|n| inputs[n].clone()).collect();
-            self.inputs = left.into_iter();
+            let remaining: Vec<PlanRef> =
+                pruning.surviving_inputs(cx.eval)?.into_iter().map(|n| inputs[n].clone()).collect();
+            self.inputs = remaining.into_iter();
         }
         let Some(input) = self.inputs.next() else { return Ok(None) };
-        let mut input = input.open(&self.meters);
-        self.wanted.iter().for_each(|wanted| input.narrow(wanted));
+        let mut input = input.open(&self.exec_state);
+        self.runtime_filters.iter().for_each(|filter| input.push_runtime_filter(filter));
         Ok(Some(input))
     }
 }
@@ -86,7 +89,7 @@ impl Operator for Append {
                 {
                     return Ok(Some(batch));
                 }
-                self.current = self.waiting.open(cx)?;
+                self.current = self.pending.open_next(cx)?;
                 if self.current.is_none() {
                     return Ok(None);
                 }
@@ -94,8 +97,8 @@ impl Operator for Append {
         })
     }
 
-    fn narrow(&mut self, wanted: &Wanted) {
-        self.waiting.wanted.push(wanted.clone());
+    fn push_runtime_filter(&mut self, filter: &RuntimeFilter) {
+        self.pending.runtime_filters.push(filter.clone());
     }
 }
 
@@ -104,16 +107,16 @@ impl Operator for MergeAppend {
         Box::pin(async move {
             if self.merge.is_none() {
                 let mut inputs = Vec::new();
-                while let Some(input) = self.waiting.open(cx)? {
+                while let Some(input) = self.pending.open_next(cx)? {
                     inputs.push(input);
                 }
-                self.merge = Some(Merge::new(inputs, &self.kinds, &self.order, cx).await?);
+                self.merge = Some(SortedMerge::new(inputs, &self.kinds, &self.order, cx).await?);
             }
-            self.merge.as_mut().expect("just begun").next(cx).await
+            self.merge.as_mut().expect("the merge was initialized above").next(cx).await
         })
     }
 
-    fn narrow(&mut self, wanted: &Wanted) {
-        self.waiting.wanted.push(wanted.clone());
+    fn push_runtime_filter(&mut self, filter: &RuntimeFilter) {
+        self.pending.runtime_filters.push(filter.clone());
     }
 }

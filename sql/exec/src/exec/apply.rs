@@ -1,68 +1,70 @@
-//! Subqueries in expressions: a subplan run for each input row gives one more column.
+//! The Apply operator, which evaluates a subquery in an expression (PostgreSQL's SubPlan).
+//!
+//! It runs the subplan for each input row and appends the result as a new column. An uncorrelated
+//! subquery runs only once. Results of a correlated subquery can be memoized by parameter values.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cairn_kv::seam::BoxFuture;
+use cairn_kv::env::BoxFuture;
 use hashbrown::HashTable;
 
 use super::nested_loop::set_slots;
 use super::scan::read_row;
-use super::{Context, Meters, Operator, Plan, PlanRef};
+use super::{Context, ExecState, Operator, Plan, PlanRef};
 use crate::batch::{Batch, Column};
-use crate::expr::{Program, datum, decides, truth};
+use crate::expr::{Program, fold_truth, truth, truth_datum};
 use crate::func::{Builtin, Comparison};
 use crate::interrupt;
 use crate::types::{Array, Datum, Type, TypeKind, hash, is_equal};
 use crate::{Result, SqlError, SqlState};
 
-/// What becomes of a subquery's rows.
-pub enum Kind {
-    /// The single value.
+/// How the rows of a subquery are reduced to a value.
+pub enum SubplanKind {
+    /// The value of the only row, or NULL if there is no row.
     Scalar,
     /// Whether there is a row.
     Exists,
     /// `left op ANY/ALL (subplan)`.
     Quantified {
-        /// Comparison.
+        /// The comparison operator.
         operator: &'static Builtin,
-        /// ALL.
+        /// True for ALL, false for ANY.
         all: bool,
     },
-    /// An array of the single column.
+    /// `ARRAY(subquery)`, with the element type.
     Array(TypeKind),
 }
 
-/// A subquery of an expression.
+/// A compiled subquery in an expression.
 pub struct Subquery {
-    /// Plan.
     pub subplan: PlanRef,
-    /// Slots and their values over the input row.
+    /// Correlation parameters: each slot number with the expression that computes its value from
+    /// the input row.
     pub slots: Vec<(usize, Program)>,
-    /// What becomes of its rows.
-    pub kind: Kind,
+    pub kind: SubplanKind,
 }
 
-/// The rows of a subquery that depends on nothing, which runs once.
-pub type Once = Option<Found>;
+/// The cached result of an uncorrelated subquery, or `None` if it has not run yet.
+pub type CachedSubqueryResult = Option<SubqueryResult>;
 
-/// A subquery's rows' first column.
-pub struct Found {
+/// The values of the first column of a subquery.
+pub struct SubqueryResult {
     values: Vec<Datum>,
-    /// For `= ANY` and `<> ALL`: where each value is, by its hash, so that not all need to be compared.
-    places: Option<Places>,
+    /// Hash index over `values`, which avoids a linear search for `= ANY` and `<> ALL`.
+    hash_index: Option<ValueHashIndex>,
 }
 
-struct Places {
+struct ValueHashIndex {
     kind: TypeKind,
     table: HashTable<usize>,
     has_null: bool,
 }
 
-impl Places {
-    /// `left = ANY (values)` or `left <> ALL (values)`.
+impl ValueHashIndex {
+    /// Evaluates `left = ANY (values)`, or `left <> ALL (values)` if `all` is true.
     fn search(&self, values: &[Datum], left: &Datum, all: bool) -> Datum {
-        let Places { kind, table, has_null } = self;
+        let ValueHashIndex { kind, table, has_null } = self;
         if values.is_empty() {
             return Datum::Bool(all);
         }
@@ -78,42 +80,42 @@ impl Places {
 }
 
 impl Subquery {
-    /// The value for an input row; `left` is the left side of IN, ANY and ALL.
-    pub async fn value(
+    /// Evaluates the subquery for one input row. `left` is the left operand of IN, ANY or ALL.
+    pub async fn evaluate(
         &self,
-        once: &mut Once,
+        cached: &mut CachedSubqueryResult,
         left: Option<Datum>,
         row: &[Datum],
-        meters: &Meters,
+        exec_state: &ExecState,
         cx: &mut Context<'_>,
     ) -> Result<Datum> {
         if !self.slots.is_empty() {
             set_slots(&self.slots, cx, row)?;
-            let found = Found { values: self.run(meters, cx).await?, places: None };
-            return self.combine(&found, left, cx);
+            let result = SubqueryResult { values: self.run(exec_state, cx).await?, hash_index: None };
+            return self.combine(&result, left, cx);
         }
-        if once.is_none() {
-            *once = Some(self.searchable(self.run(meters, cx).await?));
+        if cached.is_none() {
+            *cached = Some(self.index_result(self.run(exec_state, cx).await?));
         }
-        self.combine(once.as_ref().expect("just run"), left, cx)
+        self.combine(cached.as_ref().expect("the result was cached above"), left, cx)
     }
 
-    /// The subplan's first column, as far as it matters.
-    async fn run(&self, meters: &Meters, cx: &mut Context<'_>) -> Result<Vec<Datum>> {
-        let mut subplan = self.subplan.open(meters);
+    /// Runs the subplan and collects its first column. EXISTS stops after the first row.
+    async fn run(&self, exec_state: &ExecState, cx: &mut Context<'_>) -> Result<Vec<Datum>> {
+        let mut subplan = self.subplan.open(exec_state);
         let (mut values, mut bytes) = (Vec::new(), 0);
         while let Some(batch) = subplan.next(cx).await? {
             cx.check_cancel()?;
             for i in 0..batch.len() {
-                let at = batch.physical(i);
-                let value = batch.columns.first().map_or(Datum::Null, |c| c.get(at));
+                let row_index = batch.physical(i);
+                let value = batch.columns.first().map_or(Datum::Null, |c| c.get(row_index));
                 bytes += VALUE_BYTES + value.heap_size();
                 values.push(value);
             }
-            cx.memory.bound(bytes)?;
+            cx.memory.check_unspillable(bytes)?;
             match self.kind {
-                Kind::Exists if !values.is_empty() => break,
-                Kind::Scalar if values.len() > 1 => {
+                SubplanKind::Exists if !values.is_empty() => break,
+                SubplanKind::Scalar if values.len() > 1 => {
                     return Err(SqlError::new(
                         SqlState::CARDINALITY_VIOLATION,
                         "more than one row returned by a subquery used as an expression",
@@ -125,102 +127,100 @@ impl Subquery {
         Ok(values)
     }
 
-    /// The values prepared for being searched again and again.
-    fn searchable(&self, values: Vec<Datum>) -> Found {
+    /// Wraps the values for repeated use, and builds a hash index if the operator allows it.
+    fn index_result(&self, values: Vec<Datum>) -> SubqueryResult {
         let equality = |operator: &Builtin, all: bool| {
             let [left, right] = operator.args else { return None };
-            let wanted = if all { Comparison::Ne } else { Comparison::Eq };
-            let hashes = left == right || is_integer(*left) && is_integer(*right);
-            (hashes && left.is_ordered() && operator.comparison() == Some(wanted)).then_some(*left)
+            let required = if all { Comparison::Ne } else { Comparison::Eq };
+            let is_hashable = left == right || is_integer(*left) && is_integer(*right);
+            (is_hashable && left.is_ordered() && operator.comparison() == Some(required)).then_some(*left)
         };
         let kind = match &self.kind {
-            Kind::Quantified { operator, all } => equality(operator, *all),
+            SubplanKind::Quantified { operator, all } => equality(operator, *all),
             _ => None,
         };
-        let places = kind.map(|kind| {
-            let hash_at = |place: &usize| hash(&values[*place], kind);
+        let hash_index = kind.map(|kind| {
+            let hash_at = |position: &usize| hash(&values[*position], kind);
             let mut table = HashTable::with_capacity(values.len());
-            for (place, value) in values.iter().enumerate().filter(|(_, v)| !v.is_null()) {
+            for (position, value) in values.iter().enumerate().filter(|(_, v)| !v.is_null()) {
                 let entry = table.entry(hash(value, kind), |p| is_equal(&values[*p], value, kind), hash_at);
-                entry.or_insert(place);
+                entry.or_insert(position);
             }
-            Places { kind, table, has_null: values.iter().any(Datum::is_null) }
+            ValueHashIndex { kind, table, has_null: values.iter().any(Datum::is_null) }
         });
-        Found { values, places }
+        SubqueryResult { values, hash_index }
     }
 
-    fn combine(&self, found: &Found, left: Option<Datum>, cx: &Context<'_>) -> Result<Datum> {
+    fn combine(&self, found: &SubqueryResult, left: Option<Datum>, cx: &Context<'_>) -> Result<Datum> {
         let values = &found.values;
         Ok(match &self.kind {
-            Kind::Scalar => values.first().cloned().unwrap_or(Datum::Null),
-            Kind::Exists => Datum::Bool(!values.is_empty()),
-            Kind::Array(kind) => Array::of_all(*kind, values.to_vec())?,
-            Kind::Quantified { operator, all } => {
-                let left = left.expect("IN, ANY and ALL have a left side");
-                if let Some(places) = &found.places {
-                    return Ok(places.search(values, &left, *all));
+            SubplanKind::Scalar => values.first().cloned().unwrap_or(Datum::Null),
+            SubplanKind::Exists => Datum::Bool(!values.is_empty()),
+            SubplanKind::Array(kind) => Array::accumulate(*kind, values.to_vec())?,
+            SubplanKind::Quantified { operator, all } => {
+                let left = left.expect("IN, ANY and ALL have a left operand");
+                if let Some(hash_index) = &found.hash_index {
+                    return Ok(hash_index.search(values, &left, *all));
                 }
                 let types: Vec<Type> = operator.args.iter().map(|kind| Type::new(*kind)).collect();
                 let mut result = Some(*all);
                 for value in values {
                     let value =
                         interrupt::catch(|| operator.call(cx.eval, &types, &[left.clone(), value.clone()]))?;
-                    if decides(&mut result, truth(&value), !*all) {
+                    if fold_truth(&mut result, truth(&value), !*all) {
                         break;
                     }
                 }
-                datum(result)
+                truth_datum(result)
             }
         })
     }
 }
 
-/// What a value takes beside what it refers to, with its place in a table by hash.
+/// Estimated bytes per value, including its hash table entry but not its heap data.
 const VALUE_BYTES: usize = 40;
 
 fn is_integer(kind: TypeKind) -> bool {
     matches!(kind, TypeKind::Int2 | TypeKind::Int4 | TypeKind::Int8)
 }
 
-/// An apply.
 pub struct ApplyPlan {
-    /// Input.
     pub input: PlanRef,
     /// The subquery whose value is appended.
     pub subquery: Subquery,
-    /// Left side of IN, ANY and ALL.
+    /// Left operand of IN, ANY or ALL.
     pub left: Option<Program>,
-    /// Each row is returned by itself, as what the subquery does matters: it locks, and whoever wants one row wants
-    /// one lock.
-    pub one_by_one: bool,
-    /// The subquery comes to the same for the same values of its slots.
-    pub remembers: bool,
+    /// Whether to return one row per batch. This is needed if the subquery has side effects such as
+    /// locking: a consumer that fetches one row must acquire only one lock.
+    pub row_at_a_time: bool,
+    /// Whether results can be memoized, because equal slot values always give the same result.
+    pub memoize: bool,
     /// Type of the appended column.
     pub ty: TypeKind,
 }
 
 struct Apply {
     plan: Arc<ApplyPlan>,
-    meters: Meters,
-    input: Portions,
-    once: Once,
-    /// Absent where it is of no use.
-    known: Option<Known>,
+    exec_state: ExecState,
+    input: InputReader,
+    cached_result: CachedSubqueryResult,
+    /// `None` if memoization is disabled or has turned out to be ineffective.
+    memo: Option<SubqueryMemo>,
 }
 
-/// Bytes of what an apply remembers at most.
-const MOST_KNOWN: usize = 1 << 18;
+/// Size limit of the memoization cache.
+const MAX_MEMO_BYTES: usize = 1 << 18;
 
-/// What a subquery came to for earlier rows.
+/// Subquery results for earlier rows, keyed by slot values.
 #[derive(Default)]
-struct Known {
+struct SubqueryMemo {
     values: BTreeMap<Vec<SlotValue>, Datum>,
     bytes: usize,
-    /// How often it was of use.
     hits: usize,
 }
 
-/// A value that nothing can tell from an equal one, as it could 1.0 from 1.00.
+/// A cache key element. Limited to types whose equal values are indistinguishable, unlike `numeric`
+/// 1.0 and 1.00.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum SlotValue {
     Null,
@@ -229,8 +229,9 @@ enum SlotValue {
 }
 
 impl Apply {
-    /// The subquery's value for a row, for which it runs only if it has not for the same values of its slots.
-    async fn remembered(&mut self, row: &[Datum], cx: &mut Context<'_>) -> Result<Datum> {
+    /// Evaluates the subquery for a row, reusing a cached result for the same slot values. Disables
+    /// the cache if a slot value cannot be used as a key, or if the cache fills up without a hit.
+    async fn evaluate_memoized(&mut self, row: &[Datum], cx: &mut Context<'_>) -> Result<Datum> {
         let subquery = &self.plan.subquery;
         set_slots(&subquery.slots, cx, row)?;
         let mut bytes = VALUE_BYTES;
@@ -245,65 +246,65 @@ impl Apply {
             }
         });
         let key: Option<Vec<SlotValue>> = key.collect();
-        if let (Some(known), Some(key)) = (&mut self.known, &key)
-            && let Some(value) = known.values.get(key)
+        if let (Some(memo), Some(key)) = (&mut self.memo, &key)
+            && let Some(value) = memo.values.get(key)
         {
-            known.hits += 1;
+            memo.hits += 1;
             return Ok(value.clone());
         }
-        let found = Found { values: subquery.run(&self.meters, cx).await?, places: None };
-        let value = subquery.combine(&found, None, cx)?;
+        let result = SubqueryResult { values: subquery.run(&self.exec_state, cx).await?, hash_index: None };
+        let value = subquery.combine(&result, None, cx)?;
         bytes += value.heap_size();
-        match (&mut self.known, key) {
-            (Some(known), Some(key)) if known.bytes + bytes <= MOST_KNOWN => {
-                known.bytes += bytes;
-                known.values.insert(key, value.clone());
+        match (&mut self.memo, key) {
+            (Some(memo), Some(key)) if memo.bytes + bytes <= MAX_MEMO_BYTES => {
+                memo.bytes += bytes;
+                memo.values.insert(key, value.clone());
             }
-            (Some(known), Some(_)) if known.hits > 0 => {}
-            _ => self.known = None,
+            (Some(memo), Some(_)) if memo.hits > 0 => {}
+            _ => self.memo = None,
         }
         Ok(value)
     }
 }
 
-/// The rows of an input, as they come or one by one.
-pub struct Portions {
+/// Reads an input either in its own batches or one row at a time.
+pub struct InputReader {
     input: Box<dyn Operator>,
-    one_by_one: bool,
-    /// Rows to come, and the first of them, where they go one by one.
-    rest: Option<(Batch, usize)>,
+    row_at_a_time: bool,
+    /// In row-at-a-time mode, the current batch and the index of its next row.
+    pending: Option<(Batch, usize)>,
 }
 
 impl Plan for Arc<ApplyPlan> {
-    fn open(&self, meters: &Meters) -> Box<dyn Operator> {
+    fn open(&self, exec_state: &ExecState) -> Box<dyn Operator> {
         Box::new(Apply {
             plan: self.clone(),
-            meters: meters.clone(),
-            input: Portions::new(self.input.open(meters), self.one_by_one),
-            once: None,
-            known: self.remembers.then(Known::default),
+            exec_state: exec_state.clone(),
+            input: InputReader::new(self.input.open(exec_state), self.row_at_a_time),
+            cached_result: None,
+            memo: self.memoize.then(SubqueryMemo::default),
         })
     }
 }
 
-impl Portions {
-    pub fn new(input: Box<dyn Operator>, one_by_one: bool) -> Portions {
-        Portions { input, one_by_one, rest: None }
+impl InputReader {
+    pub fn new(input: Box<dyn Operator>, row_at_a_time: bool) -> InputReader {
+        InputReader { input, row_at_a_time, pending: None }
     }
 
-    /// The next rows, dense.
+    /// Returns the next rows as a dense batch.
     pub async fn next(&mut self, cx: &mut Context<'_>) -> Result<Option<Batch>> {
-        let Some((batch, next)) = self.rest.take() else {
+        let Some((batch, next)) = self.pending.take() else {
             let Some(batch) = self.input.next(cx).await? else { return Ok(None) };
             let batch = batch.compact();
-            if self.one_by_one && batch.rows > 1 {
-                self.rest = Some((batch.clone(), 1));
+            if self.row_at_a_time && batch.rows > 1 {
+                self.pending = Some((batch.clone(), 1));
                 return Ok(Some(super::limit::slice(batch, 0, 1).compact()));
             }
             return Ok(Some(batch));
         };
         if next + 1 < batch.rows {
-            self.rest = Some((batch.clone(), next + 1));
+            self.pending = Some((batch.clone(), next + 1));
         }
         Ok(Some(super::limit::slice(batch, next, next + 1).compact()))
     }
@@ -318,13 +319,14 @@ impl Operator for Apply {
             let mut row = Vec::new();
             for i in 0..batch.rows {
                 read_row(&batch, i, &mut row);
-                if self.known.is_some() && batch.rows > 1 {
-                    column.push(&self.remembered(&row, cx).await?);
+                if self.memo.is_some() && batch.rows > 1 {
+                    column.push(&self.evaluate_memoized(&row, cx).await?);
                     cx.check_cancel()?;
                     continue;
                 }
                 let left = plan.left.as_ref().map(|left| left.eval_row(cx.eval, &row)).transpose()?;
-                let value = plan.subquery.value(&mut self.once, left, &row, &self.meters, cx).await?;
+                let value =
+                    plan.subquery.evaluate(&mut self.cached_result, left, &row, &self.exec_state, cx).await?;
                 column.push(&value);
                 cx.check_cancel()?;
             }

@@ -1,72 +1,76 @@
-//! Expressions whose subqueries run only where evaluation comes to them (CASE, COALESCE, AND, OR), and those that call
-//! users' routines.
+//! Evaluates expressions whose subqueries must run lazily (inside CASE, COALESCE, AND or OR), and
+//! expressions that call user-defined routines.
+//!
+//! Expression evaluation is synchronous, but subqueries and routines are asynchronous. When
+//! evaluation reaches one, it stops and records a request in a [`EvalMemo`]. This operator computes
+//! the result, saves it there, and restarts the evaluation.
 
 use std::sync::Arc;
 
-use cairn_kv::seam::BoxFuture;
+use cairn_kv::env::BoxFuture;
 
-use super::apply::{Once, Portions, Subquery};
+use super::apply::{CachedSubqueryResult, InputReader, Subquery};
 use super::scan::read_row;
-use super::{Context, Meters, Operator, Plan, PlanRef};
+use super::{Context, ExecState, Operator, Plan, PlanRef};
 use crate::Result;
 use crate::batch::{Batch, Column};
 use crate::expr::Program;
-use crate::expr::course::{Course, Wanted};
+use crate::expr::memo::{EvalMemo, EvalRequest};
 use crate::types::Datum;
 
-/// An expression with its subqueries; its value is appended to each row.
+/// Appends to each row the value of an expression with lazily evaluated subqueries.
 pub struct ConditionalPlan {
-    /// Input.
     pub input: PlanRef,
-    /// Subqueries, which the expression has by number.
+    /// The subqueries, which the expression references by position.
     pub subqueries: Vec<Subquery>,
-    /// As for [`super::apply::ApplyPlan`].
-    pub one_by_one: bool,
-    /// The expression.
+    /// Whether to return one row per batch. See [`super::apply::ApplyPlan`].
+    pub row_at_a_time: bool,
     pub value: Program,
 }
 
 struct Conditional {
     plan: Arc<ConditionalPlan>,
-    meters: Meters,
-    input: Portions,
-    once: Vec<Once>,
+    exec_state: ExecState,
+    input: InputReader,
+    cached_results: Vec<CachedSubqueryResult>,
 }
 
 impl Plan for Arc<ConditionalPlan> {
-    fn open(&self, meters: &Meters) -> Box<dyn Operator> {
+    fn open(&self, exec_state: &ExecState) -> Box<dyn Operator> {
         Box::new(Conditional {
             plan: self.clone(),
-            meters: meters.clone(),
-            input: Portions::new(self.input.open(meters), self.one_by_one),
-            once: self.subqueries.iter().map(|_| None).collect(),
+            exec_state: exec_state.clone(),
+            input: InputReader::new(self.input.open(exec_state), self.row_at_a_time),
+            cached_results: self.subqueries.iter().map(|_| None).collect(),
         })
     }
 }
 
-/// An expression's value for a row, whose subqueries run where evaluation comes to them.
+/// Evaluates an expression for one row, and runs each subquery or routine only if evaluation
+/// reaches it.
 pub async fn evaluate(
     expression: &Program,
     subqueries: &[Subquery],
-    once: &mut [Once],
+    cached: &mut [CachedSubqueryResult],
     row: &[Datum],
-    meters: &Meters,
+    exec_state: &ExecState,
     cx: &mut Context<'_>,
 ) -> Result<Datum> {
-    let course = Arc::new(Course::default());
+    let memo = Arc::new(EvalMemo::default());
     loop {
         cx.eval.reserve_sequences(expression.sequences(), 1).await?;
-        course.begin();
-        // Subqueries may have expressions of this kind themselves.
-        cx.eval.course = Some(course.clone());
+        memo.rewind();
+        // Install the memo only during evaluation, because a subquery may contain such expressions
+        // too.
+        cx.eval.memo = Some(memo.clone());
         let value = expression.eval_row(cx.eval, row);
-        cx.eval.course = None;
-        course.meet(match course.wanted() {
+        cx.eval.memo = None;
+        memo.save(match memo.take_request() {
             None => return value,
-            Some(Wanted::Subquery { number, left }) => {
-                subqueries[number].value(&mut once[number], left, row, meters, cx).await?
+            Some(EvalRequest::Subquery { number, left }) => {
+                subqueries[number].evaluate(&mut cached[number], left, row, exec_state, cx).await?
             }
-            Some(Wanted::Routine(called, args)) => cx.call(called, args).await?,
+            Some(EvalRequest::Routine(called, args)) => cx.call(called, args).await?,
         });
     }
 }
@@ -77,10 +81,11 @@ impl Operator for Conditional {
             let Some(mut batch) = self.input.next(cx).await? else { return Ok(None) };
             let mut column = Column::new(self.plan.value.ty().kind, batch.rows);
             let mut row = Vec::new();
-            let Conditional { plan, meters, once, .. } = self;
+            let Conditional { plan, exec_state, cached_results, .. } = self;
             for i in 0..batch.rows {
                 read_row(&batch, i, &mut row);
-                let value = evaluate(&plan.value, &plan.subqueries, once, &row, meters, cx).await?;
+                let value =
+                    evaluate(&plan.value, &plan.subqueries, cached_results, &row, exec_state, cx).await?;
                 column.push(&value);
             }
             batch.columns.push(Arc::new(column));

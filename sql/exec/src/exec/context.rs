@@ -1,18 +1,18 @@
-//! What operators are given at every call.
+//! The execution context that is passed to every operator call, and the statement's memory account.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use cairn_kv::seam::BoxFuture;
+use cairn_kv::env::BoxFuture;
 use cairn_txn::{CancelToken, Txn};
 use parking_lot::Mutex;
 
-use super::spill::{Buffer, TempSpace};
-use super::triggers::Firing;
+use super::spill::{RowBuffer, TempSpace};
+use super::triggers::TriggerCall;
 use crate::batch::{Batch, Column};
 use crate::exec::ExecEnv;
-use crate::expr::course::{Course, Wanted};
-use crate::expr::{Called, EvalContext, Program, SessionView};
+use crate::expr::memo::{EvalMemo, EvalRequest};
+use crate::expr::{EvalContext, Program, ResolvedRoutine, SessionView};
 use crate::interrupt;
 use crate::types::{Datum, Oid};
 use crate::{Result, SqlError, SqlState};
@@ -32,46 +32,48 @@ pub trait RoutineInvoker: Send {
     fn pop_role(&mut self, mark: RoleMark);
 
     /// Calls a function and returns its value.
-    fn call_function(&mut self, called: Arc<Called>, args: Vec<Datum>) -> BoxFuture<'_, Result<Datum>>;
+    fn call_function(
+        &mut self,
+        called: Arc<ResolvedRoutine>,
+        args: Vec<Datum>,
+    ) -> BoxFuture<'_, Result<Datum>>;
 
     /// Calls a function and returns its rows. If `expands` is set, each field of a composite result
     /// becomes a column.
     fn call_for_rows(
         &mut self,
-        called: Arc<Called>,
+        called: Arc<ResolvedRoutine>,
         args: Vec<Datum>,
         expands: bool,
-    ) -> BoxFuture<'_, Result<Buffer>>;
+    ) -> BoxFuture<'_, Result<RowBuffer>>;
 
     /// Runs a trigger function and returns its row, or NULL.
-    fn fire<'a>(&'a mut self, firing: Firing<'a>) -> BoxFuture<'a, Result<Datum>>;
+    fn fire<'a>(&'a mut self, firing: TriggerCall<'a>) -> BoxFuture<'a, Result<Datum>>;
 }
 
 /// A position in the stack of roles that [`RoutineInvoker::push_role`] has saved.
 pub struct RoleMark(pub usize);
 
-/// The state that [`Context::act_as`] replaced. The default restores nothing.
+/// The state that [`Context::switch_role`] replaced. The default restores nothing.
 #[derive(Default)]
 pub(super) struct SavedRole {
     caller: Option<RoleMark>,
     view: Option<Arc<dyn SessionView>>,
 }
 
-/// Surroundings of a running plan.
+/// Everything that an operator needs besides its own state.
 pub struct Context<'a> {
-    /// The transaction.
     pub txn: &'a mut Txn,
-    /// The node.
     pub node: &'a Arc<ExecEnv>,
-    /// Parameters, settings, outer rows.
+    /// Parameters, settings and correlation slots.
     pub eval: &'a mut EvalContext,
-    /// The statement's memory.
-    pub memory: &'a Memory,
-    /// The transaction's isolation level.
+    /// The statement's memory account.
+    pub memory: &'a MemoryAccount,
     pub isolation: cairn_txn::Isolation,
-    /// Set when the statement is to end.
+    /// Set when the statement is canceled.
     pub cancel: &'a CancelToken,
-    /// What users' routines run on, where the plan calls some. The lock is never waited for: it lets a context be shared.
+    /// The session that runs user-defined routines, if the plan calls any. The mutex is never
+    /// contended; it only makes the context `Sync`.
     pub session: Option<Mutex<&'a mut dyn RoutineInvoker>>,
 }
 
@@ -84,28 +86,29 @@ impl Context<'_> {
         interrupt::check()
     }
 
-    /// Lets others run, between batches of work that does not wait by itself, and fails once the
-    /// statement is canceled.
-    pub async fn breathe(&self) -> Result<()> {
+    /// Checks for cancellation and yields to other tasks. Call it between batches of work that
+    /// never waits otherwise.
+    pub async fn yield_now(&self) -> Result<()> {
         self.check_cancel()?;
         self.node.db().store().env().runtime.yield_now().await;
         Ok(())
     }
 }
 
-/// Users' routines, for which the session has the transaction while they run.
+/// Calls of user-defined routines. The transaction is lent to the session for the duration of a
+/// call.
 impl Context<'_> {
-    fn lend(&mut self) -> Result<&mut dyn RoutineInvoker> {
+    fn lend_txn(&mut self) -> Result<&mut dyn RoutineInvoker> {
         let Some(session) = &mut self.session else {
-            return Err(SqlError::unsupported("a call of a user's function here"));
+            return Err(SqlError::unsupported("calling a user-defined function in this context"));
         };
         let session = session.get_mut();
         session.exchange(self.txn);
         Ok(&mut **session)
     }
 
-    fn take_back(&mut self) {
-        self.session.as_mut().expect("it was lent to it").get_mut().exchange(self.txn);
+    fn reclaim_txn(&mut self) {
+        self.session.as_mut().expect("the transaction was lent to the session").get_mut().exchange(self.txn);
     }
 
     /// Returns the role that routines run as, or `None` if the statement cannot call any.
@@ -113,8 +116,8 @@ impl Context<'_> {
         Some(self.session.as_mut()?.get_mut().current_role())
     }
 
-    /// Runs routines and built-in functions as `role` until [`Context::act_again`].
-    pub(super) fn act_as(&mut self, role: Oid) -> SavedRole {
+    /// Runs routines and built-in functions as `role` until [`Context::restore_role`].
+    pub(super) fn switch_role(&mut self, role: Oid) -> SavedRole {
         let view = self.eval.session.with_role(role);
         let view = view.map(|view| std::mem::replace(&mut self.eval.session, view));
         let caller = self.session.as_mut().and_then(|session| {
@@ -124,8 +127,8 @@ impl Context<'_> {
         SavedRole { caller, view }
     }
 
-    /// Restores the role that was active before [`Context::act_as`].
-    pub(super) fn act_again(&mut self, SavedRole { caller, view }: SavedRole) {
+    /// Restores the role that was active before [`Context::switch_role`].
+    pub(super) fn restore_role(&mut self, SavedRole { caller, view }: SavedRole) {
         if let Some(view) = view {
             self.eval.session = view;
         }
@@ -134,58 +137,61 @@ impl Context<'_> {
         }
     }
 
-    /// The value of a function.
-    pub async fn call(&mut self, called: Arc<Called>, args: Vec<Datum>) -> Result<Datum> {
-        let value = self.lend()?.call_function(called, args).await;
-        self.take_back();
+    /// Calls a function and returns its result.
+    pub async fn call(&mut self, called: Arc<ResolvedRoutine>, args: Vec<Datum>) -> Result<Datum> {
+        let value = self.lend_txn()?.call_function(called, args).await;
+        self.reclaim_txn();
         value
     }
 
-    /// The rows of a function; `expands`: each of its columns is one here.
+    /// Calls a function in FROM and returns its rows. If `expands` is true, each field of the
+    /// result becomes a separate column.
     pub async fn call_for_rows(
         &mut self,
-        called: Arc<Called>,
+        called: Arc<ResolvedRoutine>,
         args: Vec<Datum>,
         expands: bool,
-    ) -> Result<Buffer> {
-        let rows = self.lend()?.call_for_rows(called, args, expands).await;
-        self.take_back();
+    ) -> Result<RowBuffer> {
+        let rows = self.lend_txn()?.call_for_rows(called, args, expands).await;
+        self.reclaim_txn();
         rows
     }
 
-    /// Runs a trigger; returns the row that it returns, or NULL.
-    pub async fn fire(&mut self, firing: Firing<'_>) -> Result<Datum> {
-        let returned = self.lend()?.fire(firing).await;
-        self.take_back();
-        returned
+    /// Runs a trigger function and returns its result row, or NULL.
+    pub async fn fire(&mut self, firing: TriggerCall<'_>) -> Result<Datum> {
+        let result = self.lend_txn()?.fire(firing).await;
+        self.reclaim_txn();
+        result
     }
 
-    /// The value of an expression that may call routines.
+    /// Evaluates an expression that may call routines or sequence functions.
     pub async fn evaluate(&mut self, program: &Program, row: &[Datum]) -> Result<Datum> {
         match program.calls_routines() || !program.sequences().is_empty() {
             false => program.eval_row(self.eval, row),
-            true => Box::pin(self.evaluate_calling(program, row)).await,
+            true => Box::pin(self.evaluate_with_calls(program, row)).await,
         }
     }
 
-    async fn evaluate_calling(&mut self, program: &Program, row: &[Datum]) -> Result<Datum> {
-        let course = Arc::new(Course::default());
+    async fn evaluate_with_calls(&mut self, program: &Program, row: &[Datum]) -> Result<Datum> {
+        let memo = Arc::new(EvalMemo::default());
         loop {
             // A routine may have used the values that were reserved for the batch.
             self.eval.reserve_sequences(program.sequences(), 1).await?;
-            course.begin();
-            let outer = self.eval.course.replace(course.clone());
+            memo.rewind();
+            let outer = self.eval.memo.replace(memo.clone());
             let value = program.eval_row(self.eval, row);
-            self.eval.course = outer;
-            match course.wanted() {
+            self.eval.memo = outer;
+            match memo.take_request() {
                 None => return value,
-                Some(Wanted::Routine(called, args)) => course.meet(self.call(called, args).await?),
-                Some(Wanted::Subquery { .. }) => unreachable!("only Conditional has subqueries"),
+                Some(EvalRequest::Routine(called, args)) => memo.save(self.call(called, args).await?),
+                Some(EvalRequest::Subquery { .. }) => {
+                    unreachable!("only the Conditional operator evaluates subqueries")
+                }
             }
         }
     }
 
-    /// The values of several expressions that may call routines, for a dense batch.
+    /// Evaluates several expressions, which may call routines, over a dense batch.
     pub async fn evaluate_all(&mut self, programs: &[Program], batch: &Batch) -> Result<Vec<Arc<Column>>> {
         if !programs.iter().any(Program::calls_routines) {
             return Program::eval_all(programs, self.eval, batch);
@@ -203,72 +209,76 @@ impl Context<'_> {
     }
 }
 
-/// What a state that cannot spill may hold in any case, be it more than an operator may.
-pub const SMALL: usize = 16 << 20;
+/// Bytes that a state that cannot spill may always use, even if `work_mem` is lower.
+pub const MIN_UNSPILLABLE_BYTES: usize = 16 << 20;
 
-/// What a statement may hold of memory and of disk.
+/// The memory and temporary file limits of a statement.
 ///
-/// Every sort, hash and buffer of rows may hold `work_mem`, and puts the rest into temporary files
-/// ([`spill`](super::spill)). What cannot go there (the state of a group, the rows that an UPDATE has seen) is
-/// accounted for here: operators fail where it would pass `work_mem`, rather than take the node down.
+/// Each sort, hash table and row buffer may use `work_mem` and writes the excess to temporary files
+/// ([`spill`](super::spill)). Data that cannot spill, such as aggregate states or the set of rows
+/// that an UPDATE has seen, is charged to this account. If the total exceeds `work_mem`, the
+/// statement fails, which protects the node from running out of memory.
 #[derive(Debug)]
-pub struct Memory {
+pub struct MemoryAccount {
     limit: usize,
     used: AtomicUsize,
     space: Arc<TempSpace>,
     temp_file_limit: u64,
 }
 
-impl Memory {
-    /// An account with a limit, in bytes, and no temporary files.
-    pub fn new(limit: usize) -> Memory {
-        Memory { limit, used: AtomicUsize::new(0), space: Arc::default(), temp_file_limit: 0 }
+impl MemoryAccount {
+    /// Creates an account with a limit in bytes and no temporary file space.
+    pub fn new(limit: usize) -> MemoryAccount {
+        MemoryAccount { limit, used: AtomicUsize::new(0), space: Arc::default(), temp_file_limit: 0 }
     }
 
-    /// The same with temporary files: at most `limit` bytes of all that share `space`.
+    /// Allows temporary files, up to `limit` bytes in total for all accounts that share `space`.
     #[must_use]
-    pub fn with_files(self, space: Arc<TempSpace>, limit: u64) -> Memory {
-        Memory { space, temp_file_limit: limit, ..self }
+    pub fn with_temp_files(self, space: Arc<TempSpace>, limit: u64) -> MemoryAccount {
+        MemoryAccount { space, temp_file_limit: limit, ..self }
     }
 
-    /// Bytes that an operator may hold before it spills.
+    /// Returns the number of bytes that an operator may use before it spills.
     pub fn limit(&self) -> usize {
         self.limit
     }
 
-    /// Bytes that each of `count` buffers may hold which an operator that spills needs at once.
-    pub fn piece(&self, count: usize) -> usize {
+    /// Returns the size of each I/O buffer for a spilling operator that needs `count` buffers at
+    /// once.
+    pub fn buffer_size(&self, count: usize) -> usize {
         (self.limit / (2 * count)).clamp(4 << 10, 256 << 10)
     }
 
-    /// Where temporary files are accounted for, and how many bytes they may have.
-    pub fn temporary(&self) -> (Arc<TempSpace>, u64) {
+    /// Returns the temporary file account and its limit in bytes.
+    pub fn temp_space(&self) -> (Arc<TempSpace>, u64) {
         (self.space.clone(), self.temp_file_limit)
     }
 
-    /// Accounts for `bytes` more that cannot spill; 53200 when they are too many.
-    pub fn take(&self, bytes: usize) -> Result<()> {
+    /// Charges `bytes` of data that cannot spill. Fails with SQLSTATE 53200 if the total exceeds
+    /// the limit.
+    pub fn reserve(&self, bytes: usize) -> Result<()> {
         let used = self.used.fetch_add(bytes, Ordering::Relaxed) + bytes;
         if used > self.limit {
-            return Err(self.exhausted(self.limit));
+            return Err(self.out_of_memory(self.limit));
         }
         Ok(())
     }
 
-    /// Fails where a state that cannot spill has grown far beyond what an operator may hold.
-    pub fn bound(&self, bytes: usize) -> Result<()> {
-        let room = self.limit.max(SMALL).saturating_add(self.limit);
-        if bytes > room { Err(self.exhausted(room)) } else { Ok(()) }
+    /// Fails if a state of `bytes` that cannot spill has grown far beyond `work_mem`. Charges
+    /// nothing.
+    pub fn check_unspillable(&self, bytes: usize) -> Result<()> {
+        let max_bytes = self.limit.max(MIN_UNSPILLABLE_BYTES).saturating_add(self.limit);
+        if bytes > max_bytes { Err(self.out_of_memory(max_bytes)) } else { Ok(()) }
     }
 
-    fn exhausted(&self, room: usize) -> SqlError {
+    fn out_of_memory(&self, max_bytes: usize) -> SqlError {
         SqlError::new(SqlState::OUT_OF_MEMORY, "out of memory")
-            .detail(format!("The statement needs more than the {room} bytes that work_mem allows."))
+            .detail(format!("The statement needs more than the {max_bytes} bytes that work_mem allows."))
             .hint("Raise work_mem for this session, or make the statement handle fewer rows at a time.")
     }
 
-    /// Gives `bytes` back.
-    pub fn give(&self, bytes: usize) {
+    /// Releases bytes charged by [`MemoryAccount::reserve`].
+    pub fn release(&self, bytes: usize) {
         self.used.fetch_sub(bytes, Ordering::Relaxed);
     }
 }

@@ -1,7 +1,8 @@
-//! Stored rows into columns.
+//! Decodes stored rows and index entries into columns.
 //!
-//! Where all rows are wanted each is taken apart where it lies. Where some may be left out they are collected, and taken apart
-//! column by column as far as anybody asks ([`Sifting`]).
+//! If every row is needed, each row is decoded directly from the storage buffer. If a filter may
+//! reject rows, late materialization is used: the encoded rows are collected, and each column is
+//! decoded only when it is needed and only for the surviving rows ([`LazyBatch`]).
 
 use std::sync::Arc;
 
@@ -9,27 +10,28 @@ use cairn_kv::encoding;
 
 use crate::batch::{Batch, Column};
 use crate::catalog::TableDesc;
-use crate::storage::entry::TableLayout;
 use crate::storage::key::{self, PREFIX_LEN};
-use crate::storage::row::{self, Place, RowLayout, RowReader, Slot};
-use crate::storage::value::{Push, check, push_of};
+use crate::storage::layout::TableLayout;
+use crate::storage::row::{self, AttributeLocation, ColumnSlot, RowLayout, RowReader};
+use crate::storage::value::{ColumnAppender, appender_for, validate_column};
 use crate::types::{Datum, TypeKind};
 use crate::{Result, SqlError, SqlState};
 
-/// Where an output column comes from.
-enum Source {
-    /// The n-th element of the key scanned.
+/// The source of an output column.
+enum OutputSource {
+    /// The n-th element of the scanned key.
     Key(usize),
-    /// Stored column, by position.
+    /// A column stored in the value, by its position in the table.
     Value(usize),
-    /// The row's whole key.
+    /// The complete encoded row key.
     RowKey,
-    /// `xmin`
+    /// The `xmin` system column.
     Xid,
 }
 
-/// The type of what scans yield for a position among a table's columns: behind those are the row's key and `xmin`.
-pub fn kind_at(table: &TableDesc, position: usize) -> TypeKind {
+/// Returns the type of scan column `position`. The two positions after the table's columns are the
+/// row key and `xmin`.
+pub fn scan_column_kind(table: &TableDesc, position: usize) -> TypeKind {
     match position.checked_sub(table.columns.len()) {
         None => table.columns[position].ty.kind,
         Some(0) => TypeKind::Bytea,
@@ -37,77 +39,78 @@ pub fn kind_at(table: &TableDesc, position: usize) -> TypeKind {
     }
 }
 
-/// Where a column's values are found in entries as they are stored.
+/// The location of a column in an encoded key-value pair.
 #[derive(Clone, Copy)]
-pub enum Found {
+pub enum EncodedLocation {
     /// The n-th element of the key.
     Key(usize),
-    /// In the value.
-    Value(Slot),
+    /// A slot of the value.
+    Value(ColumnSlot),
 }
 
-/// An output column that comes from the value.
+/// An output column that is decoded from the value.
 #[derive(Clone, Copy)]
-struct Stored {
+struct ValueColumn {
     output: usize,
-    slot: Slot,
-    push: Push,
+    slot: ColumnSlot,
+    push: ColumnAppender,
 }
 
-/// Decodes rows into columns.
-pub struct Decoder {
+/// Describes how to decode key-value pairs into a set of output columns.
+pub struct BatchDecoder {
     layout: Arc<TableLayout>,
-    /// By output column.
+    /// The type of each output column.
     kinds: Vec<TypeKind>,
-    /// For each key element up to the last one wanted: which output columns get it.
+    /// For each key element up to the last one needed: its type and the output columns that receive
+    /// it.
     key_elements: Vec<(TypeKind, Vec<usize>)>,
-    /// Output columns that come from the value.
-    stored: Vec<Stored>,
-    /// Output columns that get the row's whole key.
+    value_columns: Vec<ValueColumn>,
+    /// Output columns that receive the complete row key.
     row_keys: Vec<usize>,
-    /// Output columns that get `xmin`.
+    /// Output columns that receive `xmin`.
     xids: Vec<usize>,
-    /// Output columns that nobody looks at: they are all NULL.
-    unread: Vec<usize>,
+    /// Output columns that are never read. They are filled with NULL.
+    unused_columns: Vec<usize>,
 }
 
-impl Decoder {
-    /// A decoder of rows under the primary index.
-    pub fn of_rows(table: &TableDesc, layout: &Arc<TableLayout>, columns: &[usize]) -> Decoder {
+impl BatchDecoder {
+    /// Creates a decoder for rows of the primary index.
+    pub fn for_rows(table: &TableDesc, layout: &Arc<TableLayout>, columns: &[usize]) -> BatchDecoder {
         let sources = columns
             .iter()
             .map(|c| match *c {
-                c if c == table.columns.len() => Source::RowKey,
-                c if c > table.columns.len() => Source::Xid,
-                c => match layout.row.place(c) {
-                    Place::Key(n) => Source::Key(n),
-                    _ => Source::Value(c),
+                c if c == table.columns.len() => OutputSource::RowKey,
+                c if c > table.columns.len() => OutputSource::Xid,
+                c => match layout.row.location(c) {
+                    AttributeLocation::Key(n) => OutputSource::Key(n),
+                    _ => OutputSource::Value(c),
                 },
             })
             .collect();
         let elements = layout.primary().columns.iter().map(|c| c.kind).collect();
-        Decoder::new(table, layout, columns, sources, elements)
+        BatchDecoder::new(table, layout, columns, sources, elements)
     }
 
-    /// A decoder of an index's entries, if these hold all the columns; those of the primary one are the rows.
-    pub fn of_index(
+    /// Creates a decoder for the entries of an index. Returns `None` if the index does not cover
+    /// all `columns`. The primary index covers every column.
+    pub fn for_index(
         table: &TableDesc,
         layout: &Arc<TableLayout>,
         index: usize,
         columns: &[usize],
-    ) -> Option<Decoder> {
+    ) -> Option<BatchDecoder> {
         match index {
-            0 => Some(Decoder::of_rows(table, layout, columns)),
-            index => Decoder::of_entries(table, layout, index, columns),
+            0 => Some(BatchDecoder::for_rows(table, layout, columns)),
+            index => BatchDecoder::for_secondary_index(table, layout, index, columns),
         }
     }
 
-    fn of_entries(
+    fn for_secondary_index(
         table: &TableDesc,
         layout: &Arc<TableLayout>,
         index: usize,
         columns: &[usize],
-    ) -> Option<Decoder> {
+    ) -> Option<BatchDecoder> {
         let entry = &layout.indexes[index];
         let mut elements: Vec<(Option<usize>, TypeKind)> =
             entry.columns.iter().map(|c| (c.column, c.kind)).collect();
@@ -116,107 +119,125 @@ impl Decoder {
         }
         let sources = columns
             .iter()
-            .map(|wanted| {
-                if *wanted >= table.columns.len() {
+            .map(|needed| {
+                if *needed >= table.columns.len() {
                     return None;
                 }
                 let position =
-                    elements.iter().position(|(c, kind)| *c == Some(*wanted) && key::is_exact(*kind))?;
-                Some(Source::Key(position))
+                    elements.iter().position(|(c, kind)| *c == Some(*needed) && key::is_exact(*kind))?;
+                Some(OutputSource::Key(position))
             })
             .collect::<Option<Vec<_>>>()?;
         let kinds = elements.iter().map(|(_, kind)| *kind).collect();
-        Some(Decoder::new(table, layout, columns, sources, kinds))
+        Some(BatchDecoder::new(table, layout, columns, sources, kinds))
     }
 
     fn new(
         table: &TableDesc,
         layout: &Arc<TableLayout>,
         columns: &[usize],
-        sources: Vec<Source>,
+        sources: Vec<OutputSource>,
         elements: Vec<TypeKind>,
-    ) -> Decoder {
-        let kinds: Vec<TypeKind> = columns.iter().map(|c| kind_at(table, *c)).collect();
+    ) -> BatchDecoder {
+        let kinds: Vec<TypeKind> = columns.iter().map(|c| scan_column_kind(table, *c)).collect();
         let mut key_elements: Vec<(TypeKind, Vec<usize>)> =
             elements.into_iter().map(|kind| (kind, Vec::new())).collect();
-        let (mut stored, mut row_keys, mut xids) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut value_columns, mut row_keys, mut xids) = (Vec::new(), Vec::new(), Vec::new());
         for (output, source) in sources.into_iter().enumerate() {
             match source {
-                Source::Key(n) => key_elements[n].1.push(output),
-                Source::Value(column) => {
-                    let (slot, push) = (layout.row.slot(column), push_of(kinds[output]));
-                    stored.push(Stored { output, slot, push });
+                OutputSource::Key(n) => key_elements[n].1.push(output),
+                OutputSource::Value(column) => {
+                    let (slot, push) = (layout.row.slot(column), appender_for(kinds[output]));
+                    value_columns.push(ValueColumn { output, slot, push });
                 }
-                Source::RowKey => row_keys.push(output),
-                Source::Xid => xids.push(output),
+                OutputSource::RowKey => row_keys.push(output),
+                OutputSource::Xid => xids.push(output),
             }
         }
         while key_elements.last().is_some_and(|(_, outputs)| outputs.is_empty()) {
             key_elements.pop();
         }
-        Decoder { layout: layout.clone(), kinds, key_elements, stored, row_keys, xids, unread: Vec::new() }
+        BatchDecoder {
+            layout: layout.clone(),
+            kinds,
+            key_elements,
+            value_columns,
+            row_keys,
+            xids,
+            unused_columns: Vec::new(),
+        }
     }
 
-    /// How rows are laid out.
     pub fn layout(&self) -> &RowLayout {
         &self.layout.row
     }
 
-    /// The type of an output column, and where its values are.
-    pub fn find(&self, output: usize) -> Option<(TypeKind, Found)> {
-        let of_key = || self.key_elements.iter().position(|(_, outputs)| outputs.contains(&output));
-        let stored = self.stored.iter().find(|stored| stored.output == output);
-        let found = stored.map(|stored| Found::Value(stored.slot)).or_else(|| of_key().map(Found::Key));
-        Some((self.kinds[output], found?))
+    /// Returns the type and encoded location of an output column, or `None` if it is not decoded
+    /// from a key element or value slot.
+    pub fn locate(&self, output: usize) -> Option<(TypeKind, EncodedLocation)> {
+        let key_position = || self.key_elements.iter().position(|(_, outputs)| outputs.contains(&output));
+        let stored = self.value_columns.iter().find(|stored| stored.output == output);
+        let location = stored
+            .map(|stored| EncodedLocation::Value(stored.slot))
+            .or_else(|| key_position().map(EncodedLocation::Key));
+        Some((self.kinds[output], location?))
     }
 
-    /// The same without some output columns that nobody looks at.
+    /// Skips decoding of the given output columns, which are filled with NULL instead.
     #[must_use]
-    pub fn without(mut self, unread: &[usize]) -> Decoder {
-        let is_read = |output: &usize| !unread.contains(output);
+    pub fn without_columns(mut self, unused_columns: &[usize]) -> BatchDecoder {
+        let is_read = |output: &usize| !unused_columns.contains(output);
         self.key_elements.iter_mut().for_each(|(_, outputs)| outputs.retain(is_read));
         while self.key_elements.last().is_some_and(|(_, outputs)| outputs.is_empty()) {
             self.key_elements.pop();
         }
-        self.stored.retain(|stored| is_read(&stored.output));
-        self.unread = unread.to_vec();
+        self.value_columns.retain(|stored| is_read(&stored.output));
+        self.unused_columns = unused_columns.to_vec();
         self
     }
 
-    fn nulls(&self, output: usize, rows: usize) -> Column {
+    fn null_column(&self, output: usize, rows: usize) -> Column {
         Column::repeat(self.kinds[output], &Datum::Null, rows)
     }
 
-    /// Takes rows from now on, about `capacity` of them.
-    pub fn start(&self, capacity: usize) -> Decoding<'_> {
+    /// Starts a batch of about `capacity` rows.
+    pub fn start(&self, capacity: usize) -> BatchBuilder<'_> {
         let columns = self.kinds.iter().map(|kind| Column::new(*kind, capacity)).collect();
-        Decoding { decoder: self, columns, rows: 0, pending: Vec::new(), ends: Vec::new(), is_sifting: false }
+        BatchBuilder {
+            decoder: self,
+            columns,
+            rows: 0,
+            pending: Vec::new(),
+            ends: Vec::new(),
+            is_lazy: false,
+        }
     }
 
-    /// The same where few of the rows may be kept: they are taken apart in the end, by [`Decoding::sift`].
-    pub fn start_sifting(&self, capacity: usize) -> Decoding<'_> {
-        let mut decoding = Decoding { is_sifting: true, ..self.start(0) };
-        if !self.stored.is_empty() {
+    /// Starts a batch with late materialization. Values are buffered in encoded form until
+    /// [`BatchBuilder::to_lazy_batch`].
+    pub fn start_lazy(&self, capacity: usize) -> BatchBuilder<'_> {
+        let mut decoding = BatchBuilder { is_lazy: true, ..self.start(0) };
+        if !self.value_columns.is_empty() {
             decoding.ends.reserve(capacity);
         }
         decoding
     }
 }
 
-/// Rows becoming columns.
-pub struct Decoding<'a> {
-    decoder: &'a Decoder,
+/// Accumulates the rows of one batch.
+pub struct BatchBuilder<'a> {
+    decoder: &'a BatchDecoder,
     columns: Vec<Column>,
     rows: usize,
-    /// Values are taken apart in the end, of those rows that are left.
-    is_sifting: bool,
-    /// Those, end to end.
+    /// Whether decoding of values is deferred until the rows have been filtered.
+    is_lazy: bool,
+    /// The encoded values, concatenated. `ends` holds the end offset of each.
     pending: Vec<u8>,
     ends: Vec<usize>,
 }
 
-impl Decoding<'_> {
-    /// Takes one row. `key` includes the index's prefix.
+impl BatchBuilder<'_> {
+    /// Adds one row. `key` includes the index prefix.
     #[inline]
     pub fn add(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
         let mut rest = &key[PREFIX_LEN..];
@@ -233,49 +254,54 @@ impl Decoding<'_> {
             self.columns[*output].push(&Datum::Oid(row::xid_of(value)));
         }
         self.rows += 1;
-        if self.decoder.stored.is_empty() {
+        if self.decoder.value_columns.is_empty() {
             return Ok(());
         }
-        if self.is_sifting {
+        if self.is_lazy {
             self.pending.extend_from_slice(value);
             self.ends.push(self.pending.len());
             return Ok(());
         }
         let row = RowReader::new(&self.decoder.layout.row, value)?;
-        self.decoder.stored.iter().try_for_each(|stored| stored.take(&row, &mut self.columns[stored.output]))
+        self.decoder
+            .value_columns
+            .iter()
+            .try_for_each(|stored| stored.decode_into(&row, &mut self.columns[stored.output]))
     }
 
-    /// Rows taken.
+    /// Returns the number of rows added.
     pub fn rows(&self) -> usize {
         self.rows
     }
 
-    /// The rows' columns.
+    /// Returns the decoded columns.
     pub fn finish(mut self) -> Result<Vec<Column>> {
-        assert!(!self.is_sifting, "rows that may be left out are sifted");
-        self.decoder.stored.iter().try_for_each(|stored| check(&self.columns[stored.output]))?;
-        for output in &self.decoder.unread {
-            self.columns[*output] = self.decoder.nulls(*output, self.rows);
+        assert!(!self.is_lazy, "a lazily decoded batch must be finished through late materialization");
+        self.decoder
+            .value_columns
+            .iter()
+            .try_for_each(|stored| validate_column(&self.columns[stored.output]))?;
+        for output in &self.decoder.unused_columns {
+            self.columns[*output] = self.decoder.null_column(*output, self.rows);
         }
         Ok(self.columns)
     }
 
-    /// The rows as a batch.
     pub fn into_batch(self) -> Result<Batch> {
         let rows = self.rows;
         Ok(Batch::new(self.finish()?.into_iter().map(Arc::new).collect(), rows))
     }
 
-    /// The rows, to leave some out before all is decoded.
-    pub fn sift(&mut self) -> Result<Sifting<'_>> {
+    /// Returns the rows in a form that can be filtered before all columns are decoded.
+    pub fn to_lazy_batch(&mut self) -> Result<LazyBatch<'_>> {
         let columns = std::mem::take(&mut self.columns).into_iter().map(Arc::new).collect();
-        Ok(Sifting {
+        Ok(LazyBatch {
             decoder: self.decoder,
             readers: self.readers()?,
-            left: (0..self.rows as u32).collect(),
-            // Those that are missing are shorter.
+            surviving: (0..self.rows as u32).collect(),
+            // Columns that are not decoded yet have fewer than `rows` values.
             batch: Batch { columns, rows: self.rows, selection: None },
-            missing: self.decoder.stored.clone(),
+            undecoded: self.decoder.value_columns.clone(),
         })
     }
 
@@ -289,59 +315,62 @@ impl Decoding<'_> {
     }
 }
 
-/// Rows of which some are left out before all of their columns are decoded.
-pub struct Sifting<'a> {
-    decoder: &'a Decoder,
+/// A batch with late materialization: columns are decoded on demand, only for the surviving rows.
+pub struct LazyBatch<'a> {
+    decoder: &'a BatchDecoder,
     readers: Vec<RowReader<'a>>,
-    /// Those that are left.
-    left: Vec<u32>,
-    /// What is decoded of them.
+    /// Original positions of the surviving rows.
+    surviving: Vec<u32>,
+    /// The columns decoded so far, for the surviving rows.
     batch: Batch,
-    /// What is not.
-    missing: Vec<Stored>,
+    /// The columns that are not decoded yet.
+    undecoded: Vec<ValueColumn>,
 }
 
-impl Sifting<'_> {
-    /// Has `narrow` leave out rows of a batch, of which it looks at some columns.
-    pub fn narrow(&mut self, columns: &[usize], narrow: impl FnOnce(&mut Batch) -> Result<()>) -> Result<()> {
-        if self.left.is_empty() {
+impl LazyBatch<'_> {
+    /// Decodes `columns`, calls `narrow` to set the batch's selection, and discards the unselected
+    /// rows.
+    pub fn filter(&mut self, columns: &[usize], narrow: impl FnOnce(&mut Batch) -> Result<()>) -> Result<()> {
+        if self.surviving.is_empty() {
             return Ok(());
         }
         self.decode(|output| columns.contains(&output))?;
         narrow(&mut self.batch)?;
-        let Some(kept) = self.batch.selection.take().filter(|kept| kept.len() < self.left.len()) else {
+        let Some(selected) =
+            self.batch.selection.take().filter(|selected| selected.len() < self.surviving.len())
+        else {
             return Ok(());
         };
         for (output, column) in self.batch.columns.iter_mut().enumerate() {
-            let is_missing = self.missing.iter().any(|missing| missing.output == output);
-            if !is_missing && !self.decoder.unread.contains(&output) {
-                *column = Arc::new(column.gather(&kept));
+            let is_missing = self.undecoded.iter().any(|missing| missing.output == output);
+            if !is_missing && !self.decoder.unused_columns.contains(&output) {
+                *column = Arc::new(column.gather(&selected));
             }
         }
-        self.left = kept.iter().map(|row| self.left[*row as usize]).collect();
-        self.batch.rows = kept.len();
+        self.surviving = selected.iter().map(|row| self.surviving[*row as usize]).collect();
+        self.batch.rows = selected.len();
         Ok(())
     }
 
-    /// The rows that are left.
+    /// Decodes the remaining columns and returns the surviving rows.
     pub fn into_batch(mut self) -> Result<Batch> {
         self.decode(|_| true)?;
-        for output in &self.decoder.unread {
-            self.batch.columns[*output] = Arc::new(self.decoder.nulls(*output, self.left.len()));
+        for output in &self.decoder.unused_columns {
+            self.batch.columns[*output] = Arc::new(self.decoder.null_column(*output, self.surviving.len()));
         }
         Ok(Batch::new(self.batch.columns, self.batch.rows))
     }
 
-    fn decode(&mut self, is_wanted: impl Fn(usize) -> bool) -> Result<()> {
-        let parts = self.missing.drain(..).partition(|stored| is_wanted(stored.output));
-        let (wanted, missing): (Vec<_>, Vec<_>) = parts;
-        self.missing = missing;
-        for stored in wanted {
-            let mut column = Column::new(self.batch.columns[stored.output].kind(), self.left.len());
-            for row in &self.left {
-                stored.take(&self.readers[*row as usize], &mut column)?;
+    fn decode(&mut self, is_needed: impl Fn(usize) -> bool) -> Result<()> {
+        let parts = self.undecoded.drain(..).partition(|stored| is_needed(stored.output));
+        let (needed, missing): (Vec<_>, Vec<_>) = parts;
+        self.undecoded = missing;
+        for stored in needed {
+            let mut column = Column::new(self.batch.columns[stored.output].kind(), self.surviving.len());
+            for row in &self.surviving {
+                stored.decode_into(&self.readers[*row as usize], &mut column)?;
             }
-            check(&column)?;
+            validate_column(&column)?;
             self.batch.columns[stored.output] = Arc::new(column);
         }
         Ok(())
@@ -354,14 +383,14 @@ fn push_key_element(
     outputs: &[usize],
     columns: &mut [Column],
 ) -> Result<()> {
-    // The common case without the detour of a datum.
+    // Fast path for integers, which avoids building a `Datum`.
     if let (TypeKind::Int4 | TypeKind::Int8, [output]) = (kind, outputs) {
         let column = &mut columns[*output];
         match encoding::take_i64(rest).map_err(key::corrupt)? {
             None => column.push_null(),
             Some(v) if kind == TypeKind::Int8 => column.push_i64(v),
             Some(v) => column.push_i32(i32::try_from(v).map_err(|_| {
-                SqlError::new(SqlState::DATA_CORRUPTED, "key element does not fit its column")
+                SqlError::new(SqlState::DATA_CORRUPTED, "key element is out of range for its column type")
             })?),
         }
         return Ok(());
@@ -373,10 +402,10 @@ fn push_key_element(
     Ok(())
 }
 
-impl Stored {
-    /// Appends the column's value in a row.
+impl ValueColumn {
+    /// Appends this column's value in `row` to `column`.
     #[inline]
-    fn take(&self, row: &RowReader<'_>, column: &mut Column) -> Result<()> {
+    fn decode_into(&self, row: &RowReader<'_>, column: &mut Column) -> Result<()> {
         if let Some(missing) = row.missing(self.slot) {
             column.push(missing);
             return Ok(());

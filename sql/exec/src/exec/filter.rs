@@ -1,20 +1,18 @@
-//! Filter and projection.
+//! The Filter and Project operators.
 
 use std::sync::Arc;
 
-use cairn_kv::seam::BoxFuture;
+use cairn_kv::env::BoxFuture;
 
-use super::wanted::Wanted;
-use super::{Context, Meters, Operator, Plan, PlanRef};
+use super::runtime_filter::RuntimeFilter;
+use super::{Context, ExecState, Operator, Plan, PlanRef};
 use crate::Result;
 use crate::batch::Batch;
 use crate::expr::{Program, SequenceRef};
 
 /// Keeps rows whose predicate is true.
 pub struct FilterPlan {
-    /// Input.
     pub input: PlanRef,
-    /// Predicate.
     pub predicate: Arc<Program>,
 }
 
@@ -24,8 +22,8 @@ struct Filter {
 }
 
 impl Plan for FilterPlan {
-    fn open(&self, meters: &Meters) -> Box<dyn Operator> {
-        Box::new(Filter { input: self.input.open(meters), predicate: self.predicate.clone() })
+    fn open(&self, exec_state: &ExecState) -> Box<dyn Operator> {
+        Box::new(Filter { input: self.input.open(exec_state), predicate: self.predicate.clone() })
     }
 }
 
@@ -43,43 +41,43 @@ impl Operator for Filter {
         })
     }
 
-    fn narrow(&mut self, wanted: &Wanted) {
+    fn push_runtime_filter(&mut self, filter: &RuntimeFilter) {
         if !self.predicate.is_volatile() {
-            self.input.narrow(wanted);
+            self.input.push_runtime_filter(filter);
         }
     }
 }
 
 /// Computes expressions.
 pub struct ProjectPlan {
-    /// Input.
     pub input: PlanRef,
-    /// One for each output column.
+    /// One expression per output column.
     pub exprs: Arc<[Program]>,
-    /// `nextval` calls for each row.
+    /// The `nextval` calls made for each row.
     pub sequences: Arc<[SequenceRef]>,
-    /// Each row goes all the way up before the next one is computed: others above draw from sequences,
-    /// too, and whose turn it is shows in the values.
-    pub one_by_one: bool,
+    /// Whether to compute and return one row at a time. This is needed if ancestor operators have
+    /// conflicting side effects, such as calling `nextval` on the same sequence, because the
+    /// evaluation order then affects the results.
+    pub row_at_a_time: bool,
 }
 
 struct Project {
     input: Box<dyn Operator>,
     exprs: Arc<[Program]>,
     sequences: Arc<[SequenceRef]>,
-    one_by_one: bool,
-    /// The batch at work and its next row, where rows go one by one.
-    rest: Option<(Batch, usize)>,
+    row_at_a_time: bool,
+    /// In row-at-a-time mode, the current batch and the index of its next row.
+    pending: Option<(Batch, usize)>,
 }
 
 impl Plan for ProjectPlan {
-    fn open(&self, meters: &Meters) -> Box<dyn Operator> {
+    fn open(&self, exec_state: &ExecState) -> Box<dyn Operator> {
         Box::new(Project {
-            input: self.input.open(meters),
+            input: self.input.open(exec_state),
             exprs: self.exprs.clone(),
             sequences: self.sequences.clone(),
-            one_by_one: self.one_by_one,
-            rest: None,
+            row_at_a_time: self.row_at_a_time,
+            pending: None,
         })
     }
 }
@@ -87,17 +85,17 @@ impl Plan for ProjectPlan {
 impl Operator for Project {
     fn next<'a>(&'a mut self, cx: &'a mut Context<'_>) -> BoxFuture<'a, Result<Option<Batch>>> {
         Box::pin(async move {
-            let (mut batch, from) = match self.rest.take() {
+            let (mut batch, from) = match self.pending.take() {
                 Some(rest) => rest,
                 None => match self.input.next(cx).await? {
                     Some(batch) => (batch, 0),
                     None => return Ok(None),
                 },
             };
-            if self.one_by_one && batch.len() > 1 {
+            if self.row_at_a_time && batch.len() > 1 {
                 batch = batch.compact();
                 if from + 1 < batch.rows {
-                    self.rest = Some((batch.clone(), from + 1));
+                    self.pending = Some((batch.clone(), from + 1));
                 }
                 batch = super::limit::slice(batch, from, from + 1);
             }
@@ -106,11 +104,11 @@ impl Operator for Project {
         })
     }
 
-    fn narrow(&mut self, wanted: &Wanted) {
+    fn push_runtime_filter(&mut self, filter: &RuntimeFilter) {
         if !self.exprs.iter().any(Program::is_volatile)
-            && let Some(wanted) = wanted.over(|column| self.exprs[column].as_column())
+            && let Some(filter) = filter.remap(|column| self.exprs[column].as_column())
         {
-            self.input.narrow(&wanted);
+            self.input.push_runtime_filter(&filter);
         }
     }
 }

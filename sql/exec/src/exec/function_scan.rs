@@ -1,107 +1,114 @@
-//! Functions that make rows: in FROM, and in select lists.
+//! The FunctionScan operator, which runs set-returning functions in FROM or in a select list.
 
 use std::sync::Arc;
 
-use cairn_kv::seam::BoxFuture;
+use cairn_kv::env::BoxFuture;
 
-use super::large_object::serve;
-use super::spill::Buffer;
-use super::{Context, Meters, Operator, Plan};
+use super::large_object::call_lo_function;
+use super::spill::RowBuffer;
+use super::{Context, ExecState, Operator, Plan};
 use crate::Result;
 use crate::batch::{BATCH_BYTES, BATCH_ROWS, Batch, Column};
 use crate::exec::snapshot::export_snapshot;
-use crate::expr::{Called, Program};
+use crate::expr::{Program, ResolvedRoutine};
 use crate::func::table::Rows;
-use crate::func::{Builtin, TableFunction, Wait};
+use crate::func::{AsyncOp, Builtin, TableFunction};
 use crate::interrupt;
 use crate::types::{Datum, TypeKind};
 
-/// Functions whose rows stand beside each other.
+/// Returns the rows of several functions side by side, as in ROWS FROM. Shorter results are padded
+/// with NULLs.
 pub struct FunctionScanPlan {
-    /// What makes the rows.
-    pub sources: Vec<Source>,
-    /// Their number follows.
+    pub sources: Vec<FunctionSource>,
+    /// Whether to append a row number (WITH ORDINALITY).
     pub ordinality: bool,
-    /// Types of the output.
+    /// Types of the output columns.
     pub kinds: Arc<[TypeKind]>,
 }
 
-/// What makes rows.
-pub enum Source {
+/// A function or expression that produces rows.
+pub enum FunctionSource {
     /// A set-returning function with its arguments.
     Call(&'static TableFunction, Vec<Program>),
-    /// A function that waits with its arguments: one row of one value.
-    Waits(&'static Builtin, Wait, Vec<Program>),
-    /// A user's function with its arguments; whether each of its columns is one here.
-    Routine(Arc<Called>, Vec<Program>, bool),
-    /// One row of one value.
+    /// A built-in function that can block, with its arguments. Produces one row with one column.
+    Blocking(&'static Builtin, AsyncOp, Vec<Program>),
+    /// A user-defined function with its arguments. If the flag is true, each field of the result
+    /// becomes a separate column.
+    Routine(Arc<ResolvedRoutine>, Vec<Program>, bool),
+    /// An expression. Produces one row with one column.
     Value(Program),
 }
 
 struct FunctionScan {
     plan: Arc<FunctionScanPlan>,
-    /// The rows to come of each source, and how many columns they have; absent before the first.
+    /// The remaining rows and the column count of each source. `None` until the first call.
     rows: Option<Vec<(Rows, usize)>>,
-    /// Number of rows so far.
+    /// Number of rows returned so far.
     count: i64,
 }
 
 impl Plan for Arc<FunctionScanPlan> {
-    fn open(&self, _: &Meters) -> Box<dyn Operator> {
+    fn open(&self, _: &ExecState) -> Box<dyn Operator> {
         Box::new(FunctionScan { plan: self.clone(), rows: None, count: 0 })
     }
 }
 
 impl FunctionScanPlan {
-    /// Begins what has rows; the others return one.
-    async fn begin(&self, cx: &mut Context<'_>) -> Result<Vec<(Rows, usize)>> {
+    /// Calls each source and returns an iterator over its rows, with its column count.
+    async fn start_sources(&self, cx: &mut Context<'_>) -> Result<Vec<(Rows, usize)>> {
         let values = |programs: &[Program], cx: &Context<'_>| -> Result<Vec<Datum>> {
             programs.iter().map(|p| p.eval_row(cx.eval, &[])).collect()
         };
-        let mut begun = Vec::with_capacity(self.sources.len());
+        let mut started = Vec::with_capacity(self.sources.len());
         for source in &self.sources {
             let value = match source {
-                Source::Call(function, args) => {
-                    begun.push((function.rows(cx.eval, &values(args, cx)?)?, function.columns.len()));
+                FunctionSource::Call(function, args) => {
+                    started.push((function.rows(cx.eval, &values(args, cx)?)?, function.columns.len()));
                     continue;
                 }
-                Source::Waits(_, Wait::Snapshot, _) => Datum::text(Box::pin(export_snapshot(cx.txn)).await?),
-                Source::Waits(function, Wait::Object(call), args) => {
+                FunctionSource::Blocking(_, AsyncOp::ExportSnapshot, _) => {
+                    Datum::text(Box::pin(export_snapshot(cx.txn)).await?)
+                }
+                FunctionSource::Blocking(function, AsyncOp::LargeObject(call), args) => {
                     let args = values(args, cx)?;
                     let is_null = args.iter().any(Datum::is_null);
-                    if is_null { Datum::Null } else { serve(cx, (function.name, *call), &args).await? }
+                    if is_null {
+                        Datum::Null
+                    } else {
+                        call_lo_function(cx, (function.name, *call), &args).await?
+                    }
                 }
-                Source::Waits(function, wait, args) => {
+                FunctionSource::Blocking(function, wait, args) => {
                     let args = values(args, cx)?;
                     let is_null = function.strict && args.iter().any(Datum::is_null);
                     if is_null { Datum::Null } else { cx.eval.session.wait(*wait, &args).await? }
                 }
-                Source::Routine(called, args, expands) => {
+                FunctionSource::Routine(called, args, expands) => {
                     let args = values(args, cx)?;
                     let rows = cx.call_for_rows(called.clone(), args, *expands).await?;
                     let width = if *expands { called.columns.len() } else { 1 };
-                    begun.push((rows_of(rows), width));
+                    started.push((buffer_rows(rows), width));
                     continue;
                 }
-                Source::Value(value) => value.eval_row(cx.eval, &[])?,
+                FunctionSource::Value(value) => value.eval_row(cx.eval, &[])?,
             };
-            begun.push((Box::new(std::iter::once(Ok(vec![value]))), 1));
+            started.push((Box::new(std::iter::once(Ok(vec![value]))), 1));
         }
-        Ok(begun)
+        Ok(started)
     }
 }
 
-/// The rows of a buffer, one after the other.
-fn rows_of(rows: Buffer) -> Rows {
-    let (mut next, mut batch, mut at) = (0, None::<Batch>, 0);
+/// Returns an iterator over the rows of a buffer.
+fn buffer_rows(rows: RowBuffer) -> Rows {
+    let (mut next, mut batch, mut row_index) = (0, None::<Batch>, 0);
     Box::new(std::iter::from_fn(move || {
         loop {
-            if let Some(batch) = batch.as_ref().filter(|batch| at < batch.rows) {
-                at += 1;
-                return Some(Ok(batch.row(at - 1)));
+            if let Some(batch) = batch.as_ref().filter(|batch| row_index < batch.rows) {
+                row_index += 1;
+                return Some(Ok(batch.row(row_index - 1)));
             }
             match rows.read(next) {
-                Ok(Some(read)) => (batch, next, at) = (Some(read), next + 1, 0),
+                Ok(Some(read)) => (batch, next, row_index) = (Some(read), next + 1, 0),
                 Ok(None) => return None,
                 Err(error) => return Some(Err(error)),
             }
@@ -109,7 +116,7 @@ fn rows_of(rows: Buffer) -> Rows {
     }))
 }
 
-/// The next row of all sources together; false where none has any left.
+/// Reads the next row of every source into `row`. Returns false if all sources are exhausted.
 fn next_row(sources: &mut [(Rows, usize)], row: &mut Vec<Datum>) -> Result<bool> {
     row.clear();
     let mut found = false;
@@ -131,14 +138,15 @@ fn next_row(sources: &mut [(Rows, usize)], row: &mut Vec<Datum>) -> Result<bool>
 impl Operator for FunctionScan {
     fn next<'a>(&'a mut self, cx: &'a mut Context<'_>) -> BoxFuture<'a, Result<Option<Batch>>> {
         Box::pin(async move {
-            cx.breathe().await?;
+            cx.yield_now().await?;
             if self.rows.is_none() {
-                self.rows = Some(self.plan.begin(cx).await?);
+                self.rows = Some(self.plan.start_sources(cx).await?);
             }
-            let sources = self.rows.as_mut().expect("just made");
+            let sources = self.rows.as_mut().expect("the sources were started above");
             let mut columns: Vec<Column> = self.plan.kinds.iter().map(|k| Column::new(*k, 64)).collect();
             let (mut rows, mut bytes, mut row) = (0, 0, Vec::new());
-            // What an array has once may stand in each of its places.
+            // Limit the batch by size too: an array can share one large value among many elements,
+            // and each row copies it.
             while rows < BATCH_ROWS
                 && bytes < BATCH_BYTES
                 && interrupt::catch(|| next_row(sources, &mut row))?

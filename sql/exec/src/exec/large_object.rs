@@ -1,7 +1,9 @@
-//! Functions of large objects: `lo_open` and its like, and the views that show them.
+//! The large object functions (`lo_open` and related functions), and the rows of `pg_largeobject`
+//! and `pg_largeobject_metadata`.
 //!
-//! An object that is opened has a number until the transaction ends. What is read and written by that is seen at once, as if each
-//! call were a statement of its own; `lo_get` sees what its statement does.
+//! An open object has a descriptor that is valid until the transaction ends. Each call runs as its
+//! own nested statement, so it sees the writes of earlier calls immediately. The exception is
+//! `lo_get`, which reads from the snapshot of the calling statement.
 
 use std::sync::Arc;
 
@@ -14,63 +16,64 @@ use crate::catalog::session::CatalogSession;
 use crate::catalog::store::system_key;
 use crate::catalog::system::{CatalogSource, Row};
 use crate::exec::ExecEnv;
-use crate::func::ObjectCall;
-use crate::role::denied;
+use crate::func::LargeObjectOp;
+use crate::role::permission_denied;
 use crate::storage::ids;
-use crate::storage::large_object::{LargeObjects, Part, Place};
+use crate::storage::large_object::{LargeObjects, ObjectPage, ResumeKey};
 use crate::storage::object_lock;
 use crate::types::{Datum, Oid};
 use crate::{Result, SqlError, SqlState};
 
-/// Flags of `lo_open`.
-const WRITES: i32 = 0x2_0000;
-const READS: i32 = 0x4_0000;
+/// Mode flags of `lo_open`.
+const INV_WRITE: i32 = 0x2_0000;
+const INV_READ: i32 = 0x4_0000;
 
-/// Greatest length, as PostgreSQL has it: 2^31 pages of 2 kB.
-const MOST_BYTES: i64 = (i32::MAX as i64) * 2048;
+/// Maximum object size, as in PostgreSQL: 2^31 pages of 2 kB.
+const MAX_OBJECT_BYTES: i64 = (i32::MAX as i64) * 2048;
 
-/// Most that is read at once.
-const MOST_READ: i64 = 256 << 20;
+/// Maximum size of a single read.
+const MAX_READ_BYTES: i64 = 256 << 20;
 
-/// Bytes of a row of `pg_largeobject`.
-const SHOWN_PAGE: usize = 2048;
+/// Page size reported by `pg_largeobject` (PostgreSQL's `LOBLKSIZE`).
+const CATALOG_PAGE_BYTES: usize = 2048;
 
-/// An object that is open.
+/// An open large object.
 #[derive(Clone, Copy, Debug)]
-struct Open {
+struct LargeObjectFd {
     object: Oid,
     position: i64,
-    writes: bool,
+    is_writable: bool,
 }
 
-/// The objects that a transaction has opened, by number.
+/// The large objects that a transaction has opened, indexed by descriptor.
 #[derive(Debug, Default)]
-pub struct OpenObjects {
-    now: Vec<Option<Open>>,
-    /// As they were when the running statement began, once it has changed them.
-    before: Option<Vec<Option<Open>>>,
+pub struct LargeObjectFds {
+    current: Vec<Option<LargeObjectFd>>,
+    /// A copy of `current` from the start of the running statement. Set when the statement first
+    /// changes it.
+    saved: Option<Vec<Option<LargeObjectFd>>>,
 }
 
-impl OpenObjects {
-    /// A statement is through, which need not be done again.
-    pub fn settle(&mut self) {
-        self.before = None;
+impl LargeObjectFds {
+    /// Keeps the changes of a statement that has completed and will not be retried.
+    pub fn commit_statement(&mut self) {
+        self.saved = None;
     }
 
-    /// The running statement fails, or begins anew.
-    pub fn go_back(&mut self) {
-        if let Some(before) = self.before.take() {
-            self.now = before;
+    /// Undoes the changes of a statement that has failed or will be retried.
+    pub fn rollback_statement(&mut self) {
+        if let Some(before) = self.saved.take() {
+            self.current = before;
         }
     }
 
-    fn change(&mut self) -> &mut Vec<Option<Open>> {
-        self.before.get_or_insert_with(|| self.now.clone());
-        &mut self.now
+    fn modify(&mut self) -> &mut Vec<Option<LargeObjectFd>> {
+        self.saved.get_or_insert_with(|| self.current.clone());
+        &mut self.current
     }
 
-    fn get(&self, number: i32) -> Result<Open> {
-        let found = usize::try_from(number).ok().and_then(|number| *self.now.get(number)?);
+    fn get(&self, number: i32) -> Result<LargeObjectFd> {
+        let found = usize::try_from(number).ok().and_then(|number| *self.current.get(number)?);
         found.ok_or_else(|| {
             let message = format!("invalid large-object descriptor: {number}");
             SqlError::new(SqlState::UNDEFINED_OBJECT, message)
@@ -78,27 +81,28 @@ impl OpenObjects {
     }
 }
 
-fn missing(object: Oid) -> SqlError {
+fn undefined_object(object: Oid) -> SqlError {
     SqlError::new(SqlState::UNDEFINED_OBJECT, format!("large object {object} does not exist"))
 }
 
-fn invalid(message: impl Into<String>) -> SqlError {
+fn invalid_parameter(message: impl Into<String>) -> SqlError {
     SqlError::new(SqlState::INVALID_PARAMETER_VALUE, message.into())
 }
 
-fn number(datum: &Datum) -> i64 {
+fn int_arg(datum: &Datum) -> i64 {
     datum.as_i64().unwrap_or(0)
 }
 
-fn bytes(datum: &Datum) -> &[u8] {
+fn bytea_arg(datum: &Datum) -> &[u8] {
     match datum {
         Datum::Bytea(bytes) => bytes,
-        _ => unreachable!("it takes a bytea"),
+        _ => unreachable!("the argument has type bytea"),
     }
 }
 
-/// A position as the function returns it: those of old know 32 bits only.
-fn told(function: &str, fd: i32, position: i64) -> Result<Datum> {
+/// Converts a position to the function's result type: `int8` for the `64` variants, otherwise
+/// `int4`.
+fn position_result(function: &str, fd: i32, position: i64) -> Result<Datum> {
     if function.ends_with("64") {
         return Ok(Datum::Int8(position));
     }
@@ -108,49 +112,50 @@ fn told(function: &str, fd: i32, position: i64) -> Result<Datum> {
     })
 }
 
-/// Calls a function, none of whose arguments is NULL.
-pub async fn serve(
+/// Executes a large object function. No argument may be NULL.
+pub async fn call_lo_function(
     cx: &mut Context<'_>,
-    (function, call): (&'static str, ObjectCall),
+    (function, call): (&'static str, LargeObjectOp),
     args: &[Datum],
 ) -> Result<Datum> {
-    if call == ObjectCall::Get {
-        return Served::begin(cx, function)?.get(args).await;
+    if call == LargeObjectOp::Get {
+        return LargeObjectCall::new(cx, function)?.get(args).await;
     }
-    let around = cx.txn.enter_statement(false);
-    let done = match cx.txn.begin_statement().await {
-        Ok(()) => match Served::begin(cx, function) {
-            Ok(mut served) => served.serve(call, args).await,
+    let outer_statement = cx.txn.enter_statement(false);
+    let result = match cx.txn.begin_statement().await {
+        Ok(()) => match LargeObjectCall::new(cx, function) {
+            Ok(mut lo_call) => lo_call.execute(call, args).await,
             Err(error) => Err(error),
         },
         Err(error) => Err(error.into()),
     };
-    cx.txn.leave_statement(around);
-    done
+    cx.txn.leave_statement(outer_statement);
+    result
 }
 
-/// A call of a function.
-struct Served<'a> {
+/// The state of one call of a large object function.
+struct LargeObjectCall<'a> {
     objects: LargeObjects<'a>,
     node: &'a ExecEnv,
     source: Arc<dyn CatalogSource>,
-    open: Arc<Mutex<OpenObjects>>,
+    fds: Arc<Mutex<LargeObjectFds>>,
     function: &'static str,
     user: String,
 }
 
-fn objects<'a>(txn: &'a mut Txn, source: &dyn CatalogSource) -> Result<LargeObjects<'a>> {
-    let reader = source.reader().ok_or_else(|| SqlError::unsupported("large objects here"))?;
+fn open_store<'a>(txn: &'a mut Txn, source: &dyn CatalogSource) -> Result<LargeObjects<'a>> {
+    let reader =
+        source.reader().ok_or_else(|| SqlError::unsupported("access to large objects in this context"))?;
     Ok(LargeObjects { txn, database: reader.catalog.database })
 }
 
-impl Served<'_> {
-    fn begin<'a>(cx: &'a mut Context<'_>, function: &'static str) -> Result<Served<'a>> {
-        let none = || SqlError::unsupported("large objects here");
-        let source = cx.eval.session.catalog().ok_or_else(none)?;
-        let open = cx.eval.session.service::<Arc<Mutex<OpenObjects>>>().ok_or_else(none)?;
+impl LargeObjectCall<'_> {
+    fn new<'a>(cx: &'a mut Context<'_>, function: &'static str) -> Result<LargeObjectCall<'a>> {
+        let unsupported = || SqlError::unsupported("access to large objects in this context");
+        let source = cx.eval.session.catalog().ok_or_else(unsupported)?;
+        let fds = cx.eval.session.service::<Arc<Mutex<LargeObjectFds>>>().ok_or_else(unsupported)?;
         let (node, user) = (&**cx.node, cx.eval.session.current_user());
-        Ok(Served { objects: objects(cx.txn, &*source)?, node, source, open, function, user })
+        Ok(LargeObjectCall { objects: open_store(cx.txn, &*source)?, node, source, fds, function, user })
     }
 
     /// Reads the latest owner outside the statement's snapshot; `None` if the object was removed.
@@ -163,53 +168,56 @@ impl Served<'_> {
         owner
     }
 
-    /// Fails where there is no such object, or it is another one's.
-    async fn check(&mut self, object: Oid) -> Result<()> {
-        let mut owner = self.objects.owner(object).await?.ok_or_else(|| missing(object))?;
+    /// Fails if the object does not exist or the current user lacks the privileges of its owner.
+    async fn check_access(&mut self, object: Oid) -> Result<()> {
+        let mut owner = self.objects.owner(object).await?.ok_or_else(|| undefined_object(object))?;
         if self.source.reader().is_some_and(|reader| reader.catalog.is_historical()) {
             owner = Box::pin(self.current_owner(object)).await?.unwrap_or(owner);
         }
-        if self.source.is_superuser() || self.source.acts_for(owner) {
+        if self.source.is_superuser() || self.source.has_privs_of_role(owner) {
             return Ok(());
         }
-        Err(denied(match self.function {
+        Err(permission_denied(match self.function {
             "lo_unlink" => format!("must be owner of large object {object}"),
             _ => format!("permission denied for large object {object}"),
         }))
     }
 
     async fn get(&mut self, args: &[Datum]) -> Result<Datum> {
-        let object = number(&args[0]) as Oid;
-        self.check(object).await?;
+        let object = int_arg(&args[0]) as Oid;
+        self.check_access(object).await?;
         let (from, count) = match args {
-            [_, from, count] => (number(from), number(count)),
-            _ => (0, MOST_BYTES),
+            [_, from, count] => (int_arg(from), int_arg(count)),
+            _ => (0, MAX_OBJECT_BYTES),
         };
         if count < 0 {
-            return Err(invalid("requested length cannot be negative"));
+            return Err(invalid_parameter("requested length cannot be negative"));
         }
         if from < 0 {
-            return Err(invalid(format!("invalid large object seek target: {from}")));
+            return Err(invalid_parameter(format!("invalid large object seek target: {from}")));
         }
         self.read(object, from, count).await
     }
 
     async fn read(&mut self, object: Oid, from: i64, count: i64) -> Result<Datum> {
-        if count > MOST_READ && self.objects.length(object).await? - from > MOST_READ {
+        if count > MAX_READ_BYTES && self.objects.length(object).await? - from > MAX_READ_BYTES {
             return Err(SqlError::new(SqlState::PROGRAM_LIMIT, "large object read request is too large"));
         }
         Ok(Datum::Bytea(self.objects.read(object, from, count).await?.into()))
     }
 
     async fn write(&mut self, object: Oid, from: i64, data: &[u8]) -> Result<()> {
-        if from > MOST_BYTES - data.len() as i64 {
-            return Err(invalid(format!("invalid large object write request size: {}", data.len())));
+        if from > MAX_OBJECT_BYTES - data.len() as i64 {
+            return Err(invalid_parameter(format!(
+                "invalid large object write request size: {}",
+                data.len()
+            )));
         }
         self.objects.write(object, from, data).await
     }
 
     /// Locks the current role against DROP ROLE and returns it. Fails with 42704 if it was dropped.
-    async fn hold_current_role(&mut self) -> Result<Oid> {
+    async fn lock_current_role(&mut self) -> Result<Oid> {
         let dropped = |name: &str| {
             SqlError::new(SqlState::UNDEFINED_OBJECT, format!("role \"{name}\" was concurrently dropped"))
         };
@@ -220,7 +228,7 @@ impl Served<'_> {
         }
         let txn = &mut *self.objects.txn;
         txn.lock(&object_lock(role), LockStrength::AccessShare).await?;
-        self.node.catch_up_with(txn).await?;
+        self.node.refresh_catalog_for(txn).await?;
         // The node's catalog also lacks a role that this transaction has created.
         let is_committed = self.node.catalog().roles.get(role).is_some();
         if is_committed || txn.get_newest(&system_key(ids::ROLES, role.into())).await?.is_some() {
@@ -229,15 +237,15 @@ impl Served<'_> {
         Err(dropped(&self.user))
     }
 
-    /// Makes an object, of some OID where none is given.
-    async fn create(&mut self, wanted: Oid) -> Result<Oid> {
-        let user = self.hold_current_role().await?;
+    /// Creates an object with OID `requested_oid`, or with a new OID if `requested_oid` is 0.
+    async fn create(&mut self, requested_oid: Oid) -> Result<Oid> {
+        let user = self.lock_current_role().await?;
         loop {
-            let object = if wanted == 0 { self.node.new_oid().await? } else { wanted };
+            let object = if requested_oid == 0 { self.node.new_oid().await? } else { requested_oid };
             if self.objects.create(object, user).await? {
                 return Ok(object);
             }
-            if wanted != 0 {
+            if requested_oid != 0 {
                 let constraint = "pg_largeobject_metadata_oid_index";
                 let message = format!("duplicate key value violates unique constraint \"{constraint}\"");
                 let mut error = SqlError::new(SqlState::UNIQUE_VIOLATION, message)
@@ -250,149 +258,157 @@ impl Served<'_> {
         }
     }
 
-    async fn serve(&mut self, call: ObjectCall, args: &[Datum]) -> Result<Datum> {
-        let first = number(&args[0]);
+    async fn execute(&mut self, call: LargeObjectOp, args: &[Datum]) -> Result<Datum> {
+        let first = int_arg(&args[0]);
         let object = first as Oid;
         match call {
-            ObjectCall::New => self.create(0).await.map(Datum::Oid),
-            ObjectCall::Create => self.create(object).await.map(Datum::Oid),
-            ObjectCall::FromBytes => {
+            LargeObjectOp::New => self.create(0).await.map(Datum::Oid),
+            LargeObjectOp::Create => self.create(object).await.map(Datum::Oid),
+            LargeObjectOp::FromBytes => {
                 let object = self.create(object).await?;
-                self.write(object, 0, bytes(&args[1])).await?;
+                self.write(object, 0, bytea_arg(&args[1])).await?;
                 Ok(Datum::Oid(object))
             }
-            ObjectCall::Open => {
-                let mode = number(&args[1]) as i32;
-                if mode & (WRITES | READS) == 0 {
-                    return Err(invalid(format!("invalid flags for opening a large object: {mode}")));
+            LargeObjectOp::Open => {
+                let mode = int_arg(&args[1]) as i32;
+                if mode & (INV_WRITE | INV_READ) == 0 {
+                    return Err(invalid_parameter(format!(
+                        "invalid flags for opening a large object: {mode}"
+                    )));
                 }
-                self.check(object).await?;
-                let mut open = self.open.lock();
-                let open = open.change();
-                let place = open.iter().position(Option::is_none).unwrap_or(open.len());
-                open.resize(open.len().max(place + 1), None);
-                open[place] = Some(Open { object, position: 0, writes: mode & WRITES != 0 });
-                Ok(Datum::Int4(place as i32))
+                self.check_access(object).await?;
+                let mut open = self.fds.lock();
+                let open = open.modify();
+                let position = open.iter().position(Option::is_none).unwrap_or(open.len());
+                open.resize(open.len().max(position + 1), None);
+                open[position] =
+                    Some(LargeObjectFd { object, position: 0, is_writable: mode & INV_WRITE != 0 });
+                Ok(Datum::Int4(position as i32))
             }
-            ObjectCall::Unlink => {
-                self.check(object).await?;
+            LargeObjectOp::Unlink => {
+                self.check_access(object).await?;
                 self.objects.remove(object).await?;
-                let mut open = self.open.lock();
-                let is_it = |open: &Option<Open>| open.is_some_and(|open| open.object == object);
-                open.change().iter_mut().filter(|open| is_it(open)).for_each(|open| *open = None);
+                let mut open = self.fds.lock();
+                let refers_to_object =
+                    |open: &Option<LargeObjectFd>| open.is_some_and(|open| open.object == object);
+                open.modify().iter_mut().filter(|open| refers_to_object(open)).for_each(|open| *open = None);
                 Ok(Datum::Int4(1))
             }
-            ObjectCall::Put => {
-                self.check(object).await?;
-                let from = number(&args[1]);
+            LargeObjectOp::Put => {
+                self.check_access(object).await?;
+                let from = int_arg(&args[1]);
                 if from < 0 {
-                    return Err(invalid(format!("invalid large object seek target: {from}")));
+                    return Err(invalid_parameter(format!("invalid large object seek target: {from}")));
                 }
-                self.write(object, from, bytes(&args[2])).await?;
+                self.write(object, from, bytea_arg(&args[2])).await?;
                 Ok(Datum::text(""))
             }
-            _ => self.serve_open(call, first as i32, args).await,
+            _ => self.execute_on_fd(call, first as i32, args).await,
         }
     }
 
-    /// What is done to an object that is open.
-    async fn serve_open(&mut self, call: ObjectCall, fd: i32, args: &[Datum]) -> Result<Datum> {
-        let Open { object, mut position, writes } = self.open.lock().get(fd)?;
+    /// Executes a function that takes a descriptor.
+    async fn execute_on_fd(&mut self, call: LargeObjectOp, fd: i32, args: &[Datum]) -> Result<Datum> {
+        let LargeObjectFd { object, mut position, is_writable } = self.fds.lock().get(fd)?;
         let mut is_closed = false;
-        if matches!(call, ObjectCall::Write | ObjectCall::Truncate) {
-            if !writes {
+        if matches!(call, LargeObjectOp::Write | LargeObjectOp::Truncate) {
+            if !is_writable {
                 let message = format!("large object descriptor {fd} was not opened for writing");
                 return Err(SqlError::new(SqlState::OBJECT_NOT_IN_STATE, message));
             }
-            // Since it was opened others may have removed it, or ROLLBACK TO what made it.
-            self.objects.owner(object).await?.ok_or_else(|| missing(object))?;
+            // The object may have disappeared since it was opened: another transaction may have
+            // removed it, or ROLLBACK TO may have undone its creation.
+            self.objects.owner(object).await?.ok_or_else(|| undefined_object(object))?;
         }
         let result = match call {
-            ObjectCall::Close => {
+            LargeObjectOp::Close => {
                 is_closed = true;
                 Datum::Int4(0)
             }
-            ObjectCall::Read => {
-                let read = self.read(object, position, number(&args[1])).await?;
-                position += bytes(&read).len() as i64;
+            LargeObjectOp::Read => {
+                let read = self.read(object, position, int_arg(&args[1])).await?;
+                position += bytea_arg(&read).len() as i64;
                 read
             }
-            ObjectCall::Write => {
-                let data = bytes(&args[1]);
+            LargeObjectOp::Write => {
+                let data = bytea_arg(&args[1]);
                 self.write(object, position, data).await?;
                 position += data.len() as i64;
                 Datum::Int4(data.len() as i32)
             }
-            ObjectCall::Seek => {
-                let from = match number(&args[2]) {
+            LargeObjectOp::Seek => {
+                let from = match int_arg(&args[2]) {
                     0 => 0,
                     1 => position,
                     2 => self.objects.length(object).await?,
-                    whence => return Err(invalid(format!("invalid whence setting: {whence}"))),
+                    whence => return Err(invalid_parameter(format!("invalid whence setting: {whence}"))),
                 };
-                position = from.saturating_add(number(&args[1]));
-                if !(0..=MOST_BYTES).contains(&position) {
-                    return Err(invalid(format!("invalid large object seek target: {position}")));
+                position = from.saturating_add(int_arg(&args[1]));
+                if !(0..=MAX_OBJECT_BYTES).contains(&position) {
+                    return Err(invalid_parameter(format!("invalid large object seek target: {position}")));
                 }
-                told(self.function, fd, position)?
+                position_result(self.function, fd, position)?
             }
-            ObjectCall::Truncate => {
-                let length = number(&args[1]);
-                if !(0..=MOST_BYTES).contains(&length) {
-                    return Err(invalid(format!("invalid large object truncation target: {length}")));
+            LargeObjectOp::Truncate => {
+                let length = int_arg(&args[1]);
+                if !(0..=MAX_OBJECT_BYTES).contains(&length) {
+                    return Err(invalid_parameter(format!(
+                        "invalid large object truncation target: {length}"
+                    )));
                 }
                 self.objects.truncate(object, length).await?;
                 Datum::Int4(0)
             }
-            _ => told(self.function, fd, position)?,
+            _ => position_result(self.function, fd, position)?,
         };
-        let now = (!is_closed).then_some(Open { object, position, writes });
-        self.open.lock().change()[fd as usize] = now;
+        let updated = (!is_closed).then_some(LargeObjectFd { object, position, is_writable });
+        self.fds.lock().modify()[fd as usize] = updated;
         Ok(result)
     }
 }
 
-/// Where the rows of a view go on.
-pub struct Shown {
-    place: Option<Place>,
+/// A scan of `pg_largeobject` or `pg_largeobject_metadata`.
+pub struct LargeObjectScan {
+    position: Option<ResumeKey>,
     has_pages: bool,
 }
 
-impl Shown {
-    /// All of `pg_largeobject`, which has their pages, or of `pg_largeobject_metadata`.
-    pub fn new(has_pages: bool) -> Shown {
-        Shown { place: None, has_pages }
+impl LargeObjectScan {
+    /// Starts a scan of `pg_largeobject` if `has_pages` is true, otherwise of
+    /// `pg_largeobject_metadata`.
+    pub fn new(has_pages: bool) -> LargeObjectScan {
+        LargeObjectScan { position: None, has_pages }
     }
 
-    /// The next rows; none: there are no more.
+    /// Returns the next rows. An empty result marks the end.
     pub async fn next(&mut self, txn: &mut Txn, source: &dyn CatalogSource) -> Result<Vec<Row>> {
-        const ROWS: usize = 512;
-        let mut objects = objects(txn, source)?;
-        let mut place = self.place.take().unwrap_or_else(|| objects.begin());
+        const MIN_BATCH_ROWS: usize = 512;
+        let mut objects = open_store(txn, source)?;
+        let mut position = self.position.take().unwrap_or_else(|| objects.first_key());
         let mut rows = Vec::new();
-        while rows.len() < ROWS {
+        while rows.len() < MIN_BATCH_ROWS {
             if self.has_pages {
-                let Some(((object, from, data), next)) = objects.next_page(place.clone()).await? else {
+                let Some(((object, from, data), next)) = objects.next_page(position.clone()).await? else {
                     break;
                 };
-                rows.extend(pages(&(object, from, data)));
-                place = next;
+                rows.extend(to_page_rows(&(object, from, data)));
+                position = next;
             } else {
-                let Some((object, owner, next)) = objects.next(place.clone()).await? else { break };
+                let Some((object, owner, next)) = objects.next(position.clone()).await? else { break };
                 rows.push(vec![Datum::Oid(object), Datum::Oid(owner), Datum::Null]);
-                place = next;
+                position = next;
             }
         }
-        self.place = Some(place);
+        self.position = Some(position);
         Ok(rows)
     }
 }
 
-/// A part of an object as rows of PostgreSQL's size.
-fn pages((object, from, data): &Part) -> Vec<Row> {
-    let first = *from / SHOWN_PAGE as i64;
+/// Splits a stored chunk into `pg_largeobject` rows of PostgreSQL's page size.
+fn to_page_rows((object, from, data): &ObjectPage) -> Vec<Row> {
+    let first = *from / CATALOG_PAGE_BYTES as i64;
     let row = |(number, page): (i64, &[u8])| {
         vec![Datum::Oid(*object), Datum::Int4(number as i32), Datum::Bytea(page.into())]
     };
-    (first..).zip(data.chunks(SHOWN_PAGE)).map(row).collect()
+    (first..).zip(data.chunks(CATALOG_PAGE_BYTES)).map(row).collect()
 }

@@ -1,63 +1,66 @@
-//! Execution of physical plans.
+//! The query executor.
 //!
-//! [`compile`] turns a physical plan into a [`PlanRef`] once: expressions become programs, tables
-//! get their storage layouts. A `PlanRef` is immutable, shared through the plan cache, and opened
-//! for each execution into a tree of [`Operator`]s. Operators are pulled, a batch at a time, own
-//! their state and get everything else through the [`Context`] of the call, so that a suspended
-//! portal keeps its tree between calls. Statements on single rows by key take [`direct`] instead.
+//! [`compile`] converts a physical plan into a [`PlanRef`] once: it compiles expressions into
+//! programs and resolves the storage layout of each table. A `PlanRef` is immutable and is shared
+//! through the plan cache. Each execution opens it into a tree of [`Operator`]s.
+//!
+//! Execution is pull-based and vectorized: each call of [`Operator::next`] returns one batch of
+//! rows. An operator owns its state and receives everything else through the [`Context`] argument,
+//! so a suspended portal can keep its operator tree between calls. Statements that access a single
+//! row by key bypass the operators and use the fast path in [`point`].
 
 mod aggregate;
+mod aggregate_state;
 mod append;
 mod apply;
 pub mod bulk;
 mod compile;
 mod conditional;
 pub mod context;
-mod cursor;
+mod cte;
 mod decode;
-pub mod direct;
 mod distinct;
+mod event_queue;
 mod filter;
-mod fold;
+pub mod foreign_key;
 mod function_scan;
-mod glance;
 mod hash_join;
+mod index_cursor;
+mod inverted_scan;
 pub mod large_object;
 mod limit;
 pub mod load;
 mod lock_rows;
 mod lookup_join;
-mod merge;
 mod modify;
 mod nested_loop;
 pub mod node;
-mod noted;
 mod parallel;
 mod partitions;
+pub mod point;
 mod policies;
+mod prefilter;
 mod recursive;
-pub mod references;
 mod row_hash;
 mod row_order;
+mod runtime_filter;
 mod scan;
+mod scan_filter;
 mod set_op;
-mod sieve;
 pub mod snapshot;
 mod sort;
+mod sorted_merge;
 pub mod spill;
 mod system_scan;
-mod term_scan;
 pub mod triggers;
 mod values;
-mod wanted;
 pub mod whole_table;
 mod window;
-mod with;
 pub mod writer;
 
 use std::sync::Arc;
 
-use cairn_kv::seam::BoxFuture;
+use cairn_kv::env::BoxFuture;
 use parking_lot::Mutex;
 
 use crate::Result;
@@ -65,119 +68,129 @@ use crate::batch::Batch;
 use crate::types::TypeKind;
 
 pub use compile::compile;
-pub use context::{Context, Memory, RoutineInvoker};
+pub use context::{Context, MemoryAccount, RoutineInvoker};
 pub use node::ExecEnv;
-use wanted::Wanted;
+use runtime_filter::RuntimeFilter;
 
-/// A running step of a plan.
+/// The execution state of a plan node.
 pub trait Operator: Send {
-    /// The next rows; `None` at the end, after which it is not called again.
+    /// Returns the next batch, or `None` at the end. Must not be called again after it returns
+    /// `None`.
     fn next<'a>(&'a mut self, cx: &'a mut Context<'_>) -> BoxFuture<'a, Result<Option<Batch>>>;
-    /// Rows with other keys are not wanted: they may be left out. Said before the first row is asked for.
-    fn narrow(&mut self, _wanted: &Wanted) {}
+    /// Offers a runtime filter. The operator may omit rows that the filter rejects, but does not
+    /// have to. Called before the first call of [`Operator::next`].
+    fn push_runtime_filter(&mut self, _filter: &RuntimeFilter) {}
 }
 
-/// A compiled step of a plan.
+/// A compiled plan node.
 trait Plan: Send + Sync {
-    /// Begins an execution.
-    fn open(&self, meters: &Meters) -> Box<dyn Operator>;
+    /// Creates the operator for one execution.
+    fn open(&self, exec_state: &ExecState) -> Box<dyn Operator>;
 }
 
-/// A compiled step with its place in the plan.
+/// A shared, compiled plan node with its node number and output types.
 #[derive(Clone)]
 pub struct PlanRef {
     plan: Arc<dyn Plan>,
-    /// Number of the node, in the order in which EXPLAIN prints them.
+    /// Position of the node in the order in which EXPLAIN prints nodes.
     number: usize,
     /// Types of the output columns.
     kinds: Arc<[TypeKind]>,
 }
 
 impl PlanRef {
-    /// Begins an execution of the step and those below it.
-    pub fn open(&self, meters: &Meters) -> Box<dyn Operator> {
-        let operator = self.plan.open(meters);
-        match &meters.counts {
+    /// Creates the operator tree for one execution of this node and its inputs.
+    pub fn open(&self, exec_state: &ExecState) -> Box<dyn Operator> {
+        let operator = self.plan.open(exec_state);
+        match &exec_state.stats {
             None => operator,
-            Some(counts) => {
-                Box::new(Metered { operator, number: self.number, counts: counts.clone(), open: false })
-            }
+            Some(counts) => Box::new(InstrumentedOperator {
+                operator,
+                number: self.number,
+                stats: counts.clone(),
+                started: false,
+            }),
         }
     }
 
-    /// Types of the output columns.
+    /// Returns the types of the output columns.
     pub fn kinds(&self) -> &Arc<[TypeKind]> {
         &self.kinds
     }
 }
 
 impl Plan for PlanRef {
-    fn open(&self, meters: &Meters) -> Box<dyn Operator> {
-        PlanRef::open(self, meters)
+    fn open(&self, exec_state: &ExecState) -> Box<dyn Operator> {
+        PlanRef::open(self, exec_state)
     }
 }
 
-/// What a step did, for EXPLAIN ANALYZE.
+/// Per-node statistics for EXPLAIN ANALYZE.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Meter {
-    /// Rows it returned, over all its executions.
+pub struct NodeStats {
+    /// Rows returned, summed over all executions.
     pub rows: u64,
-    /// How often it was executed.
+    /// Number of executions.
     pub loops: u64,
-    /// Nanoseconds in it and below it.
+    /// Time spent in the node, including its inputs.
     pub nanos: u64,
-    /// Nanoseconds until its first row.
+    /// Time until the first batch, summed over all executions.
     pub first_nanos: u64,
 }
 
-/// What the steps of one execution share: where they are measured, if they are, the tables of WITH, and what has been
-/// written, where several of them write.
+/// State shared by all operators of one execution: the EXPLAIN ANALYZE statistics (if enabled), the
+/// materialized CTEs, and the rows written so far if the statement has several data-modifying
+/// nodes.
 #[derive(Clone, Default)]
-pub struct Meters {
-    counts: Option<Arc<Mutex<Vec<Meter>>>>,
-    tables: Option<Arc<with::Tables>>,
-    writes: Option<writer::Writes>,
+pub struct ExecState {
+    stats: Option<Arc<Mutex<Vec<NodeStats>>>>,
+    ctes: Option<Arc<cte::CteScope>>,
+    writes: Option<writer::SharedWriteState>,
 }
 
-impl Meters {
-    /// Measuring `nodes` steps.
-    pub fn on(nodes: usize) -> Meters {
-        Meters { counts: Some(Arc::new(Mutex::new(vec![Meter::default(); nodes]))), ..Meters::default() }
+impl ExecState {
+    /// Creates a state that collects statistics for `nodes` plan nodes.
+    pub fn instrumented(nodes: usize) -> ExecState {
+        ExecState {
+            stats: Some(Arc::new(Mutex::new(vec![NodeStats::default(); nodes]))),
+            ..ExecState::default()
+        }
     }
 
-    /// What was measured, by node.
-    pub fn read(&self) -> Vec<Meter> {
-        self.counts.as_ref().map(|m| m.lock().clone()).unwrap_or_default()
+    /// Returns the collected statistics, indexed by node number.
+    pub fn node_stats(&self) -> Vec<NodeStats> {
+        self.stats.as_ref().map(|m| m.lock().clone()).unwrap_or_default()
     }
 }
 
-struct Metered {
+/// Wraps an operator and records its [`NodeStats`].
+struct InstrumentedOperator {
     operator: Box<dyn Operator>,
     number: usize,
-    counts: Arc<Mutex<Vec<Meter>>>,
-    open: bool,
+    stats: Arc<Mutex<Vec<NodeStats>>>,
+    started: bool,
 }
 
-impl Operator for Metered {
+impl Operator for InstrumentedOperator {
     fn next<'a>(&'a mut self, cx: &'a mut Context<'_>) -> BoxFuture<'a, Result<Option<Batch>>> {
         Box::pin(async move {
             let clock = cx.node.db().store().env().clock.clone();
             let start = clock.monotonic_nanos();
             let batch = self.operator.next(cx).await?;
             let nanos = clock.monotonic_nanos().saturating_sub(start);
-            let mut counts = self.counts.lock();
-            let meter = &mut counts[self.number];
-            meter.nanos += nanos;
-            if !std::mem::replace(&mut self.open, true) {
-                meter.loops += 1;
-                meter.first_nanos += nanos;
+            let mut counts = self.stats.lock();
+            let node_stats = &mut counts[self.number];
+            node_stats.nanos += nanos;
+            if !std::mem::replace(&mut self.started, true) {
+                node_stats.loops += 1;
+                node_stats.first_nanos += nanos;
             }
-            meter.rows += batch.as_ref().map_or(0, |b| b.len() as u64);
+            node_stats.rows += batch.as_ref().map_or(0, |b| b.len() as u64);
             Ok(batch)
         })
     }
 
-    fn narrow(&mut self, wanted: &Wanted) {
-        self.operator.narrow(wanted);
+    fn push_runtime_filter(&mut self, filter: &RuntimeFilter) {
+        self.operator.push_runtime_filter(filter);
     }
 }

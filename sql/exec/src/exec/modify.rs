@@ -1,368 +1,378 @@
-//! INSERT, UPDATE, DELETE and MERGE. Their output is what RETURNING asks for; without it, batches without
-//! columns that count the rows.
+//! The operator for INSERT, UPDATE, DELETE and MERGE (PostgreSQL's ModifyTable).
+//!
+//! It returns the RETURNING rows. Without RETURNING it returns batches that have no columns and
+//! only carry the row count. Rows are written one at a time through a [`TableWriter`]. A statement
+//! that changes many rows switches to bulk writes if nothing can observe the individual changes.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_kv::seam::BoxFuture;
+use cairn_kv::env::BoxFuture;
 use cairn_txn::LockStrength;
 
-use super::apply::{Once, Subquery};
-use super::bulk::{self, Bulks, Changes};
+use super::apply::{CachedSubqueryResult, Subquery};
+use super::bulk::{self, ChangeBuffer, InsertBuffers};
 use super::conditional::evaluate;
 use super::context::Context;
-use super::references::Links;
+use super::foreign_key::ForeignKeyChecks;
 use super::scan::read_row;
-use super::triggers::{check_unmodified, modified};
-use super::writer::{TableWriter, WriteState, Writes};
-use super::{Meters, Operator, Plan, PlanRef};
+use super::triggers::{already_modified_error, check_unmodified};
+use super::writer::{SharedWriteState, TableWriter, WriteState};
+use super::{ExecState, Operator, Plan, PlanRef};
 use crate::batch::{Batch, Column};
-use crate::exec::triggers::Event;
+use crate::exec::triggers::TriggerOp;
 use crate::expr::{Program, SequenceRef};
-use crate::plan::Moment;
+use crate::plan::PolicyEvent;
 use crate::storage::key::PREFIX_LEN;
 use crate::storage::row::xid_of;
 use crate::types::{Datum, TypeKind};
 use crate::{Result, SqlError, SqlState};
 
-/// Assignments to columns, by position.
+/// Pairs of column position and new value.
 pub type Assignments = Vec<(usize, Program)>;
 
-/// An INSERT.
 pub struct InsertPlan {
-    /// Table.
     pub writer: TableWriter,
-    /// Foreign keys.
-    pub links: Option<Arc<Links>>,
-    /// Source rows.
+    pub foreign_keys: Option<Arc<ForeignKeyChecks>>,
+    /// The source rows.
     pub input: PlanRef,
-    /// Values of all the table's columns over the source row.
+    /// One expression per table column, evaluated on the source row.
     pub values: Vec<Program>,
-    /// ON CONFLICT.
-    pub on_conflict: Option<ConflictPlan>,
-    /// RETURNING.
+    pub on_conflict: Option<OnConflictPlan>,
     pub returning: Option<Vec<Program>>,
-    /// Whether the source reads the table.
+    /// Whether the statement may read the target table.
     pub reads_own_table: bool,
-    /// `nextval` calls for each row.
+    /// The `nextval` calls made for each row.
     pub sequences: Vec<SequenceRef>,
 }
 
-/// ON CONFLICT.
-pub struct ConflictPlan {
-    /// Arbiters; `None`: all unique indexes.
+/// A compiled ON CONFLICT clause.
+pub struct OnConflictPlan {
+    /// The arbiter indexes. `None` means all unique indexes.
     pub arbiters: Option<Box<[usize]>>,
-    /// DO UPDATE, over existing ++ proposed row; empty: DO NOTHING.
+    /// The SET list of DO UPDATE, evaluated on the existing row followed by the proposed row. Empty
+    /// for DO NOTHING.
     pub assignments: Assignments,
-    /// WHERE of DO UPDATE.
+    /// The WHERE clause of DO UPDATE.
     pub filter: Option<Program>,
-    /// Subqueries of both.
+    /// The subqueries in `assignments` and `filter`.
     pub subqueries: Vec<Subquery>,
 }
 
-/// An UPDATE.
 pub struct UpdatePlan {
-    /// Table.
     pub writer: TableWriter,
-    /// Foreign keys.
-    pub links: Option<Arc<Links>>,
-    /// Rows: all columns, encoded primary key, further columns.
+    pub foreign_keys: Option<Arc<ForeignKeyChecks>>,
+    /// Each input row has all table columns, then the encoded primary key, then any extra columns.
     pub input: PlanRef,
-    /// A row may come more than once: only the first time counts.
+    /// Whether a table row can occur more than once in the input. Only the first occurrence is
+    /// updated.
     pub may_repeat: bool,
-    /// Behind the encoded primary key comes the OID of the row's table.
-    pub tells_table: bool,
-    /// New values over the input row.
+    /// Whether the column after the encoded primary key is `tableoid`.
+    pub has_tableoid: bool,
+    /// The SET list, evaluated on the input row.
     pub assignments: Assignments,
-    /// RETURNING, over the new row ++ further columns.
+    /// Evaluated on the new row followed by the extra columns.
     pub returning: Option<Vec<Program>>,
-    /// `nextval` calls for each row.
+    /// The `nextval` calls made for each row.
     pub sequences: Vec<SequenceRef>,
 }
 
-/// A DELETE.
 pub struct DeletePlan {
-    /// Table.
     pub writer: TableWriter,
-    /// Foreign keys.
-    pub links: Option<Arc<Links>>,
-    /// Rows, as for UPDATE.
+    pub foreign_keys: Option<Arc<ForeignKeyChecks>>,
+    /// Has the same layout as [`UpdatePlan::input`].
     pub input: PlanRef,
-    /// As for UPDATE.
+    /// See [`UpdatePlan::may_repeat`].
     pub may_repeat: bool,
-    /// RETURNING, over the old row ++ further columns.
+    /// Evaluated on the old row followed by the extra columns.
     pub returning: Option<Vec<Program>>,
 }
 
-/// A MERGE.
 pub struct MergePlan {
-    /// Table.
     pub writer: TableWriter,
-    /// Foreign keys.
-    pub links: Option<Arc<Links>>,
-    /// Rows: all columns, encoded primary key, columns of the source.
+    pub foreign_keys: Option<Arc<ForeignKeyChecks>>,
+    /// Each input row has all target columns, then the encoded primary key, then the source
+    /// columns.
     pub input: PlanRef,
-    /// WHEN, in order.
-    pub clauses: Vec<MergeStep>,
-    /// What triggers take the statement for.
-    pub events: &'static [Event],
-    /// `nextval` calls for each row.
+    /// The WHEN clauses, in order.
+    pub clauses: Vec<MergeWhenPlan>,
+    /// The trigger events that the statement can fire.
+    pub events: &'static [TriggerOp],
+    /// The `nextval` calls made for each row.
     pub sequences: Vec<SequenceRef>,
 }
 
-/// A WHEN of MERGE.
-pub struct MergeStep {
-    /// MATCHED rather than NOT MATCHED.
+/// A compiled WHEN clause of MERGE.
+pub struct MergeWhenPlan {
+    /// True for WHEN MATCHED, false for WHEN NOT MATCHED.
     pub matched: bool,
-    /// AND.
+    /// The AND condition.
     pub condition: Option<Program>,
-    /// THEN.
-    pub action: MergeAction,
+    pub action: MergeActionPlan,
 }
 
-/// An action of MERGE, over the input row.
-pub enum MergeAction {
-    /// DO NOTHING
+/// The action of a WHEN clause. Its expressions are evaluated on the input row.
+pub enum MergeActionPlan {
     Nothing,
-    /// UPDATE
     Update(Assignments),
-    /// DELETE
     Delete,
-    /// INSERT
     Insert(Vec<Program>),
 }
 
-enum Which {
-    Insert(Arc<InsertPlan>, Inserted),
-    Update(Arc<UpdatePlan>, Changed),
-    Delete(Arc<DeletePlan>, Changed),
+enum ModifyKind {
+    Insert(Arc<InsertPlan>, InsertState),
+    Update(Arc<UpdatePlan>, PendingChanges),
+    Delete(Arc<DeletePlan>, PendingChanges),
     Merge(Arc<MergePlan>),
 }
 
-/// What an UPDATE or DELETE has done; many rows go in bulk, as those of an INSERT. The first ones wait until it is known whether
-/// they are many: a lock on a single row would wait for others where a change in bulk need not.
+/// The pending changes of an UPDATE or DELETE. The first rows are queued until it is clear whether
+/// there are enough for a bulk write, because a single-row lock would wait for other transactions
+/// in cases where a bulk write does not.
 #[derive(Default)]
-struct Changed {
-    waiting: Vec<Waiting>,
-    /// Of the values of those that wait.
+struct PendingChanges {
+    queued: Vec<QueuedChange>,
+    /// Size of the values in `queued`.
     bytes: usize,
     is_bulk: bool,
-    bulk: Changes,
+    bulk: ChangeBuffer,
 }
 
-/// Old values, key and new values of a row; none: it is deleted.
-type Waiting = (Vec<Datum>, Vec<u8>, Option<Vec<Datum>>);
+/// The old values, key and new values of a row. `None` means that the row is deleted.
+type QueuedChange = (Vec<Datum>, Vec<u8>, Option<Vec<Datum>>);
 
-/// A row to be changed.
+/// An update or deletion of one row.
 #[derive(Clone, Copy)]
-struct Change<'a> {
+struct RowModification<'a> {
     old: &'a [Datum],
     key: &'a [u8],
-    /// None: it is deleted.
+    /// `None` deletes the row.
     new: Option<&'a [Datum]>,
 }
 
-/// Bytes of values at which few rows count as many.
-const MUCH: usize = 1 << 20;
+/// Size of the queued values at which the statement switches to bulk writes, even with few rows.
+const BULK_THRESHOLD_BYTES: usize = 1 << 20;
 
-impl Changed {
-    /// Takes a row of which nobody else has to know before the statement is through.
-    async fn take(
+impl PendingChanges {
+    /// Accepts a change that nothing needs to observe before the statement ends.
+    async fn push(
         &mut self,
         cx: &mut Context<'_>,
         writer: &TableWriter,
         state: &mut WriteState,
-        change: Change<'_>,
+        change: RowModification<'_>,
     ) -> Result<()> {
         if self.is_bulk {
-            return self.add(cx, writer, state, change).await;
+            return self.add_to_bulk(cx, writer, state, change).await;
         }
-        let Change { old, key, new } = change;
+        let RowModification { old, key, new } = change;
         let values = old.iter().chain(new.into_iter().flatten());
         self.bytes += values.map(|value| size_of::<Datum>() + value.heap_size()).sum::<usize>();
-        self.waiting.push((old.to_vec(), key.to_vec(), new.map(<[Datum]>::to_vec)));
-        if self.waiting.len() as u64 >= bulk::FEW || self.bytes >= MUCH {
+        self.queued.push((old.to_vec(), key.to_vec(), new.map(<[Datum]>::to_vec)));
+        if self.queued.len() as u64 >= bulk::BULK_THRESHOLD_ROWS || self.bytes >= BULK_THRESHOLD_BYTES {
             self.is_bulk = true;
-            for (old, key, new) in std::mem::take(&mut self.waiting) {
-                let change = Change { old: &old, key: &key, new: new.as_deref() };
-                self.add(cx, writer, state, change).await?;
+            for (old, key, new) in std::mem::take(&mut self.queued) {
+                let change = RowModification { old: &old, key: &key, new: new.as_deref() };
+                self.add_to_bulk(cx, writer, state, change).await?;
             }
         }
         Ok(())
     }
 
-    async fn add(
+    async fn add_to_bulk(
         &mut self,
         cx: &mut Context<'_>,
         writer: &TableWriter,
         state: &mut WriteState,
-        change: Change<'_>,
+        change: RowModification<'_>,
     ) -> Result<()> {
-        let Change { old, key, new } = change;
+        let RowModification { old, key, new } = change;
         let is_added = match new {
             Some(new) => self.bulk.update(writer, (old, key), new, cx.eval)?,
             None => self.bulk.delete(writer, old, key)?,
         };
-        if is_added { self.settle(cx).await } else { change_one(cx, writer, state, change).await }
+        if is_added { self.flush_if_full(cx).await } else { modify_row(cx, writer, state, change).await }
     }
 
-    /// Writes what is collected, if it is much.
-    async fn settle(&mut self, cx: &mut Context<'_>) -> Result<()> {
-        if self.bulk.is_full() { self.bulk.write(cx.txn).await } else { Ok(()) }
+    async fn flush_if_full(&mut self, cx: &mut Context<'_>) -> Result<()> {
+        if self.bulk.is_full() { self.bulk.flush(cx.txn).await } else { Ok(()) }
     }
 
-    /// Changes the rows that wait.
+    /// Writes all queued and buffered changes.
     async fn finish(
         &mut self,
         cx: &mut Context<'_>,
         writer: &TableWriter,
         state: &mut WriteState,
     ) -> Result<()> {
-        for (old, key, new) in std::mem::take(&mut self.waiting) {
-            change_one(cx, writer, state, Change { old: &old, key: &key, new: new.as_deref() }).await?;
+        for (old, key, new) in std::mem::take(&mut self.queued) {
+            modify_row(cx, writer, state, RowModification { old: &old, key: &key, new: new.as_deref() })
+                .await?;
         }
-        self.bulk.write(cx.txn).await
+        self.bulk.flush(cx.txn).await
     }
 }
 
-/// Changes a row by itself. A newer version than the one read makes this fail, and the statement runs again.
-async fn change_one(
+/// Locks and changes a single row. If the row has a newer version than the one that was read, this
+/// fails and the statement is retried.
+async fn modify_row(
     cx: &mut Context<'_>,
     writer: &TableWriter,
     state: &mut WriteState,
-    Change { old, key, new }: Change<'_>,
+    RowModification { old, key, new }: RowModification<'_>,
 ) -> Result<()> {
-    let (event, verb) = if new.is_some() { (Event::Update, "updated") } else { (Event::Delete, "deleted") };
-    let seen = cx.txn.get_locked(key, writer.change_strength(old, new)).await?;
+    let (event, verb) =
+        if new.is_some() { (TriggerOp::Update, "updated") } else { (TriggerOp::Delete, "deleted") };
+    let seen = cx.txn.get_locked(key, writer.change_lock_strength(old, new)).await?;
     check_unmodified(cx, key, seen.as_ref(), verb).await?;
     match new {
         Some(new) => writer.update(cx.txn, state, old, key, new, cx.eval).await?,
         None => writer.delete(cx.txn, state, old, key).await?,
     }
-    writer.after_row(cx, &mut state.events, event, Some(old), new).await
+    writer.queue_after_row(cx, &mut state.events, event, Some(old), new).await
 }
 
-impl Which {
+impl ModifyKind {
     fn writer(&self) -> &TableWriter {
         match self {
-            Which::Insert(plan, _) => &plan.writer,
-            Which::Update(plan, _) => &plan.writer,
-            Which::Delete(plan, _) => &plan.writer,
-            Which::Merge(plan) => &plan.writer,
+            ModifyKind::Insert(plan, _) => &plan.writer,
+            ModifyKind::Update(plan, _) => &plan.writer,
+            ModifyKind::Delete(plan, _) => &plan.writer,
+            ModifyKind::Merge(plan) => &plan.writer,
         }
     }
 
-    /// What triggers take the statement for.
-    fn events(&self) -> &'static [Event] {
+    /// Returns the trigger events that the statement can fire.
+    fn events(&self) -> &'static [TriggerOp] {
         match self {
-            Which::Insert(plan, _)
+            ModifyKind::Insert(plan, _)
                 if plan.on_conflict.as_ref().is_some_and(|c| !c.assignments.is_empty()) =>
             {
-                &[Event::Insert, Event::Update]
+                &[TriggerOp::Insert, TriggerOp::Update]
             }
-            Which::Insert(..) => &[Event::Insert],
-            Which::Update(..) => &[Event::Update],
-            Which::Delete(..) => &[Event::Delete],
-            Which::Merge(plan) => plan.events,
+            ModifyKind::Insert(..) => &[TriggerOp::Insert],
+            ModifyKind::Update(..) => &[TriggerOp::Update],
+            ModifyKind::Delete(..) => &[TriggerOp::Delete],
+            ModifyKind::Merge(plan) => plan.events,
         }
     }
 
-    fn links(&self) -> Option<&Arc<Links>> {
+    fn foreign_keys(&self) -> Option<&Arc<ForeignKeyChecks>> {
         match self {
-            Which::Insert(plan, _) => plan.links.as_ref(),
-            Which::Update(plan, _) => plan.links.as_ref(),
-            Which::Delete(plan, _) => plan.links.as_ref(),
-            Which::Merge(plan) => plan.links.as_ref(),
+            ModifyKind::Insert(plan, _) => plan.foreign_keys.as_ref(),
+            ModifyKind::Update(plan, _) => plan.foreign_keys.as_ref(),
+            ModifyKind::Delete(plan, _) => plan.foreign_keys.as_ref(),
+            ModifyKind::Merge(plan) => plan.foreign_keys.as_ref(),
         }
     }
 }
 
-/// What an INSERT has done. Many rows go in bulk, where nobody wants them back: a plan that returns
-/// none runs to its end.
+/// The state of an INSERT. It uses bulk writes only if there is no RETURNING, because only then is
+/// the plan certain to run to completion and flush them.
 #[derive(Default)]
-struct Inserted {
+struct InsertState {
     rows: u64,
-    bulk: Bulks,
-    /// For the subqueries of ON CONFLICT.
-    meters: Meters,
-    once: Vec<Once>,
+    bulk: InsertBuffers,
+    /// Used to run the subqueries of ON CONFLICT.
+    exec_state: ExecState,
+    cached_results: Vec<CachedSubqueryResult>,
 }
 
-struct Modify {
-    which: Which,
+struct ModifyTable {
+    kind: ModifyKind,
     input: Box<dyn Operator>,
-    writes: Writes,
-    /// Nobody else has `writes`.
-    is_alone: bool,
-    has_begun: bool,
+    writes: SharedWriteState,
+    /// Whether this is the statement's only data-modifying node, so that `writes` is not shared.
+    is_sole_writer: bool,
+    started: bool,
 }
 
-impl Modify {
-    /// `remembers`: see [`WriteState::new`].
-    fn open(which: Which, input: &PlanRef, remembers: bool, meters: &Meters) -> Box<dyn Operator> {
-        let input = input.open(meters);
-        let (writes, is_alone) = match &meters.writes {
+impl ModifyTable {
+    /// See [`WriteState::new`] for `tracks_changes`.
+    fn open(
+        kind: ModifyKind,
+        input: &PlanRef,
+        tracks_changes: bool,
+        exec_state: &ExecState,
+    ) -> Box<dyn Operator> {
+        let input = input.open(exec_state);
+        let (writes, is_sole_writer) = match &exec_state.writes {
             Some(writes) => (writes.clone(), false),
-            None => (Writes::new(WriteState::new(remembers)), true),
+            None => (SharedWriteState::new(WriteState::new(tracks_changes)), true),
         };
-        Box::new(Modify { which, input, writes, is_alone, has_begun: false })
+        Box::new(ModifyTable { kind, input, writes, is_sole_writer, started: false })
     }
 }
 
 impl Plan for Arc<InsertPlan> {
-    fn open(&self, meters: &Meters) -> Box<dyn Operator> {
-        // DO UPDATE changes rows that the statement may have inserted itself: it must not see them.
-        let remembers = self.reads_own_table || self.on_conflict.is_some();
+    fn open(&self, exec_state: &ExecState) -> Box<dyn Operator> {
+        // DO UPDATE must recognize the rows that this statement has inserted, so they are tracked.
+        let tracks_changes = self.reads_own_table || self.on_conflict.is_some();
         let subqueries = self.on_conflict.iter().flat_map(|conflict| &conflict.subqueries);
-        let inserted = Inserted {
-            meters: meters.clone(),
-            once: subqueries.map(|_| None).collect(),
-            ..Inserted::default()
+        let insert_state = InsertState {
+            exec_state: exec_state.clone(),
+            cached_results: subqueries.map(|_| None).collect(),
+            ..InsertState::default()
         };
-        Modify::open(Which::Insert(self.clone(), inserted), &self.input, remembers, meters)
+        ModifyTable::open(
+            ModifyKind::Insert(self.clone(), insert_state),
+            &self.input,
+            tracks_changes,
+            exec_state,
+        )
     }
 }
 
 impl Plan for Arc<UpdatePlan> {
-    fn open(&self, meters: &Meters) -> Box<dyn Operator> {
-        Modify::open(Which::Update(self.clone(), Changed::default()), &self.input, true, meters)
+    fn open(&self, exec_state: &ExecState) -> Box<dyn Operator> {
+        ModifyTable::open(
+            ModifyKind::Update(self.clone(), PendingChanges::default()),
+            &self.input,
+            true,
+            exec_state,
+        )
     }
 }
 
 impl Plan for Arc<DeletePlan> {
-    fn open(&self, meters: &Meters) -> Box<dyn Operator> {
-        Modify::open(Which::Delete(self.clone(), Changed::default()), &self.input, true, meters)
+    fn open(&self, exec_state: &ExecState) -> Box<dyn Operator> {
+        ModifyTable::open(
+            ModifyKind::Delete(self.clone(), PendingChanges::default()),
+            &self.input,
+            true,
+            exec_state,
+        )
     }
 }
 
 impl Plan for Arc<MergePlan> {
-    fn open(&self, meters: &Meters) -> Box<dyn Operator> {
-        Modify::open(Which::Merge(self.clone()), &self.input, true, meters)
+    fn open(&self, exec_state: &ExecState) -> Box<dyn Operator> {
+        ModifyTable::open(ModifyKind::Merge(self.clone()), &self.input, true, exec_state)
     }
 }
 
-impl Operator for Modify {
+impl Operator for ModifyTable {
     fn next<'a>(&'a mut self, cx: &'a mut Context<'_>) -> BoxFuture<'a, Result<Option<Batch>>> {
         Box::pin(async move {
-            if !std::mem::replace(&mut self.has_begun, true) && self.which.writer().triggers.is_some() {
+            if !std::mem::replace(&mut self.started, true) && self.kind.writer().triggers.is_some() {
                 let mut state = self.writes.take();
-                self.which.writer().before_statement(cx, &mut state.events, self.which.events()).await?;
+                self.kind.writer().before_statement(cx, &mut state.events, self.kind.events()).await?;
                 self.writes.put(state);
             }
             let Some(batch) = self.input.next(cx).await? else {
-                match &mut self.which {
-                    Which::Insert(plan, inserted) => inserted.write(plan, cx).await?,
-                    Which::Update(..) | Which::Delete(..) | Which::Merge(_) => {}
+                match &mut self.kind {
+                    ModifyKind::Insert(plan, insert_state) => insert_state.flush(plan, cx).await?,
+                    ModifyKind::Update(..) | ModifyKind::Delete(..) | ModifyKind::Merge(_) => {}
                 }
                 let mut state = self.writes.take();
-                match &mut self.which {
-                    Which::Update(plan, changed) => changed.finish(cx, &plan.writer, &mut state).await?,
-                    Which::Delete(plan, changed) => changed.finish(cx, &plan.writer, &mut state).await?,
-                    Which::Insert(..) | Which::Merge(_) => {}
+                match &mut self.kind {
+                    ModifyKind::Update(plan, pending) => pending.finish(cx, &plan.writer, &mut state).await?,
+                    ModifyKind::Delete(plan, pending) => pending.finish(cx, &plan.writer, &mut state).await?,
+                    ModifyKind::Insert(..) | ModifyKind::Merge(_) => {}
                 }
-                state.part_is_through(self.which.writer(), self.which.events());
-                if self.is_alone {
-                    state.finish(cx, self.which.links()).await?;
+                state.end_operation(self.kind.writer(), self.kind.events());
+                if self.is_sole_writer {
+                    state.finish(cx, self.kind.foreign_keys()).await?;
                 }
                 self.writes.put(state);
                 return Ok(None);
@@ -370,33 +380,35 @@ impl Operator for Modify {
             cx.check_cancel()?;
             let batch = batch.compact();
             let mut state = self.writes.take();
-            let out = match &mut self.which {
-                Which::Insert(plan, inserted) => insert(plan, &mut state, inserted, cx, &batch).await?,
-                Which::Update(plan, changed) => update(plan, &mut state, changed, cx, &batch).await?,
-                Which::Delete(plan, changed) => delete(plan, &mut state, changed, cx, &batch).await?,
-                Which::Merge(plan) => merge(plan, &mut state, cx, &batch).await?,
+            let out = match &mut self.kind {
+                ModifyKind::Insert(plan, insert_state) => {
+                    insert(plan, &mut state, insert_state, cx, &batch).await?
+                }
+                ModifyKind::Update(plan, pending) => update(plan, &mut state, pending, cx, &batch).await?,
+                ModifyKind::Delete(plan, pending) => delete(plan, &mut state, pending, cx, &batch).await?,
+                ModifyKind::Merge(plan) => merge(plan, &mut state, cx, &batch).await?,
             };
-            state.events.keep(cx)?;
+            state.events.spill_if_full(cx)?;
             let memory = state.memory();
-            cx.memory.give(state.accounted.saturating_sub(memory));
-            cx.memory.take(memory.saturating_sub(state.accounted))?;
-            state.accounted = memory;
+            cx.memory.release(state.reserved_bytes.saturating_sub(memory));
+            cx.memory.reserve(memory.saturating_sub(state.reserved_bytes))?;
+            state.reserved_bytes = memory;
             self.writes.put(state);
             Ok(Some(out))
         })
     }
 }
 
-/// Rows collected for RETURNING, or counted.
-struct Output {
+/// Collects rows for RETURNING, or only counts them.
+struct ReturningBuffer {
     columns: Vec<Column>,
     rows: usize,
 }
 
-impl Output {
-    fn new(kinds: Option<Vec<TypeKind>>) -> Output {
+impl ReturningBuffer {
+    fn new(kinds: Option<Vec<TypeKind>>) -> ReturningBuffer {
         let columns = kinds.unwrap_or_default().into_iter().map(|kind| Column::new(kind, 16)).collect();
-        Output { columns, rows: 0 }
+        ReturningBuffer { columns, rows: 0 }
     }
 
     fn push<'d>(&mut self, row: impl IntoIterator<Item = &'d Datum>) {
@@ -419,139 +431,154 @@ fn table_kinds(writer: &TableWriter) -> Vec<TypeKind> {
     writer.table.columns.iter().map(|c| c.ty.kind).collect()
 }
 
-impl Inserted {
-    /// Writes the rows that wait.
-    async fn write(&mut self, plan: &InsertPlan, cx: &mut Context<'_>) -> Result<()> {
+impl InsertState {
+    /// Writes the buffered rows.
+    async fn flush(&mut self, plan: &InsertPlan, cx: &mut Context<'_>) -> Result<()> {
         if self.bulk.is_empty() {
             return Ok(());
         }
         let text = cx.eval.text.clone();
-        self.bulk.write(cx.txn, &plan.writer, &text).await.map_err(|(_, error)| error)
+        self.bulk.flush(cx.txn, &plan.writer, &text).await.map_err(|(_, error)| error)
     }
 }
 
 async fn insert(
     plan: &InsertPlan,
     state: &mut WriteState,
-    inserted: &mut Inserted,
+    insert_state: &mut InsertState,
     cx: &mut Context<'_>,
     batch: &Batch,
 ) -> Result<Batch> {
     cx.eval.reserve_sequences(&plan.sequences, batch.rows as u64).await?;
     // Functions see the preceding rows, and triggers see the `currval` of their own row.
-    let calls =
+    let eval_per_row =
         plan.values.iter().any(Program::calls_routines) || cx.session.is_some() && !plan.sequences.is_empty();
-    let columns = if calls { Vec::new() } else { cx.evaluate_all(&plan.values, batch).await? };
-    let mut row_ids = match plan.writer.takes_ids() {
+    let columns = if eval_per_row { Vec::new() } else { cx.evaluate_all(&plan.values, batch).await? };
+    let mut row_ids = match plan.writer.needs_row_ids() {
         true => cx.node.new_row_ids(batch.rows as u64).await?,
         false => 0,
     };
     let xmax = (plan.on_conflict.is_some() && !plan.writer.table.is_view()).then_some(TypeKind::Xid);
     let kinds = || table_kinds(&plan.writer).into_iter().chain([TypeKind::Oid]).chain(xmax).collect();
-    let mut output = Output::new(plan.returning.as_ref().map(|_| kinds()));
+    let mut output = ReturningBuffer::new(plan.returning.as_ref().map(|_| kinds()));
     let (mut row, mut source): (Vec<Datum>, Vec<Datum>) = (Vec::new(), Vec::new());
     for i in 0..batch.rows {
         row.clear();
         row.extend(columns.iter().map(|c| c.get(i)));
-        if calls {
+        if eval_per_row {
             read_row(batch, i, &mut source);
             for value in &plan.values {
                 row.push(cx.evaluate(value, &source).await?);
             }
         }
-        if let Some(hidden) = plan.writer.hidden {
+        if let Some(hidden) = plan.writer.row_id_column {
             row[hidden] = Datum::Int8(row_ids as i64);
         }
         if plan.writer.table.is_view() {
-            if plan.writer.instead(cx, Event::Insert, None, Some(&mut row)).await? {
+            if plan.writer.fire_instead_of(cx, TriggerOp::Insert, None, Some(&mut row)).await? {
                 output.push(row.iter().chain([&Datum::Oid(plan.writer.table.id)]));
             }
             continue;
         }
-        let place = plan.writer.place(&row, cx.eval)?;
-        let (writer, member) = (plan.writer.at(place)?, plan.writer.member(place));
+        let partition = plan.writer.route_row(&row, cx.eval)?;
+        let (writer, member) = (plan.writer.writer_for(partition)?, plan.writer.member(partition));
         let oid = Datum::Oid(writer.table.id);
         if let Some(member) = member {
-            row = writer.as_own(member, std::mem::take(&mut row), row_ids);
+            row = writer.to_member_row(member, std::mem::take(&mut row), row_ids);
         }
         row_ids += 1;
-        inserted.rows += 1;
+        insert_state.rows += 1;
         if !writer.before_insert(cx, &mut row).await? {
             continue;
         }
-        plan.writer.check_place(place, &row, cx.eval)?;
-        writer.generate(&mut row, cx.eval)?;
-        plan.writer.check_policies(cx, Moment::Insert, member, &row).await?;
-        writer.check_calls(cx, &row).await?;
-        let one_by_one = plan.returning.is_some()
+        plan.writer.check_partition(partition, &row, cx.eval)?;
+        writer.compute_generated(&mut row, cx.eval)?;
+        plan.writer.check_policies(cx, PolicyEvent::Insert, member, &row).await?;
+        writer.check_routine_constraints(cx, &row).await?;
+        let row_at_a_time = plan.returning.is_some()
             || plan.writer.triggers.is_some()
             || writer.triggers.is_some()
             || state.is_shared
             || cx.session.is_some();
         match &plan.on_conflict {
-            None if inserted.rows >= bulk::FEW && !one_by_one => {
-                let number = inserted.rows;
-                inserted.bulk.of(place).add(writer, state, &row, cx.eval, number)?;
+            None if insert_state.rows >= bulk::BULK_THRESHOLD_ROWS && !row_at_a_time => {
+                let number = insert_state.rows;
+                insert_state.bulk.buffer_for(partition).add(writer, state, &row, cx.eval, number)?;
                 output.push(&row);
-                if inserted.bulk.is_full() {
-                    inserted.write(plan, cx).await?;
+                if insert_state.bulk.is_full() {
+                    insert_state.flush(plan, cx).await?;
                 }
             }
             None => {
                 writer.insert(cx.txn, state, &row, cx.eval).await?;
-                writer.after_row(cx, &mut state.events, Event::Insert, None, Some(&row)).await?;
+                writer.queue_after_row(cx, &mut state.events, TriggerOp::Insert, None, Some(&row)).await?;
                 if let Some(member) = member {
-                    plan.writer.after_member(&mut state.events, Event::Insert, member, None, Some(&row));
+                    plan.writer.queue_member_transition(
+                        &mut state.events,
+                        TriggerOp::Insert,
+                        member,
+                        None,
+                        Some(&row),
+                    );
                 }
                 match member {
-                    Some(member) => output.push(member.seen_row(&row).iter().chain([&oid])),
+                    Some(member) => output.push(member.to_root_row(&row).iter().chain([&oid])),
                     None => output.push(row.iter().chain([&oid])),
                 }
             }
             Some(conflict) => {
                 writer.check_row(&row, cx.eval)?;
-                let written = insert_or(&plan.writer, place, conflict, state, inserted, cx, &row).await?;
+                let written =
+                    insert_on_conflict(&plan.writer, partition, conflict, state, insert_state, cx, &row)
+                        .await?;
                 let Some((written, event)) = written else { continue };
-                let xmax = Datum::Oid(if matches!(event, Event::Update) { cx.eval.xid() } else { 0 });
+                let xmax = Datum::Oid(if matches!(event, TriggerOp::Update) { cx.eval.xid() } else { 0 });
                 match member {
-                    Some(member) => output.push(member.seen_row(&written).iter().chain([&oid, &xmax])),
+                    Some(member) => output.push(member.to_root_row(&written).iter().chain([&oid, &xmax])),
                     None => output.push(written.iter().chain([&oid, &xmax])),
                 }
             }
         }
     }
-    plan.writer.settle_some(cx.txn, state).await?;
+    plan.writer.check_references_early(cx.txn, state).await?;
     output.finish(plan.returning.as_deref(), cx).await
 }
 
-/// INSERT … ON CONFLICT of one row; returns the row written, and whether it was inserted or updated.
-async fn insert_or(
-    named: &TableWriter,
-    place: Option<usize>,
-    conflict: &ConflictPlan,
+/// Executes INSERT ... ON CONFLICT for one row. Returns the written row and whether it was inserted
+/// or updated, or `None` if nothing was written.
+async fn insert_on_conflict(
+    root_writer: &TableWriter,
+    partition: Option<usize>,
+    conflict: &OnConflictPlan,
     state: &mut WriteState,
-    inserted: &mut Inserted,
+    insert_state: &mut InsertState,
     cx: &mut Context<'_>,
     row: &[Datum],
-) -> Result<Option<(Vec<Datum>, Event)>> {
-    let (writer, member) = (named.at(place)?, named.member(place));
-    let own = |index: &usize| member.map_or(Some(*index), |member| member.indexes[*index]);
+) -> Result<Option<(Vec<Datum>, TriggerOp)>> {
+    let (writer, member) = (root_writer.writer_for(partition)?, root_writer.member(partition));
+    let member_index = |index: &usize| member.map_or(Some(*index), |member| member.indexes[*index]);
     let arbiters: Option<Vec<usize>> =
-        conflict.arbiters.as_ref().map(|arbiters| arbiters.iter().filter_map(own).collect());
-    let changes = !conflict.assignments.is_empty();
-    let found = writer.find_conflict(cx.txn, state, row, arbiters.as_deref(), changes).await?;
-    let Some((_, primary_key)) = found else {
+        conflict.arbiters.as_ref().map(|arbiters| arbiters.iter().filter_map(member_index).collect());
+    let is_do_update = !conflict.assignments.is_empty();
+    let conflicting = writer.find_conflict(cx.txn, state, row, arbiters.as_deref(), is_do_update).await?;
+    let Some((_, primary_key)) = conflicting else {
         writer.insert(cx.txn, state, row, cx.eval).await?;
-        writer.after_row(cx, &mut state.events, Event::Insert, None, Some(row)).await?;
+        writer.queue_after_row(cx, &mut state.events, TriggerOp::Insert, None, Some(row)).await?;
         if let Some(member) = member {
-            named.after_member(&mut state.events, Event::Insert, member, None, Some(row));
+            root_writer.queue_member_transition(
+                &mut state.events,
+                TriggerOp::Insert,
+                member,
+                None,
+                Some(row),
+            );
         }
         let mut key = Vec::new();
         writer.layout.row_key(row, &mut key)?;
-        state.first_change(&key);
-        return Ok(Some((row.to_vec(), Event::Insert)));
+        state.mark_changed(&key);
+        return Ok(Some((row.to_vec(), TriggerOp::Insert)));
     };
-    if !changes {
+    if !is_do_update {
         return Ok(None);
     }
     let key: Bytes = [&writer.layout.primary().prefix, &primary_key[..]].concat().into();
@@ -562,30 +589,34 @@ async fn insert_or(
         )
         .hint("Ensure that no rows proposed for insertion within the same command have duplicate constrained values."));
     }
-    let is_assigned = |own: usize| match member {
-        None => assigned(&conflict.assignments)(own),
-        Some(member) => member.seen_at(own).is_some_and(assigned(&conflict.assignments)),
+    let is_assigned = |member_index: usize| match member {
+        None => assigned_columns(&conflict.assignments)(member_index),
+        Some(member) => {
+            member.root_position(member_index).is_some_and(assigned_columns(&conflict.assignments))
+        }
     };
-    if writer.strength(is_assigned) == LockStrength::Exclusive {
+    if writer.update_lock_strength(is_assigned) == LockStrength::Exclusive {
         cx.txn.lock_row(&key, LockStrength::Exclusive).await?;
     }
     let Some(value) = cx.txn.get_newest(&key).await? else {
-        return Err(super::scan::dangling(&key));
+        return Err(super::scan::dangling_entry_error(&key));
     };
     let mut existing = Vec::new();
     writer.layout.row.decode(&key[PREFIX_LEN..], &value, &mut existing)?;
-    // Subqueries may read what other parts of the statement write, whose turn it is then.
-    let writes = inserted.meters.writes.clone().filter(|_| !conflict.subqueries.is_empty());
+    // A subquery may read a data-modifying CTE and so cause it to run. Hand the shared write state
+    // back for that time.
+    let writes = insert_state.exec_state.writes.clone().filter(|_| !conflict.subqueries.is_empty());
     if let Some(writes) = &writes {
         writes.put(Box::new(std::mem::take(state)));
     }
     let xmin = Datum::Oid(xid_of(&value));
     let new = match member {
-        None => instead(named, conflict, inserted, cx, [&existing, row, &[xmin]]).await?,
+        None => eval_do_update(root_writer, conflict, insert_state, cx, [&existing, row, &[xmin]]).await?,
         Some(member) => {
-            let (seen, proposed) = (member.seen_row(&existing), member.seen_row(row));
-            let new = instead(named, conflict, inserted, cx, [&seen, &proposed, &[xmin]]).await?;
-            new.map(|new| member.changed_row(&existing, new))
+            let (seen, proposed) = (member.to_root_row(&existing), member.to_root_row(row));
+            let new =
+                eval_do_update(root_writer, conflict, insert_state, cx, [&seen, &proposed, &[xmin]]).await?;
+            new.map(|new| member.merge_root_row(&existing, new))
         }
     };
     if let Some(writes) = &writes {
@@ -593,67 +624,74 @@ async fn insert_or(
     }
     let Some(mut new) = new else { return Ok(None) };
     if state.has_changed(&key) {
-        // By another part of the statement, which a subquery has read: a row is changed once.
+        // A data-modifying CTE that a subquery ran has changed the row. A statement changes each
+        // row at most once.
         return Ok(None);
     }
     let may_have_changed = writes.is_some() || cx.session.is_some();
     if may_have_changed && cx.txn.get_newest(&key).await?.as_ref() != Some(&value) {
-        return Err(modified("updated"));
+        return Err(already_modified_error("updated"));
     }
     if !writer.before_change(cx, &existing, &key, Some(&mut new)).await? {
         return Ok(None);
     }
-    if named.moves(place, &new, cx.eval)?.is_some() {
+    if root_writer.new_partition(partition, &new, cx.eval)?.is_some() {
         let message = "invalid ON UPDATE specification";
         return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message)
             .detail("The result tuple would appear in a different partition than the original tuple."));
     }
-    writer.generate(&mut new, cx.eval)?;
-    named.check_policies(cx, Moment::Update, member, &new).await?;
-    writer.check_calls(cx, &new).await?;
+    writer.compute_generated(&mut new, cx.eval)?;
+    root_writer.check_policies(cx, PolicyEvent::Update, member, &new).await?;
+    writer.check_routine_constraints(cx, &new).await?;
     writer.update(cx.txn, state, &existing, &key, &new, cx.eval).await?;
-    writer.after_row(cx, &mut state.events, Event::Update, Some(&existing), Some(&new)).await?;
+    writer.queue_after_row(cx, &mut state.events, TriggerOp::Update, Some(&existing), Some(&new)).await?;
     if let Some(member) = member {
-        named.after_member(&mut state.events, Event::Update, member, Some(&existing), Some(&new));
+        root_writer.queue_member_transition(
+            &mut state.events,
+            TriggerOp::Update,
+            member,
+            Some(&existing),
+            Some(&new),
+        );
     }
-    state.first_change(&key);
+    state.mark_changed(&key);
     let mut new_key = Vec::new();
     writer.layout.row_key(&new, &mut new_key)?;
-    state.first_change(&new_key);
-    Ok(Some((new, Event::Update)))
+    state.mark_changed(&new_key);
+    Ok(Some((new, TriggerOp::Update)))
 }
 
-/// Whether a column is given a value.
-pub fn assigned(assignments: &Assignments) -> impl Fn(usize) -> bool {
+/// Returns a predicate that is true for the assigned columns.
+pub fn assigned_columns(assignments: &Assignments) -> impl Fn(usize) -> bool {
     move |column| assignments.iter().any(|(assigned, _)| *assigned == column)
 }
 
-/// What DO UPDATE makes of an existing row; `None`: its WHERE leaves that alone. `seen` is what it sees: that row, the
-/// proposed one, and `xmin` of the first.
-async fn instead(
-    named: &TableWriter,
-    conflict: &ConflictPlan,
-    inserted: &mut Inserted,
+/// Computes the new row for DO UPDATE, or returns `None` if its WHERE clause rejects the row.
+/// `seen` holds the existing row, the proposed row and the existing row's `xmin`.
+async fn eval_do_update(
+    root_writer: &TableWriter,
+    conflict: &OnConflictPlan,
+    insert_state: &mut InsertState,
     cx: &mut Context<'_>,
     seen: [&[Datum]; 3],
 ) -> Result<Option<Vec<Datum>>> {
     let (existing, seen) = (seen[0], seen.concat());
-    let (subqueries, Inserted { meters, once, .. }) = (&conflict.subqueries, inserted);
+    let (subqueries, InsertState { exec_state, cached_results, .. }) = (&conflict.subqueries, insert_state);
     if let Some(filter) = &conflict.filter
-        && evaluate(filter, subqueries, once, &seen, meters, cx).await?.as_bool() != Some(true)
+        && evaluate(filter, subqueries, cached_results, &seen, exec_state, cx).await?.as_bool() != Some(true)
     {
         return Ok(None);
     }
-    named.check_policies(cx, Moment::Conflict, None, existing).await?;
+    root_writer.check_policies(cx, PolicyEvent::Conflict, None, existing).await?;
     let mut new = existing.to_vec();
     for (column, program) in &conflict.assignments {
-        new[*column] = evaluate(program, subqueries, once, &seen, meters, cx).await?;
+        new[*column] = evaluate(program, subqueries, cached_results, &seen, exec_state, cx).await?;
     }
     Ok(Some(new))
 }
 
-/// The row with assigned columns replaced.
-pub async fn assign(
+/// Returns a copy of `old` with the assignments applied. They are evaluated on `input`.
+pub async fn apply_assignments(
     assignments: &Assignments,
     old: &[Datum],
     input: &[Datum],
@@ -666,11 +704,11 @@ pub async fn assign(
     Ok(new)
 }
 
-/// The key of the input row's table row.
+/// Returns the key of the target row in an input row.
 fn row_key(writer: &TableWriter, input: &[Datum]) -> Option<Arc<[u8]>> {
     match &input[writer.table.columns.len()] {
         Datum::Bytea(key) => Some(key.clone()),
-        // An outer join without a row of the table.
+        // An outer join produced no target row.
         _ => None,
     }
 }
@@ -684,32 +722,37 @@ fn returning_kinds(writer: &TableWriter, input: &PlanRef) -> Vec<TypeKind> {
 async fn update(
     plan: &UpdatePlan,
     state: &mut WriteState,
-    changed: &mut Changed,
+    pending: &mut PendingChanges,
     cx: &mut Context<'_>,
     batch: &Batch,
 ) -> Result<Batch> {
     cx.eval.reserve_sequences(&plan.sequences, batch.rows as u64).await?;
     let width = plan.writer.table.columns.len();
-    let mut output = Output::new(plan.returning.as_ref().map(|_| returning_kinds(&plan.writer, &plan.input)));
+    let mut output =
+        ReturningBuffer::new(plan.returning.as_ref().map(|_| returning_kinds(&plan.writer, &plan.input)));
     let mut input = Vec::new();
     for i in 0..batch.rows {
         read_row(batch, i, &mut input);
         if plan.writer.table.is_view() {
-            let mut new = assign(&plan.assignments, &input[..width], &input, cx).await?;
-            if plan.writer.instead(cx, Event::Update, Some(&input[..width]), Some(&mut new)).await? {
+            let mut new = apply_assignments(&plan.assignments, &input[..width], &input, cx).await?;
+            if plan
+                .writer
+                .fire_instead_of(cx, TriggerOp::Update, Some(&input[..width]), Some(&mut new))
+                .await?
+            {
                 output.push(new.iter().chain(&input[width + 1..]));
             }
             continue;
         }
         let Some(key) = row_key(&plan.writer, &input) else { continue };
-        if (plan.may_repeat || state.is_shared) && !state.first_change(&key) {
+        if (plan.may_repeat || state.is_shared) && !state.mark_changed(&key) {
             continue;
         }
-        let mut new = assign(&plan.assignments, &input[..width], &input, cx).await?;
+        let mut new = apply_assignments(&plan.assignments, &input[..width], &input, cx).await?;
         if plan.writer.members.is_some() {
             let seen = (&input[..width], new);
             if let Some((new, table)) = plan.writer.update_member(cx, state, &key, seen).await? {
-                if plan.tells_table {
+                if plan.has_tableoid {
                     input[width + 1] = Datum::Oid(table);
                 }
                 output.push(new.iter().chain(&input[width + 1..]));
@@ -719,41 +762,43 @@ async fn update(
         if !plan.writer.before_change(cx, &input[..width], &key, Some(&mut new)).await? {
             continue;
         }
-        plan.writer.generate(&mut new, cx.eval)?;
-        plan.writer.check_policies(cx, Moment::Update, None, &new).await?;
-        plan.writer.check_calls(cx, &new).await?;
-        // What the statement calls may look at the rows, and change them.
-        let one_by_one = plan.returning.is_some()
-            || plan.links.is_some()
+        plan.writer.compute_generated(&mut new, cx.eval)?;
+        plan.writer.check_policies(cx, PolicyEvent::Update, None, &new).await?;
+        plan.writer.check_routine_constraints(cx, &new).await?;
+        // RETURNING, foreign keys, triggers, other CTEs and routines can read or change the rows,
+        // so they rule out buffering.
+        let row_at_a_time = plan.returning.is_some()
+            || plan.foreign_keys.is_some()
             || plan.writer.triggers.is_some()
             || state.is_shared
             || cx.session.is_some();
         output.push(new.iter().chain(&input[width + 1..]));
-        let change = Change { old: &input[..width], key: &key, new: Some(&new) };
-        if one_by_one {
-            change_one(cx, &plan.writer, state, change).await?;
+        let change = RowModification { old: &input[..width], key: &key, new: Some(&new) };
+        if row_at_a_time {
+            modify_row(cx, &plan.writer, state, change).await?;
         } else {
-            changed.take(cx, &plan.writer, state, change).await?;
+            pending.push(cx, &plan.writer, state, change).await?;
         }
     }
-    plan.writer.settle_some(cx.txn, state).await?;
+    plan.writer.check_references_early(cx.txn, state).await?;
     output.finish(plan.returning.as_deref(), cx).await
 }
 
 async fn delete(
     plan: &DeletePlan,
     state: &mut WriteState,
-    changed: &mut Changed,
+    pending: &mut PendingChanges,
     cx: &mut Context<'_>,
     batch: &Batch,
 ) -> Result<Batch> {
     let width = plan.writer.table.columns.len();
-    let mut output = Output::new(plan.returning.as_ref().map(|_| returning_kinds(&plan.writer, &plan.input)));
-    if changed.is_bulk
+    let mut output =
+        ReturningBuffer::new(plan.returning.as_ref().map(|_| returning_kinds(&plan.writer, &plan.input)));
+    if pending.is_bulk
         && !plan.may_repeat
-        && let Some(deleted) = changed.bulk.delete_rows(&plan.writer, &batch.columns[width])
+        && let Some(deleted) = pending.bulk.delete_rows(&plan.writer, &batch.columns[width])
     {
-        changed.settle(cx).await?;
+        pending.flush_if_full(cx).await?;
         output.rows = deleted;
         return output.finish(None, cx).await;
     }
@@ -761,13 +806,13 @@ async fn delete(
     for i in 0..batch.rows {
         read_row(batch, i, &mut input);
         if plan.writer.table.is_view() {
-            if plan.writer.instead(cx, Event::Delete, Some(&input[..width]), None).await? {
+            if plan.writer.fire_instead_of(cx, TriggerOp::Delete, Some(&input[..width]), None).await? {
                 output.push(input[..width].iter().chain(&input[width + 1..]));
             }
             continue;
         }
         let Some(key) = row_key(&plan.writer, &input) else { continue };
-        if (plan.may_repeat || state.is_shared) && !state.first_change(&key) {
+        if (plan.may_repeat || state.is_shared) && !state.mark_changed(&key) {
             continue;
         }
         if plan.writer.members.is_some() {
@@ -779,18 +824,19 @@ async fn delete(
         if !plan.writer.before_change(cx, &input[..width], &key, None).await? {
             continue;
         }
-        // What the statement calls may look at the rows, and change them.
-        let one_by_one = plan.returning.is_some()
-            || plan.links.is_some()
+        // RETURNING, foreign keys, triggers, other CTEs and routines can read or change the rows,
+        // so they rule out buffering.
+        let row_at_a_time = plan.returning.is_some()
+            || plan.foreign_keys.is_some()
             || plan.writer.triggers.is_some()
             || state.is_shared
             || cx.session.is_some();
         output.push(input[..width].iter().chain(&input[width + 1..]));
-        let change = Change { old: &input[..width], key: &key, new: None };
-        if one_by_one {
-            change_one(cx, &plan.writer, state, change).await?;
+        let change = RowModification { old: &input[..width], key: &key, new: None };
+        if row_at_a_time {
+            modify_row(cx, &plan.writer, state, change).await?;
         } else {
-            changed.take(cx, &plan.writer, state, change).await?;
+            pending.push(cx, &plan.writer, state, change).await?;
         }
     }
     output.finish(plan.returning.as_deref(), cx).await
@@ -805,16 +851,16 @@ async fn merge(
     cx.eval.reserve_sequences(&plan.sequences, batch.rows as u64).await?;
     let writer = &plan.writer;
     let width = writer.table.columns.len();
-    let mut row_ids = match writer.takes_ids() && plan.events.contains(&Event::Insert) {
+    let mut row_ids = match writer.needs_row_ids() && plan.events.contains(&TriggerOp::Insert) {
         true => cx.node.new_row_ids(batch.rows as u64).await?,
         false => 0,
     };
-    let mut output = Output::new(None);
+    let mut output = ReturningBuffer::new(None);
     let mut input = Vec::new();
     for i in 0..batch.rows {
         read_row(batch, i, &mut input);
         let key = row_key(writer, &input);
-        let mut action = &MergeAction::Nothing;
+        let mut action = &MergeActionPlan::Nothing;
         for clause in plan.clauses.iter().filter(|clause| clause.matched == key.is_some()) {
             let applies = match &clause.condition {
                 None => true,
@@ -825,28 +871,31 @@ async fn merge(
                 break;
             }
         }
-        if let MergeAction::Nothing = action {
+        if let MergeActionPlan::Nothing = action {
             continue;
         }
         let mut seen = None;
         if let Some(key) = &key {
-            if !state.first_change(key) {
+            if !state.mark_changed(key) {
                 let message = "MERGE command cannot affect row a second time";
                 return Err(SqlError::new(SqlState::CARDINALITY_VIOLATION, message)
                     .hint("Ensure that not more than one source row matches any one target row."));
             }
-            // A newer version than the one read makes this fail, and the statement runs again.
+            // If the row has a newer version than the one that was read, this fails and the
+            // statement is retried.
             let strength = match action {
-                MergeAction::Update(assignments) => writer.strength(assigned(assignments)),
+                MergeActionPlan::Update(assignments) => {
+                    writer.update_lock_strength(assigned_columns(assignments))
+                }
                 _ => LockStrength::Exclusive,
             };
             seen = cx.txn.get_locked(key, strength).await?;
         }
         let old = &input[..width];
         match (action, key) {
-            (MergeAction::Update(assignments), Some(key)) => {
-                writer.check_policies(cx, Moment::MergeUpdate, None, old).await?;
-                let mut new = assign(assignments, old, &input, cx).await?;
+            (MergeActionPlan::Update(assignments), Some(key)) => {
+                writer.check_policies(cx, PolicyEvent::MergeUpdate, None, old).await?;
+                let mut new = apply_assignments(assignments, old, &input, cx).await?;
                 if writer.members.is_some() {
                     if writer.update_member(cx, state, &key, (old, new)).await?.is_some() {
                         output.push([]);
@@ -856,15 +905,17 @@ async fn merge(
                 if !writer.before_change(cx, old, &key, Some(&mut new)).await? {
                     continue;
                 }
-                writer.generate(&mut new, cx.eval)?;
-                writer.check_policies(cx, Moment::Update, None, &new).await?;
-                writer.check_calls(cx, &new).await?;
+                writer.compute_generated(&mut new, cx.eval)?;
+                writer.check_policies(cx, PolicyEvent::Update, None, &new).await?;
+                writer.check_routine_constraints(cx, &new).await?;
                 check_unmodified(cx, &key, seen.as_ref(), "updated or deleted").await?;
                 writer.update(cx.txn, state, old, &key, &new, cx.eval).await?;
-                writer.after_row(cx, &mut state.events, Event::Update, Some(old), Some(&new)).await?;
+                writer
+                    .queue_after_row(cx, &mut state.events, TriggerOp::Update, Some(old), Some(&new))
+                    .await?;
             }
-            (MergeAction::Delete, Some(key)) => {
-                writer.check_policies(cx, Moment::MergeDelete, None, old).await?;
+            (MergeActionPlan::Delete, Some(key)) => {
+                writer.check_policies(cx, PolicyEvent::MergeDelete, None, old).await?;
                 if writer.members.is_some() {
                     if writer.delete_member(cx, state, &key).await? {
                         output.push([]);
@@ -876,39 +927,47 @@ async fn merge(
                 }
                 check_unmodified(cx, &key, seen.as_ref(), "updated or deleted").await?;
                 writer.delete(cx.txn, state, old, &key).await?;
-                writer.after_row(cx, &mut state.events, Event::Delete, Some(old), None).await?;
+                writer.queue_after_row(cx, &mut state.events, TriggerOp::Delete, Some(old), None).await?;
             }
-            (MergeAction::Insert(values), _) => {
+            (MergeActionPlan::Insert(values), _) => {
                 let mut row = Vec::with_capacity(width);
                 for value in values {
                     row.push(cx.evaluate(value, &input).await?);
                 }
-                if let Some(hidden) = writer.hidden {
+                if let Some(hidden) = writer.row_id_column {
                     row[hidden] = Datum::Int8(row_ids as i64);
                 }
-                let place = writer.place(&row, cx.eval)?;
-                let (named, writer) = (writer, writer.at(place)?);
-                if let Some(member) = named.member(place) {
-                    row = writer.as_own(member, row, row_ids);
+                let partition = writer.route_row(&row, cx.eval)?;
+                let (root_writer, writer) = (writer, writer.writer_for(partition)?);
+                if let Some(member) = root_writer.member(partition) {
+                    row = writer.to_member_row(member, row, row_ids);
                 }
                 row_ids += 1;
                 if !writer.before_insert(cx, &mut row).await? {
                     continue;
                 }
-                named.check_place(place, &row, cx.eval)?;
-                writer.generate(&mut row, cx.eval)?;
-                named.check_policies(cx, Moment::Insert, named.member(place), &row).await?;
-                writer.check_calls(cx, &row).await?;
+                root_writer.check_partition(partition, &row, cx.eval)?;
+                writer.compute_generated(&mut row, cx.eval)?;
+                root_writer
+                    .check_policies(cx, PolicyEvent::Insert, root_writer.member(partition), &row)
+                    .await?;
+                writer.check_routine_constraints(cx, &row).await?;
                 writer.insert(cx.txn, state, &row, cx.eval).await?;
-                writer.after_row(cx, &mut state.events, Event::Insert, None, Some(&row)).await?;
-                if let Some(member) = named.member(place) {
-                    named.after_member(&mut state.events, Event::Insert, member, None, Some(&row));
+                writer.queue_after_row(cx, &mut state.events, TriggerOp::Insert, None, Some(&row)).await?;
+                if let Some(member) = root_writer.member(partition) {
+                    root_writer.queue_member_transition(
+                        &mut state.events,
+                        TriggerOp::Insert,
+                        member,
+                        None,
+                        Some(&row),
+                    );
                 }
             }
-            _ => unreachable!("only rows that match are changed"),
+            _ => unreachable!("only WHEN MATCHED clauses update or delete"),
         }
         output.push([]);
     }
-    writer.settle_some(cx.txn, state).await?;
+    writer.check_references_early(cx.txn, state).await?;
     output.finish(None, cx).await
 }

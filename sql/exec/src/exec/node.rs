@@ -1,11 +1,14 @@
 //! Per-node state that statements use: the database, the catalog cache and identifier counters.
 //!
-//! The catalog is read once and kept. Changes that this node's sessions make are put into it when they have committed.
-//! Those of other nodes are counted by the leaseholder: while its [`Watch`] is the one under which the catalog was
-//! read, there were none. Whoever has locked an object compares them; a statement that reads without locking objects
-//! has its snapshot drawn under the watch ([`cairn_txn::Txn::expect`]); where something is not found, or the catalog
-//! itself is to be read, the leaseholder is asked ([`SqlNode::catch_up`]). So it is for every statement that neither locks nor
-//! reads a table, unless that is known to go by no catalog and no role ([`crate::plan::plain`]).
+//! The catalog is read once and kept. Changes that this node's sessions make are put into it when
+//! they have committed. Those of other nodes are counted by the leaseholder: while its
+//! [`CatalogVersion`] is the one under which the catalog was read, there were none. Whoever has
+//! locked an object compares them; a statement that reads without locking objects has its snapshot
+//! drawn under the watch ([`cairn_txn::Txn::expect_catalog_version`]); where something is not
+//! found, or the catalog itself is to be read, the leaseholder is asked
+//! ([`SqlNode::refresh_catalog`]). So it is for every statement that neither locks nor reads a
+//! table, unless that is known to go by no catalog and no role
+//! ([`crate::plan::catalog_independent`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,47 +17,48 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::Timestamp;
-use cairn_txn::{CancelToken, Db, LockEntry, Txn, TxnOptions, Watch, unless_canceled};
+use cairn_txn::{CancelToken, CatalogVersion, Db, LockEntry, Txn, TxnOptions, unless_canceled};
 use parking_lot::{Mutex, RwLock};
 
 use super::spill;
 use crate::catalog::counter::{Counter, counters, format_key, update_key};
-use crate::catalog::sequence::{Leaving, Sequences};
+use crate::catalog::sequence::{Sequences, SuspensionGuard};
 use crate::catalog::store::{self, system_key};
-use crate::catalog::system::inspect::Inspected;
+use crate::catalog::system::inspect::InspectedStore;
 use crate::catalog::{Catalog, FIRST_USER_OID};
 use crate::statistics::StatisticsCache;
 use crate::storage::ids;
 use crate::types::Oid;
 use crate::{Result, SqlError, SqlState, settings};
 
-/// So often the catalog is read again where the leaseholder changes meanwhile, and so much later.
-const READINGS: u32 = 5;
-const BETWEEN_READINGS: Duration = Duration::from_millis(10);
+/// Maximum number of retries of a catalog load that a lease change interrupts.
+const MAX_LOAD_RETRIES: u32 = 5;
+const LOAD_RETRY_DELAY: Duration = Duration::from_millis(10);
 
-/// Version of the catalog's layout as a whole.
+/// The newest catalog format that this build supports.
 const CATALOG_FORMAT: u64 = 2;
 
-/// The format of a new catalog. It rises with the first thing that an older build would pass over where it must not.
+/// The format of a new catalog. The stored format is raised when a feature that older builds must
+/// not ignore is first used.
 const FIRST_FORMAT: u64 = 1;
 
-/// From this format on there may be roles: a build that does not know them would let everybody in.
+/// The first format that may contain roles. A build without role support would accept any login.
 const FORMAT_WITH_ROLES: u64 = 2;
 
-/// A schema change on its way from commit to cache.
+/// Guard for a schema change between the start of its commit and its publication to the cache.
 struct Publication {
     node: Arc<ExecEnv>,
-    /// Held once the commit may begin.
+    /// Held from the moment the commit may start.
     guard: Option<tokio::sync::OwnedRwLockWriteGuard<()>>,
-    /// The cache has what was committed.
+    /// Whether the cache reflects the outcome of the commit.
     done: bool,
 }
 
 impl Drop for Publication {
     fn drop(&mut self) {
         if !self.done && self.guard.is_some() {
-            // The commit may be on its way.
-            self.node.doubt();
+            // The commit may still take effect.
+            self.node.invalidate_catalog();
         }
         self.guard = None;
         self.node.publishing.fetch_sub(1, Ordering::SeqCst);
@@ -64,47 +68,47 @@ impl Drop for Publication {
 /// The part of a node's SQL state that the executor and schema changes use.
 pub struct ExecEnv {
     db: Arc<Db>,
-    /// When it was opened, microseconds since the Unix epoch.
+    /// Startup time in microseconds since the Unix epoch.
     pub started: u64,
     catalog: RwLock<Arc<Catalog>>,
-    /// The catalog as databases see it, behind the one of which that was made.
-    parts: Mutex<BTreeMap<Oid, [Arc<Catalog>; 2]>>,
-    /// `catalog`'s version, to look at without the lock.
+    /// For each database: the full catalog, and the database's view that was derived from it.
+    database_catalogs: Mutex<BTreeMap<Oid, [Arc<Catalog>; 2]>>,
+    /// The version of `catalog`, readable without the lock.
     version: AtomicU64,
-    /// No other node has changed what is in `catalog` while the leaseholder's watch is this one. It is put down behind
-    /// the version, and so read before it.
-    watch: Mutex<Watch>,
-    catching_up: tokio::sync::Mutex<()>,
-    /// Schema changes between the start of their commit and their publication. While there are
-    /// any, who has just locked an object waits before it trusts the cached catalog: the commit
-    /// releases locks before the cache has the new descriptors.
+    /// `catalog` includes all changes by other nodes as long as the leaseholder's watch equals this
+    /// one. Written after `version`, so it must be read before `version`.
+    watch: Mutex<CatalogVersion>,
+    refresh_lock: tokio::sync::Mutex<()>,
+    /// Number of schema changes between the start of their commit and their publication. A commit
+    /// releases its locks before the cache has the new descriptors. While this is non-zero, a
+    /// session that has just locked an object must therefore wait before it trusts the cache.
     publishing: AtomicU32,
     publication: Arc<tokio::sync::RwLock<()>>,
     oids: Counter,
     row_ids: Counter,
-    /// Sequences in use.
     pub sequences: Sequences,
     /// Activity counters and automatic statistics of tables.
     pub statistics: StatisticsCache,
-    /// Indexes being built: listed as garbage in case the node dies, but not yet to be removed.
+    /// Indexes being built. They are on the garbage list in case the node dies, but must not be
+    /// removed yet.
     building: Mutex<BTreeSet<Oid>>,
     garbage_notify: Arc<tokio::sync::Notify>,
-    /// What system views show, which do not wait.
+    /// The last fetched list of locks. System views read this copy because they cannot wait.
     locks: Mutex<Arc<[LockEntry]>>,
-    /// Temporary files so far, which are numbered.
+    /// Counter for naming temporary files.
     temp_files: AtomicU64,
-    /// What `cairn_internal` shows.
-    inspected: Inspected,
-    /// Known to the cluster's nodes only.
+    /// The data source of the `cairn_internal` views.
+    inspected: InspectedStore,
+    /// Random secret known only to the cluster's nodes.
     secret: Bytes,
 }
 
 impl ExecEnv {
     /// Loads the catalog, and first initializes it if the store is new.
-    pub async fn open(db: Arc<Db>, inspected: Inspected) -> Result<Arc<ExecEnv>> {
-        spill::remove_left(&*db.store().env().temporary).map_err(cairn_txn::TxnError::Storage)?;
+    pub async fn open(db: Arc<Db>, inspected: InspectedStore) -> Result<Arc<ExecEnv>> {
+        spill::remove_stale_files(&*db.store().env().temporary).map_err(cairn_txn::TxnError::Storage)?;
         settings::bootstrap(&db, &[]).await?;
-        let watch = db.ask_watch().await?;
+        let watch = db.fetch_catalog_version().await?;
         update_key(&db, &TxnOptions::default(), &format_key(), &mut |value| {
             let format = match value {
                 None => FIRST_FORMAT,
@@ -130,15 +134,15 @@ impl ExecEnv {
             Ok((secret.clone(), secret))
         })
         .await?;
-        let (mut catalog, _) = load(&db).await?;
+        let (mut catalog, _) = load_catalog(&db).await?;
         catalog.version = 1;
         Ok(Arc::new(ExecEnv {
             started: db.store().env().clock.wall_micros(),
             catalog: RwLock::new(Arc::new(catalog)),
-            parts: Mutex::default(),
+            database_catalogs: Mutex::default(),
             version: AtomicU64::new(1),
             watch: Mutex::new(watch),
-            catching_up: tokio::sync::Mutex::new(()),
+            refresh_lock: tokio::sync::Mutex::new(()),
             publishing: AtomicU32::new(0),
             publication: Arc::default(),
             oids: Counter::new(system_key(ids::COUNTERS, counters::OIDS), FIRST_USER_OID as u64, 64),
@@ -155,13 +159,14 @@ impl ExecEnv {
         }))
     }
 
-    /// Where the secret stands that each cluster draws for itself.
+    /// Returns the key of the cluster's random secret.
     pub fn secret_key() -> Bytes {
         system_key(ids::COUNTERS, counters::SECRET)
     }
 
-    /// Has builds that do not know of roles refuse the store from `txn`'s commit on.
-    pub async fn need_roles(txn: &mut Txn) -> Result<()> {
+    /// Raises the catalog format in `txn`, so that builds without role support refuse to open the
+    /// store.
+    pub async fn require_roles_format(txn: &mut Txn) -> Result<()> {
         let key = system_key(ids::COUNTERS, counters::FORMAT);
         let format = |stored: &[u8]| stored.try_into().map_or(0, u64::from_le_bytes);
         if txn.get_for_update(&key).await?.is_some_and(|stored| format(&stored) < FORMAT_WITH_ROLES) {
@@ -170,111 +175,115 @@ impl ExecEnv {
         Ok(())
     }
 
-    /// A number that no other temporary file of this process has.
+    /// Returns a temporary file number that is unique in this process.
     pub fn next_temp_file(&self) -> u64 {
         self.temp_files.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// From which verifiers are made for users who have none.
+    /// Returns the secret from which mock password verifiers are derived for users without one.
     pub fn secret(&self) -> &[u8] {
         &self.secret
     }
 
-    /// Asks the leaseholders for all locks, for [`SqlNode::seen_locks`]. Returns a warning for each that is not reached.
-    pub async fn look_up_locks(&self, cancel: &CancelToken) -> Result<Vec<String>> {
-        let (locks, unreached) = self.db.reached_locks(cancel).await?;
+    /// Fetches all locks from the leaseholders, for [`SqlNode::cached_locks`]. Returns a warning
+    /// for each unreachable leaseholder.
+    pub async fn refresh_locks(&self, cancel: &CancelToken) -> Result<Vec<String>> {
+        let (locks, unreachable) = self.db.reachable_locks(cancel).await?;
         *self.locks.lock() = locks.into();
         let warning =
-            |range| format!("the leaseholder of range {range} is not reached: its locks are left out");
-        Ok(unreached.into_iter().map(warning).collect())
+            |range| format!("the leaseholder of range {range} is unreachable: its locks are not shown");
+        Ok(unreachable.into_iter().map(warning).collect())
     }
 
-    /// The locks that there were when they were looked up last.
-    pub fn seen_locks(&self) -> Arc<[LockEntry]> {
+    /// Returns the locks as of the last refresh.
+    pub fn cached_locks(&self) -> Arc<[LockEntry]> {
         self.locks.lock().clone()
     }
 
-    /// What `cairn_internal` shows.
-    pub fn inspected(&self) -> &Inspected {
+    /// Returns the data source of the `cairn_internal` views.
+    pub fn inspected(&self) -> &InspectedStore {
         &self.inspected
     }
 
-    /// The database below.
     pub fn db(&self) -> &Arc<Db> {
         &self.db
     }
 
-    /// The newest catalog as it is seen in a database.
+    /// Returns one database's view of the latest cached catalog.
     pub fn catalog_of(&self, database: Oid) -> Arc<Catalog> {
         let whole = self.catalog();
-        let mut parts = self.parts.lock();
+        let mut parts = self.database_catalogs.lock();
         let part = match parts.get(&database) {
             Some([of, part]) if Arc::ptr_eq(of, &whole) => return part.clone(),
-            Some([of, part]) => whole.within_since(database, of, part),
-            None => whole.within(database).map_or_else(|| whole.clone(), Arc::new),
+            Some([of, part]) => whole.for_database_since(database, of, part),
+            None => whole.for_database(database).map_or_else(|| whole.clone(), Arc::new),
         };
         parts.retain(|id, _| whole.get(*id).is_some());
         parts.insert(database, [whole, part.clone()]);
         part
     }
 
-    /// The newest catalog, of all databases.
+    /// Returns the latest cached catalog, covering all databases.
     pub fn catalog(&self) -> Arc<Catalog> {
         self.catalog.read().clone()
     }
 
-    /// The newest catalog's version.
     pub fn catalog_version(&self) -> u64 {
         self.version.load(Ordering::Acquire)
     }
 
-    /// What no other node may have gone beyond where a plan from the newest catalog is to be right. To be asked for
-    /// before that catalog, or its version, is.
-    pub fn watch(&self) -> Watch {
+    /// Returns the watch under which the cached catalog is current. A plan is valid only if no
+    /// other node has advanced the watch past it. Call this before reading the catalog or its
+    /// version.
+    pub fn watch(&self) -> CatalogVersion {
         *self.watch.lock()
     }
 
-    /// After `txn` has locked an object: waits for schema changes of this node that have committed but are not yet
-    /// in the cache, and takes up those of other nodes.
-    pub async fn catch_up_with(&self, txn: &Txn) -> Result<()> {
+    /// Brings the catalog cache up to date after `txn` has locked an object. Waits for local schema
+    /// changes that are committed but not yet published, and reloads the catalog if the transaction
+    /// saw a different watch.
+    pub async fn refresh_catalog_for(&self, txn: &Txn) -> Result<()> {
         self.await_publication(txn.cancel_token()).await?;
-        if txn.watch() != self.watch() {
-            Box::pin(self.catch_up(txn.cancel_token())).await?;
+        if txn.catalog_version() != self.watch() {
+            Box::pin(self.refresh_catalog(txn.cancel_token())).await?;
         }
         Ok(())
     }
 
-    /// Takes up the schema changes of other nodes that have committed up to now.
-    pub async fn catch_up(&self, cancel: &CancelToken) -> Result<()> {
+    /// Brings the catalog cache up to date with all schema changes committed so far, on any node.
+    pub async fn refresh_catalog(&self, cancel: &CancelToken) -> Result<()> {
         self.await_publication(cancel).await?;
         let mut tries = 0;
         loop {
-            match unless_canceled(cancel, self.take_up()).await? {
-                // This node's lease has gone under the reading. Nothing rests on that yet, and who logs in could not try again.
-                Err(error) if error.fields().retryable && tries < READINGS => tries += 1,
+            match unless_canceled(cancel, self.try_refresh_catalog()).await? {
+                // This node lost its lease during the load. Nothing depends on the load yet, and a
+                // client that is logging in cannot retry, so retry here.
+                Err(error) if error.fields().retryable && tries < MAX_LOAD_RETRIES => tries += 1,
                 outcome => return outcome,
             }
-            self.db.store().env().runtime.sleep(BETWEEN_READINGS).await;
+            self.db.store().env().runtime.sleep(LOAD_RETRY_DELAY).await;
         }
     }
 
-    async fn take_up(&self) -> Result<()> {
-        // Many may ask at once, and one reading of the catalog does for all whose answers it is as new as. To ask again in turn would
-        // keep the last session waiting for a round trip of each before it, with every new lease.
-        let is_busy = self.catching_up.try_lock().is_err();
-        let asked = if is_busy { Some(self.db.ask_watch().await?) } else { None };
-        let is_taken_up = || asked.is_some_and(|asked| asked <= self.watch());
-        if is_taken_up() {
+    async fn try_refresh_catalog(&self) -> Result<()> {
+        // Many sessions may refresh at once. One load serves all sessions whose watch is no newer
+        // than it. If each asked for the watch while holding the lock, the last would wait one
+        // round trip per earlier session after every lease change.
+        let is_busy = self.refresh_lock.try_lock().is_err();
+        let asked = if is_busy { Some(self.db.fetch_catalog_version().await?) } else { None };
+        let is_current = || asked.is_some_and(|asked| asked <= self.watch());
+        if is_current() {
             return Ok(());
         }
-        let _turn = self.catching_up.lock().await;
-        if is_taken_up() {
+        let _guard = self.refresh_lock.lock().await;
+        if is_current() {
             return Ok(());
         }
         loop {
-            // Where a commit is given up meanwhile, it has to be asked behind that.
+            // Read the version first. If a commit is abandoned meanwhile, the version changes and
+            // the watch must be requested again.
             let before = self.catalog_version();
-            let watch = self.db.ask_watch().await?;
+            let watch = self.db.fetch_catalog_version().await?;
             if watch == self.watch() {
                 return Ok(());
             }
@@ -282,7 +291,7 @@ impl ExecEnv {
                 break;
             }
         }
-        // Something may have been dropped.
+        // An object may have been dropped.
         self.wake_collector();
         Ok(())
     }
@@ -294,29 +303,30 @@ impl ExecEnv {
         Ok(())
     }
 
-    /// Whether a schema change is committing now.
+    /// Returns whether a local schema change is committing.
     pub fn is_publishing(&self) -> bool {
         self.publishing.load(Ordering::SeqCst) > 0
     }
 
-    /// Commits a transaction that changed descriptors and publishes them. If this is dropped half way
-    /// (the connection ended), or nobody knows what became of the commit, the next who looks at the catalog reads it.
+    /// Commits a transaction that changed descriptors, and publishes them to the cache. If the
+    /// future is dropped midway (the connection closed) or the outcome is ambiguous, the cache is
+    /// invalidated and its next user reloads it.
     pub async fn commit_and_publish(
         self: &Arc<ExecEnv>,
         txn: &mut cairn_txn::Txn,
-        leaving: &[Arc<Leaving>],
+        leaving: &[Arc<SuspensionGuard>],
         apply: impl FnOnce(&mut Catalog, Timestamp),
     ) -> Result<Timestamp> {
         self.publishing.fetch_add(1, Ordering::SeqCst);
         let mut publication = Publication { node: Arc::clone(self), guard: None, done: false };
         let turn = Arc::clone(&self.publication).write_owned();
         publication.guard = Some(unless_canceled(txn.cancel_token(), turn).await?);
-        leaving.iter().for_each(|leaving| self.sequences.give_up(leaving));
+        leaving.iter().for_each(|leaving| self.sequences.prepare_commit(leaving));
         let outcome = txn.commit().await;
         match &outcome {
             Ok(ts) => self.publish(apply, *ts),
-            // It may have taken effect: only storage knows, which may not answer now.
-            Err(cairn_txn::TxnError::Ambiguous(_)) => self.doubt(),
+            // The commit may have succeeded. Only storage knows, and it may be unavailable now.
+            Err(cairn_txn::TxnError::Ambiguous(_)) => self.invalidate_catalog(),
             Err(_) => {}
         }
         publication.done = true;
@@ -324,16 +334,16 @@ impl ExecEnv {
         Ok(outcome?)
     }
 
-    /// Nobody relies on the cached catalog before it is read again. The leaseholder does not tell a node of its own
-    /// changes, so that it is the watch that is given up.
-    fn doubt(&self) {
+    /// Forces a reload before the cached catalog is trusted again. The leaseholder does not report
+    /// a node's own changes to it, so this resets the local watch.
+    fn invalidate_catalog(&self) {
         let mut slot = self.catalog.write();
         let mut catalog = (**slot).clone();
-        // Who is reading it now reads it again.
+        // A new version makes any load in progress start again.
         catalog.version += 1;
         self.version.store(catalog.version, Ordering::Release);
         *slot = Arc::new(catalog);
-        *self.watch.lock() = Watch::default();
+        *self.watch.lock() = CatalogVersion::default();
     }
 
     fn publish(&self, apply: impl FnOnce(&mut Catalog, Timestamp), ts: Timestamp) {
@@ -345,10 +355,11 @@ impl ExecEnv {
         *slot = Arc::new(catalog);
     }
 
-    /// Reads the catalog, which is at least as new as `watch` says. False: the cached one is not of the version `before` any more,
-    /// by a change that may not have been read.
-    async fn reload(&self, watch: Watch, before: u64) -> Result<bool> {
-        let (mut loaded, read_at) = load(&self.db).await?;
+    /// Loads the catalog, which is then at least as new as `watch`. Returns false, without
+    /// installing it, if the cached version is no longer `before`: the load may have missed that
+    /// change.
+    async fn reload(&self, watch: CatalogVersion, before: u64) -> Result<bool> {
+        let (mut loaded, read_at) = load_catalog(&self.db).await?;
         let mut slot = self.catalog.write();
         if slot.version != before {
             return Ok(false);
@@ -356,13 +367,13 @@ impl ExecEnv {
         let tables: Vec<_> = loaded.all().cloned().collect();
         for table in tables {
             let mut table = (*table).clone();
-            (table.changed_at, table.laid_out_at) = match slot.get(table.id) {
-                Some(old) if old.version == table.version => (old.changed_at, old.laid_out_at),
+            (table.changed_at, table.layout_changed_at) = match slot.get(table.id) {
+                Some(old) if old.version == table.version => (old.changed_at, old.layout_changed_at),
                 _ => (read_at, read_at),
             };
             loaded.put(Arc::new(table));
         }
-        let unchanged = loaded.roles.are(&slot.roles);
+        let unchanged = loaded.roles.same_as(&slot.roles);
         loaded.roles.changed_at = if unchanged { slot.roles.changed_at } else { read_at };
         loaded.version = before + 1;
         self.version.store(loaded.version, Ordering::Release);
@@ -371,7 +382,7 @@ impl ExecEnv {
         Ok(true)
     }
 
-    /// The catalog as it was at `ts`.
+    /// Loads the catalog as of `ts`.
     pub async fn catalog_at(&self, ts: Timestamp) -> Result<Catalog> {
         let options = TxnOptions { as_of: Some(ts), read_only: true, ..TxnOptions::default() };
         let mut txn = self.db.begin(options);
@@ -381,10 +392,10 @@ impl ExecEnv {
         catalog
     }
 
-    /// A new OID.
+    /// Allocates an OID.
     pub async fn new_oid(&self) -> Result<Oid> {
         let oid = self.oids.take(&self.db, 1).await?;
-        // Those of the upper half belong to arrays over the rows of tables.
+        // The upper half of the OID space is reserved for the array types of table row types.
         let oid = i32::try_from(oid).map(i32::cast_unsigned);
         oid.map_err(|_| SqlError::new(SqlState::PROGRAM_LIMIT, "out of object identifiers"))
     }
@@ -394,7 +405,7 @@ impl ExecEnv {
         self.oids.allocated_at().max(self.row_ids.allocated_at())
     }
 
-    /// The first of `n` new hidden row ids.
+    /// Allocates `n` consecutive hidden row ids and returns the first.
     pub async fn new_row_ids(&self, n: u64) -> Result<u64> {
         match self.row_ids.try_take(n) {
             Some(first) => Ok(first),
@@ -402,18 +413,17 @@ impl ExecEnv {
         }
     }
 
-    /// Marks an index as being built, as long as the mark exists.
-    pub fn begin_building(self: &Arc<ExecEnv>, index: Oid) -> Building {
+    /// Marks an index as being built until the returned guard is dropped.
+    pub fn begin_index_build(self: &Arc<ExecEnv>, index: Oid) -> IndexBuildGuard {
         self.building.lock().insert(index);
-        Building { node: self.clone(), index }
+        IndexBuildGuard { node: self.clone(), index }
     }
 
-    /// Whether an index is being built.
     pub fn is_building(&self, index: Oid) -> bool {
         self.building.lock().contains(&index)
     }
 
-    /// Sends the collector of dropped indexes to look for work.
+    /// Wakes the garbage collector of dropped indexes.
     pub fn wake_collector(&self) {
         self.garbage_notify.notify_one();
     }
@@ -424,34 +434,34 @@ impl ExecEnv {
     }
 }
 
-/// An index is being built: there may be writes to it under way. Ids are built once.
-pub struct Building {
+/// Marks an index as being built, so writes to it may be in flight. Each index id is built only
+/// once.
+pub struct IndexBuildGuard {
     node: Arc<ExecEnv>,
     index: Oid,
 }
 
-impl Building {
-    /// Which.
+impl IndexBuildGuard {
     pub fn index(&self) -> Oid {
         self.index
     }
 }
 
-impl std::fmt::Debug for Building {
+impl std::fmt::Debug for IndexBuildGuard {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Building({})", self.index)
     }
 }
 
-impl Drop for Building {
+impl Drop for IndexBuildGuard {
     fn drop(&mut self) {
         self.node.building.lock().remove(&self.index);
         self.node.wake_collector();
     }
 }
 
-/// The stored catalog now, and when that is.
-async fn load(db: &Arc<Db>) -> Result<(Catalog, Timestamp)> {
+/// Loads the current catalog from storage. Also returns the read timestamp.
+async fn load_catalog(db: &Arc<Db>) -> Result<(Catalog, Timestamp)> {
     let mut txn = db.begin(TxnOptions { read_only: true, ..TxnOptions::default() });
     let loaded = async {
         txn.begin_statement().await?;

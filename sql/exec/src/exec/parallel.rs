@@ -1,25 +1,27 @@
-//! The rest of a large scan, read by several tasks.
+//! Parallel scan: several workers read the remainder of a large scan.
 //!
-//! The span lies in a queue as parts in the order of their keys. Helpers take the first part that nobody reads, and so
-//! does the scan's own task while the part in front, whose rows come next, is not there. Where to cut the next part
-//! off is guessed from the keys of rows that were read before. A part that holds more than was meant ends early, and what
-//! is left of it goes back into the queue: a bad guess costs time and never a row.
+//! The span is kept in a queue of segments in key order. Each worker takes the first unclaimed
+//! segment. The scan's own task (the leader) does the same while the front segment, whose rows come
+//! next, is not ready. The end of a segment is estimated from the keys of rows already read. If a
+//! segment turns out to be too large, the reader stops early and puts the remainder back in the
+//! queue, so a bad estimate costs time but never loses rows.
 //!
-//! Where the lease or the replicas that are read from go away, the scan gets back what it has not been given yet.
+//! If the lease or the replicas being read become invalid, the caller gets back the span whose rows
+//! it has not yet received.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_kv::encoding::prefix_end;
-use cairn_kv::seam::Runtime;
+use cairn_kv::env::Runtime;
 use cairn_txn::{Scan, SpanReader, Txn};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::decode::Decoder;
-use super::scan::Chunk;
-use super::sieve::Sieve;
+use super::decode::BatchDecoder;
+use super::scan::ScanChunk;
+use super::scan_filter::ScanFilter;
 use crate::batch::Batch;
 use crate::exec::ExecEnv;
 use crate::expr::EvalContext;
@@ -27,148 +29,151 @@ use crate::interrupt;
 use crate::plan::access::Span;
 use crate::{Result, SqlState};
 
-/// Rows that a part should have.
-const PART_ROWS: usize = 16_384;
+/// Target number of rows per segment.
+const SEGMENT_ROWS: usize = 16_384;
 
-/// Rows and bytes of values at which a part ends.
-const MOST_ROWS: usize = 2 * PART_ROWS;
-const MOST_BYTES: usize = 4 << 20;
+/// Limits on rows and value bytes at which a reader ends its segment early.
+const MAX_SEGMENT_ROWS: usize = 2 * SEGMENT_ROWS;
+const MAX_SEGMENT_BYTES: usize = 4 << 20;
 
-/// Parts for each task, those included that are read and not taken yet.
-const PARTS_PER_TASK: usize = 3;
+/// Read-ahead per task, in segments. Includes segments that have been read but not yet consumed.
+const SEGMENTS_PER_TASK: usize = 3;
 
 /// Interrupt polls, normally one per [`interrupt::TICK`], after which a worker abandons a chunk.
 const MAX_WORKER_POLLS: u32 = 5;
 
-/// A scan by several tasks.
+/// The leader's handle to a parallel scan. Dropping it stops the workers.
 pub struct ParallelScan {
-    shared: Arc<Shared>,
-    /// What lies behind the rows that were given.
-    rest: Span,
+    shared: Arc<ParallelScanState>,
+    /// The span after the rows that have been returned.
+    remaining: Span,
 }
 
-/// What comes of a scan by several tasks.
-pub enum Next {
-    /// The next rows in the order of their keys.
+/// The result of [`ParallelScan::next`].
+pub enum ParallelScanStep {
+    /// The next rows in key order.
     Rows(Batch),
-    /// There are no more.
+    /// The scan is complete.
     End,
-    /// Those of this span have to be read otherwise.
-    Left(Span),
+    /// The parallel scan cannot continue. The caller must read this span through the transaction.
+    Fallback(Span),
 }
 
-/// What is made of the entries.
-pub struct Taking {
-    /// Columns.
-    pub decoder: Arc<Decoder>,
-    /// Rows that are wanted; nothing in it is volatile.
-    pub sieve: Sieve,
+/// How to turn key-value pairs into filtered batches.
+pub struct ScanPipeline {
+    pub decoder: Arc<BatchDecoder>,
+    /// The scan's filter. Must not contain volatile expressions.
+    pub filter: ScanFilter,
 }
 
-struct Shared {
-    taking: Taking,
+struct ParallelScanState {
+    pipeline: ScanPipeline,
     reader: SpanReader,
     eval: EvalContext,
     runtime: Arc<dyn Runtime>,
-    queue: Mutex<Queue>,
-    /// A part is read.
-    is_read: Notify,
-    /// There may be a part to read, or none will come any more.
-    is_open: Notify,
+    queue: Mutex<SegmentQueue>,
+    /// Notified when a segment has been read.
+    segment_done: Notify,
+    /// Notified when a segment may have become available, or when the scan ends.
+    work_available: Notify,
 }
 
-struct Queue {
-    parts: VecDeque<Part>,
-    /// So many of the first ones are read ahead.
-    ahead: usize,
-    next_number: u64,
-    /// Nobody wants the rows any more.
-    is_over: bool,
+struct SegmentQueue {
+    segments: VecDeque<ScanSegment>,
+    /// Only this many segments at the front of the queue may be read.
+    read_ahead: usize,
+    next_id: u64,
+    /// Set when the leader has dropped the scan.
+    is_closed: bool,
 }
 
-enum Part {
-    /// Nobody reads it. The keys and number of rows read before tell where to cut.
-    Open(Span, Passed),
-    /// Somebody does, by number.
-    Taken(u64),
-    /// Its rows, each batch with the key behind it.
-    Read(VecDeque<Result<(Batch, Bytes)>>),
+enum ScanSegment {
+    /// Not claimed yet. The sample is used to estimate where to split it.
+    Unclaimed(Span, KeySample),
+    /// Being read, under this claim ID.
+    Claimed(u64),
+    /// Finished. Each batch comes with the key at which the scan resumes after it.
+    Done(VecDeque<Result<(Batch, Bytes)>>),
 }
 
-/// Rows that were read: the distance of the keys at both ends says where the next ones may lie.
+/// A sample of key density: the bounds and count of rows already read. Used to estimate where the
+/// next rows end.
 #[derive(Clone)]
-pub struct Passed {
-    /// First key, or a bound before it.
+pub struct KeySample {
+    /// The first key, or a lower bound.
     pub first: Bytes,
-    /// Last key, or a bound behind it.
+    /// The last key, or an upper bound.
     pub last: Bytes,
-    /// How many there were.
     pub rows: usize,
 }
 
-/// What a task may do.
-enum Work {
+/// The next action for a worker or the leader.
+enum ScanTask {
     Read(u64, Span),
-    /// Others read what is left, or nobody has taken what they have read.
+    /// All segments within the read-ahead limit are claimed or not yet consumed.
     Wait,
-    /// All is read and taken, or not wanted any more.
-    Nothing,
+    /// The scan is complete or has been dropped.
+    Stop,
 }
 
 impl ParallelScan {
-    /// Goes on with the rest of a scan that has `passed` some rows, with the help of so many other tasks. `None`: it
-    /// cannot be read apart from the transaction.
+    /// Continues a scan over `span` with `workers` parallel workers. `sample` describes the rows
+    /// read so far. Returns `None` if the span cannot be read independently of the transaction.
     pub async fn start(
         (txn, node): (&mut Txn, &ExecEnv),
         eval: &EvalContext,
-        taking: Taking,
+        pipeline: ScanPipeline,
         span: &Span,
-        passed: Passed,
-        helpers: usize,
+        sample: KeySample,
+        workers: usize,
     ) -> Result<Option<ParallelScan>> {
         let scan = Scan { start: span.start.clone(), end: span.end.clone(), reverse: false };
-        let Some(reader) = txn.read_apart(&scan).await? else { return Ok(None) };
-        let queue = Queue {
-            parts: [Part::Open(span.clone(), passed)].into(),
-            ahead: (helpers + 1) * PARTS_PER_TASK,
-            next_number: 0,
-            is_over: false,
+        let Some(reader) = txn.span_reader(&scan).await? else { return Ok(None) };
+        let queue = SegmentQueue {
+            segments: [ScanSegment::Unclaimed(span.clone(), sample)].into(),
+            read_ahead: (workers + 1) * SEGMENTS_PER_TASK,
+            next_id: 0,
+            is_closed: false,
         };
-        let shared = Arc::new(Shared {
-            taking,
+        let shared = Arc::new(ParallelScanState {
+            pipeline,
             reader,
             eval: eval.clone(),
             runtime: node.db().store().env().runtime.clone(),
             queue: Mutex::new(queue),
-            is_read: Notify::new(),
-            is_open: Notify::new(),
+            segment_done: Notify::new(),
+            work_available: Notify::new(),
         });
-        for _ in 0..helpers {
-            shared.runtime.spawn("parallel scan", Box::pin(help(shared.clone())));
+        for _ in 0..workers {
+            shared.runtime.spawn("parallel scan", Box::pin(run_worker(shared.clone())));
         }
-        Ok(Some(ParallelScan { shared, rest: span.clone() }))
+        Ok(Some(ParallelScan { shared, remaining: span.clone() }))
     }
 
-    /// Goes on. Behind anything but rows it is over.
-    pub async fn next(&mut self) -> Result<Next> {
+    /// Returns the next step. Must not be called again after any result other than rows.
+    pub async fn next(&mut self) -> Result<ParallelScanStep> {
         let shared = &self.shared;
         loop {
             let next = shared.next_batch();
             if !shared.reader.confirm().await? {
-                let is_through = self.rest.start == self.rest.end;
-                return Ok(if is_through { Next::End } else { Next::Left(self.rest.clone()) });
+                let is_complete = self.remaining.start == self.remaining.end;
+                return Ok(if is_complete {
+                    ParallelScanStep::End
+                } else {
+                    ParallelScanStep::Fallback(self.remaining.clone())
+                });
             }
-            if let Some((batch, behind)) = next.transpose()? {
-                self.rest.start = behind;
-                return Ok(Next::Rows(batch));
+            if let Some((batch, resume_key)) = next.transpose()? {
+                self.remaining.start = resume_key;
+                return Ok(ParallelScanStep::Rows(batch));
             }
-            let is_read = shared.is_read.notified();
-            match shared.take() {
-                Work::Read(number, span) => {
+            let segment_done = shared.segment_done.notified();
+            match shared.claim() {
+                ScanTask::Read(number, span) => {
                     shared.read(number, span, false).await;
                 }
-                Work::Wait => is_read.await,
-                Work::Nothing => return Ok(Next::End),
+                ScanTask::Wait => segment_done.await,
+                ScanTask::Stop => return Ok(ParallelScanStep::End),
             }
         }
     }
@@ -176,75 +181,84 @@ impl ParallelScan {
 
 impl Drop for ParallelScan {
     fn drop(&mut self) {
-        self.shared.queue.lock().is_over = true;
-        self.shared.is_open.notify_waiters();
+        self.shared.queue.lock().is_closed = true;
+        self.shared.work_available.notify_waiters();
     }
 }
 
-/// Reads parts until there is none left.
-async fn help(shared: Arc<Shared>) {
+/// Reads segments until none are left.
+async fn run_worker(shared: Arc<ParallelScanState>) {
     loop {
-        let is_open = shared.is_open.notified();
-        match shared.take() {
-            Work::Read(number, span) => {
+        let work_available = shared.work_available.notified();
+        match shared.claim() {
+            ScanTask::Read(number, span) => {
                 if !shared.read(number, span, true).await {
                     return;
                 }
             }
-            Work::Wait => is_open.await,
-            Work::Nothing => return,
+            ScanTask::Wait => work_available.await,
+            ScanTask::Stop => return,
         }
     }
 }
 
-impl Shared {
-    /// The next batch of the part in front, if that is read.
+impl ParallelScanState {
+    /// Returns the next batch of the front segment, or `None` if that segment has not been read
+    /// yet.
     fn next_batch(&self) -> Option<Result<(Batch, Bytes)>> {
         let mut queue = self.queue.lock();
-        while let Some(Part::Read(batches)) = queue.parts.front_mut() {
+        while let Some(ScanSegment::Done(batches)) = queue.segments.front_mut() {
             if let Some(batch) = batches.pop_front() {
                 return Some(batch);
             }
-            queue.parts.pop_front();
-            self.is_open.notify_waiters();
+            queue.segments.pop_front();
+            self.work_available.notify_waiters();
         }
         None
     }
 
-    /// Takes a part to read.
-    fn take(&self) -> Work {
+    /// Claims the next segment, splitting it at the estimated key.
+    fn claim(&self) -> ScanTask {
         let mut queue = self.queue.lock();
         let queue = &mut *queue;
-        if queue.is_over || queue.parts.is_empty() {
-            return Work::Nothing;
+        if queue.is_closed || queue.segments.is_empty() {
+            return ScanTask::Stop;
         }
-        let open = queue.parts.iter().take(queue.ahead).position(|part| matches!(part, Part::Open(..)));
-        let Some(at) = open else { return Work::Wait };
-        let number = queue.next_number;
-        queue.next_number += 1;
-        let taken = std::mem::replace(&mut queue.parts[at], Part::Taken(number));
-        let Part::Open(span, passed) = taken else { unreachable!("just looked") };
-        let cut = match passed.guess(&span.start, PART_ROWS) {
-            // Where that fails, so does who reads there.
-            Some(guess) if guess < span.end => self.reader.first_key(&guess, &span.end).unwrap_or(None),
+        let open = queue
+            .segments
+            .iter()
+            .take(queue.read_ahead)
+            .position(|segment| matches!(segment, ScanSegment::Unclaimed(..)));
+        let Some(position) = open else { return ScanTask::Wait };
+        let number = queue.next_id;
+        queue.next_id += 1;
+        let taken = std::mem::replace(&mut queue.segments[position], ScanSegment::Claimed(number));
+        let ScanSegment::Unclaimed(span, sample) = taken else {
+            unreachable!("the segment at this position is unclaimed")
+        };
+        let split_key = match sample.estimate_end(&span.start, SEGMENT_ROWS) {
+            // Ignore an error here. The read of that span will fail with it too.
+            Some(estimate) if estimate < span.end => {
+                self.reader.first_key(&estimate, &span.end).unwrap_or(None)
+            }
             _ => None,
         };
-        let end = match cut {
-            Some(cut) if cut > span.start => {
-                let rest = Span { start: cut.clone(), end: span.end };
-                queue.parts.insert(at + 1, Part::Open(rest, passed));
-                self.is_open.notify_waiters();
-                cut
+        let end = match split_key {
+            Some(split_key) if split_key > span.start => {
+                let rest = Span { start: split_key.clone(), end: span.end };
+                queue.segments.insert(position + 1, ScanSegment::Unclaimed(rest, sample));
+                self.work_available.notify_waiters();
+                split_key
             }
             _ => span.end,
         };
-        Work::Read(number, Span { start: span.start, end })
+        ScanTask::Read(number, Span { start: span.start, end })
     }
 
-    /// Reads a part. Returns false if a worker has put the rest of it back and must stop.
+    /// Reads a segment. Returns false if a worker has put the remainder back and must stop.
     ///
     /// Workers share their threads with the whole node, so they leave slow filters to the session's
-    /// thread, where cancellation and the statement's timeout apply.
+    /// thread, where cancellation and the statement timeout apply.
     async fn read(&self, number: u64, span: Span, is_worker: bool) -> bool {
         let mut continues = true;
         let mut batches = VecDeque::new();
@@ -268,26 +282,34 @@ impl Shared {
             };
             let Some(next) = next else { break None };
             start = next;
-            if rows >= MOST_ROWS || bytes >= MOST_BYTES || self.queue.lock().is_over {
+            if rows >= MAX_SEGMENT_ROWS || bytes >= MAX_SEGMENT_BYTES || self.queue.lock().is_closed {
                 break Some(start);
             }
             self.runtime.yield_now().await;
         };
         let mut queue = self.queue.lock();
-        let is_it = |part: &Part| matches!(part, Part::Taken(taken) if *taken == number);
-        let at = queue.parts.iter().position(is_it).expect("it stays where it is until it is read");
-        queue.parts[at] = Part::Read(batches);
+        let is_claimed_segment =
+            |segment: &ScanSegment| matches!(segment, ScanSegment::Claimed(taken) if *taken == number);
+        let position = queue
+            .segments
+            .iter()
+            .position(is_claimed_segment)
+            .expect("a claimed segment stays in the queue until it has been read");
+        queue.segments[position] = ScanSegment::Done(batches);
         let last = rest.as_ref().unwrap_or(&span.end).clone();
-        let read = Passed { first: span.start, last, rows };
+        let read = KeySample { first: span.start, last, rows };
         if let Some(start) = rest {
-            queue.parts.insert(at + 1, Part::Open(Span { start, end: span.end }, read));
-        } else if let Some(Part::Open(_, passed)) =
-            queue.parts.iter_mut().skip(at + 1).find(|part| matches!(part, Part::Open(..)))
+            queue.segments.insert(position + 1, ScanSegment::Unclaimed(Span { start, end: span.end }, read));
+        } else if let Some(ScanSegment::Unclaimed(_, sample)) = queue
+            .segments
+            .iter_mut()
+            .skip(position + 1)
+            .find(|segment| matches!(segment, ScanSegment::Unclaimed(..)))
         {
-            *passed = read;
+            *sample = read;
         }
-        self.is_read.notify_one();
-        self.is_open.notify_waiters();
+        self.segment_done.notify_one();
+        self.work_available.notify_waiters();
         continues
     }
 
@@ -299,7 +321,7 @@ impl Shared {
         bytes: &mut usize,
         is_worker: bool,
     ) -> Result<(Option<Bytes>, Batch)> {
-        let mut chunk = Chunk::new(&self.taking.decoder, &self.taking.sieve, usize::MAX);
+        let mut chunk = ScanChunk::new(&self.pipeline.decoder, &self.pipeline.filter, usize::MAX);
         let next = self.reader.scan(start, end, &mut |key, value| chunk.add(key, value))?;
         *rows += chunk.rows();
         *bytes += chunk.bytes();
@@ -315,26 +337,27 @@ impl Shared {
     }
 }
 
-impl Passed {
-    /// About where `rows` more rows will end that begin at `start`; `None`: there is no telling, or behind all.
-    fn guess(&self, start: &[u8], rows: usize) -> Option<Vec<u8>> {
+impl KeySample {
+    /// Estimates the key that lies `rows` rows after `start`. Returns `None` if there is no
+    /// estimate or it overflows.
+    fn estimate_end(&self, start: &[u8], rows: usize) -> Option<Vec<u8>> {
         if self.rows == 0 {
             return None;
         }
-        let equal = self.first.iter().zip(&self.last).take_while(|(a, b)| a == b).count();
+        let prefix_len = self.first.iter().zip(&self.last).take_while(|(a, b)| a == b).count();
         let number = |key: &[u8]| {
             let mut bytes = [0; 8];
-            let rest = key.get(equal..).unwrap_or_default();
+            let rest = key.get(prefix_len..).unwrap_or_default();
             let len = rest.len().min(bytes.len());
             bytes[..len].copy_from_slice(&rest[..len]);
             u64::from_be_bytes(bytes)
         };
         let distance = u128::from(number(&self.last).checked_sub(number(&self.first))?);
         let step = u64::try_from(distance * rows as u128 / self.rows as u128).ok()?;
-        let (end, is_beyond) = number(start).overflowing_add(step);
-        let common = start.get(..equal)?;
-        // Numbers in keys go on so where their last bytes are at an end.
-        let common = if is_beyond { prefix_end(common) } else { common.to_vec() };
+        let (end, overflowed) = number(start).overflowing_add(step);
+        let common = start.get(..prefix_len)?;
+        // On overflow, carry into the common prefix, as a big-endian integer key would.
+        let common = if overflowed { prefix_end(common) } else { common.to_vec() };
         Some([&common, &end.to_be_bytes()[..]].concat())
     }
 }
@@ -344,15 +367,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_next_keys_are_guessed_from_the_last_ones() {
+    fn end_key_is_estimated_from_sample() {
         let key = |bytes: &[u8]| Bytes::copy_from_slice(bytes);
-        let passed = Passed { first: key(b"a\x10\x00"), last: key(b"a\x10\x40\x07"), rows: 64 };
-        let guess = passed.guess(b"a\x10\x40\x07", 128).expect("there is room");
-        assert!(guess.starts_with(b"a\x10\xc0"), "{guess:?}");
-        let guess = passed.guess(b"a\x10\xc0", 128).expect("there is room behind those that begin like them");
-        assert!(guess.starts_with(b"a\x11\x40"), "{guess:?}");
-        assert_eq!(passed.guess(b"a", 128), None, "shorter than what those have in common");
-        let one = Passed { first: key(b"a"), last: key(b"a"), rows: 1 };
-        assert!(one.guess(b"b", 10).is_some_and(|guess| guess.starts_with(b"b")));
+        let sample = KeySample { first: key(b"a\x10\x00"), last: key(b"a\x10\x40\x07"), rows: 64 };
+        let estimate = sample.estimate_end(b"a\x10\x40\x07", 128).expect("the estimate does not overflow");
+        assert!(estimate.starts_with(b"a\x10\xc0"), "{estimate:?}");
+        let estimate =
+            sample.estimate_end(b"a\x10\xc0", 128).expect("the estimate carries into the common prefix");
+        assert!(estimate.starts_with(b"a\x11\x40"), "{estimate:?}");
+        assert_eq!(sample.estimate_end(b"a", 128), None, "the key is shorter than the common prefix");
+        let one = KeySample { first: key(b"a"), last: key(b"a"), rows: 1 };
+        assert!(one.estimate_end(b"b", 10).is_some_and(|estimate| estimate.starts_with(b"b")));
     }
 }

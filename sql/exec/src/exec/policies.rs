@@ -1,79 +1,84 @@
-//! Policies at work: rows that a statement writes are held against them.
+//! Enforces row-level security policies on the rows that a statement writes (PostgreSQL's
+//! `ExecWithCheckOptions`).
 
 use std::fmt;
 
-use super::apply::{Once, Subquery};
+use super::apply::{CachedSubqueryResult, Subquery};
 use super::compile::compile_subquery;
 use super::conditional::evaluate;
-use super::{Context, Meters};
-use crate::catalog::family::Member;
+use super::{Context, ExecState};
+use crate::catalog::inheritance_tree::TreeMember;
 use crate::expr::Program;
 use crate::plan::physical::Node;
-use crate::plan::{Moment, PolicyCheck};
-use crate::role::denied;
+use crate::plan::{PolicyCheck, PolicyEvent};
+use crate::role::permission_denied;
 use crate::types::{Datum, Oid};
 use crate::{Result, SqlError};
 
-/// What policies ask of a table's rows.
-pub struct Policies(Vec<Asked>);
+/// The compiled policy checks of a table.
+pub struct PolicyChecks(Vec<CompiledPolicyCheck>);
 
-struct Asked {
-    moment: Moment,
+struct CompiledPolicyCheck {
+    moment: PolicyEvent,
     policy: Option<String>,
     condition: Program,
     subqueries: Vec<Subquery>,
 }
 
-impl fmt::Debug for Policies {
+impl fmt::Debug for PolicyChecks {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_list().entries(self.0.iter().map(|asked| (asked.moment, &asked.policy))).finish()
+        f.debug_list().entries(self.0.iter().map(|check| (check.moment, &check.policy))).finish()
     }
 }
 
-impl Policies {
-    /// Compiles those of a table; `None`: there are none.
-    pub fn new(table: Oid, checks: &[PolicyCheck<Node>]) -> Result<Option<Policies>> {
-        let own = checks.iter().filter(|check| check.table == table).map(|check| {
-            Ok(Asked {
-                moment: check.moment,
+impl PolicyChecks {
+    /// Compiles the checks that apply to `table`. Returns `None` if there are none.
+    pub fn new(table: Oid, checks: &[PolicyCheck<Node>]) -> Result<Option<PolicyChecks>> {
+        let compiled = checks.iter().filter(|check| check.table == table).map(|check| {
+            Ok(CompiledPolicyCheck {
+                moment: check.event,
                 policy: check.policy.clone(),
                 condition: Program::compile(&check.condition)?,
                 subqueries: check.subqueries.iter().map(compile_subquery).collect::<Result<_>>()?,
             })
         });
-        let own: Vec<Asked> = own.collect::<Result<_>>()?;
-        Ok((!own.is_empty()).then_some(Policies(own)))
+        let compiled: Vec<CompiledPolicyCheck> = compiled.collect::<Result<_>>()?;
+        Ok((!compiled.is_empty()).then_some(PolicyChecks(compiled)))
     }
 
-    /// Fails where they refuse a row of the table of this name, or of a member of its family.
+    /// Fails if a check for `moment` rejects the row. If `member` is set, `row` has that member's
+    /// layout. `table` is the name used in the error.
     pub async fn check(
         &self,
         table: &str,
         cx: &mut Context<'_>,
-        moment: Moment,
-        member: Option<&Member>,
+        moment: PolicyEvent,
+        member: Option<&TreeMember>,
         row: &[Datum],
     ) -> Result<()> {
-        let seen = member.map(|member| member.seen_row(row));
-        let row = seen.as_deref().unwrap_or(row);
-        for asked in self.0.iter().filter(|asked| asked.moment == moment) {
-            let mut once: Vec<Once> = asked.subqueries.iter().map(|_| None).collect();
-            let meters = Meters::default();
-            let passes = evaluate(&asked.condition, &asked.subqueries, &mut once, row, &meters, cx).await?;
+        let root_row = member.map(|member| member.to_root_row(row));
+        let row = root_row.as_deref().unwrap_or(row);
+        for check in self.0.iter().filter(|check| check.moment == moment) {
+            let mut cached: Vec<CachedSubqueryResult> = check.subqueries.iter().map(|_| None).collect();
+            let exec_state = ExecState::default();
+            let passes =
+                evaluate(&check.condition, &check.subqueries, &mut cached, row, &exec_state, cx).await?;
             if passes.as_bool() != Some(true) {
-                return Err(refused(table, moment, asked.policy.as_deref()));
+                return Err(policy_violation(table, moment, check.policy.as_deref()));
             }
         }
         Ok(())
     }
 }
 
-fn refused(table: &str, moment: Moment, policy: Option<&str>) -> SqlError {
+fn policy_violation(table: &str, moment: PolicyEvent, policy: Option<&str>) -> SqlError {
     let (which, how) = match moment {
-        Moment::Insert | Moment::Update => ("new", ""),
-        Moment::Conflict => ("new", " (USING expression)"),
-        Moment::MergeUpdate | Moment::MergeDelete => ("target", " (USING expression)"),
+        PolicyEvent::Insert | PolicyEvent::Update => ("new", ""),
+        PolicyEvent::Conflict => ("new", " (USING expression)"),
+        PolicyEvent::MergeUpdate | PolicyEvent::MergeDelete => ("target", " (USING expression)"),
     };
     let policy = policy.map_or_else(String::new, |policy| format!(" \"{policy}\""));
-    denied(format!("{which} row violates row-level security policy{policy}{how} for table \"{table}\""))
+    permission_denied(format!(
+        "{which} row violates row-level security policy{policy}{how} for table \"{table}\""
+    ))
 }

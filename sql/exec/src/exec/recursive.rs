@@ -1,54 +1,56 @@
-//! WITH RECURSIVE: a query over what it returned the last time, until it returns nothing.
+//! WITH RECURSIVE (PostgreSQL's RecursiveUnion). Runs the recursive term on the rows of the
+//! previous iteration until an iteration returns no rows.
 
 use std::mem;
 use std::sync::Arc;
 
-use cairn_kv::seam::BoxFuture;
+use cairn_kv::env::BoxFuture;
 
-use super::row_hash::{RowTable, hash_rows};
-use super::spill::Buffer;
-use super::{Context, Meters, Operator, Plan, PlanRef};
+use super::row_hash::{RowHashTable, hash_rows};
+use super::spill::RowBuffer;
+use super::{Context, ExecState, Operator, Plan, PlanRef};
 use crate::Result;
 use crate::batch::{Batch, Column};
 
-/// The rows of `first`, then those of `next` over what came last.
+/// Returns the rows of the non-recursive term, followed by those of each iteration of the recursive
+/// term.
 pub struct RecursivePlan {
-    /// Under which number `next` reads what came last.
+    /// The CTE number under which the recursive term reads the working table.
     pub number: usize,
-    /// It begins.
+    /// The non-recursive term.
     pub first: PlanRef,
-    /// It goes on.
+    /// The recursive term.
     pub next: PlanRef,
-    /// Rows that were there before are left out.
+    /// True for UNION, which discards duplicate rows. False for UNION ALL.
     pub distinct: bool,
 }
 
-struct Recursive {
+struct RecursiveUnion {
     plan: Arc<RecursivePlan>,
-    meters: Meters,
+    exec_state: ExecState,
     source: Box<dyn Operator>,
-    /// Rows that have been there, where that matters: in memory, as with PostgreSQL.
-    seen: Option<RowTable>,
-    /// What has come in this round.
-    new: Buffer,
+    /// All rows returned so far, for UNION. As in PostgreSQL, this set does not spill.
+    seen: Option<RowHashTable>,
+    /// The rows of the current iteration, which become the next working table.
+    intermediate: RowBuffer,
 }
 
 impl Plan for Arc<RecursivePlan> {
-    fn open(&self, meters: &Meters) -> Box<dyn Operator> {
+    fn open(&self, exec_state: &ExecState) -> Box<dyn Operator> {
         let kinds = self.first.kinds();
-        Box::new(Recursive {
+        Box::new(RecursiveUnion {
             plan: self.clone(),
-            meters: meters.clone(),
-            source: self.first.open(meters),
-            seen: self.distinct.then(|| RowTable::new(kinds)),
-            new: Buffer::new(kinds.clone()),
+            exec_state: exec_state.clone(),
+            source: self.first.open(exec_state),
+            seen: self.distinct.then(|| RowHashTable::new(kinds)),
+            intermediate: RowBuffer::new(kinds.clone()),
         })
     }
 }
 
-impl Recursive {
-    /// The rows that have not been there.
-    fn sift(&mut self, batch: Batch) -> Batch {
+impl RecursiveUnion {
+    /// Removes the rows that have been returned before.
+    fn deduplicate(&mut self, batch: Batch) -> Batch {
         let mut batch = batch.compact();
         if let Some(seen) = &mut self.seen {
             let columns: Vec<&Column> = batch.columns.iter().map(Arc::as_ref).collect();
@@ -61,29 +63,33 @@ impl Recursive {
     }
 }
 
-impl Operator for Recursive {
+impl Operator for RecursiveUnion {
     fn next<'a>(&'a mut self, cx: &'a mut Context<'_>) -> BoxFuture<'a, Result<Option<Batch>>> {
         Box::pin(async move {
             loop {
-                cx.breathe().await?;
+                cx.yield_now().await?;
                 if let Some(batch) = self.source.next(cx).await? {
-                    let batch = self.sift(batch);
+                    let batch = self.deduplicate(batch);
                     if let Some(seen) = &mut self.seen {
-                        // Only looked at, not held: whoever reads this may stop before its end, and begin again.
+                        // Check the size, but release it again: the parent may stop reading early
+                        // and restart this operator, which would leak the reservation.
                         let memory = seen.memory();
-                        cx.memory.take(memory)?;
-                        cx.memory.give(memory);
+                        cx.memory.reserve(memory)?;
+                        cx.memory.release(memory);
                     }
                     if batch.rows > 0 {
-                        self.new.push(batch.clone(), cx)?;
+                        self.intermediate.push(batch.clone(), cx)?;
                         return Ok(Some(batch));
                     }
-                } else if self.new.rows() == 0 {
+                } else if self.intermediate.rows() == 0 {
                     return Ok(None);
                 } else {
-                    let last = mem::replace(&mut self.new, Buffer::new(self.plan.first.kinds().clone()));
-                    self.source =
-                        self.plan.next.open(&self.meters.with_rows(self.plan.number, Arc::new(last)));
+                    let working_table =
+                        mem::replace(&mut self.intermediate, RowBuffer::new(self.plan.first.kinds().clone()));
+                    self.source = self
+                        .plan
+                        .next
+                        .open(&self.exec_state.with_rows(self.plan.number, Arc::new(working_table)));
                 }
             }
         })

@@ -1,8 +1,8 @@
-//! Stored rows found by hash: the common part of hash joins, grouping, DISTINCT and set operations.
+//! In-memory row storage and hashing, shared by joins, aggregation, DISTINCT and set operations.
 
 use std::sync::Arc;
 
-use cairn_kv::seam::BoxFuture;
+use cairn_kv::env::BoxFuture;
 use hashbrown::HashTable;
 
 use super::{Context, Operator};
@@ -10,20 +10,20 @@ use crate::Result;
 use crate::batch::{BATCH_BYTES, Batch, Column};
 use crate::types::TypeKind;
 
-/// Rows kept in columns, found by equality of all their columns (NULLs equal each other).
-pub struct RowTable {
-    /// The rows.
+/// A hash set of rows, stored in columns. Rows are compared on all columns, and NULLs are equal to
+/// each other.
+pub struct RowHashTable {
+    /// The rows, in insertion order.
     pub columns: Vec<Column>,
     hashes: Vec<u64>,
     table: HashTable<u32>,
-    /// Rows and bytes when its memory was last measured.
+    /// The row count and size in bytes at the last measurement.
     measured: (usize, usize),
 }
 
-impl RowTable {
-    /// An empty table.
-    pub fn new(kinds: &[TypeKind]) -> RowTable {
-        RowTable {
+impl RowHashTable {
+    pub fn new(kinds: &[TypeKind]) -> RowHashTable {
+        RowHashTable {
             columns: kinds.iter().map(|kind| Column::new(*kind, 0)).collect(),
             hashes: Vec::new(),
             table: HashTable::new(),
@@ -31,29 +31,30 @@ impl RowTable {
         }
     }
 
-    /// Number of rows.
     pub fn len(&self) -> usize {
         self.hashes.len()
     }
 
-    /// The row equal to row `i` of `columns` whose hash is `hash`.
+    /// Returns the number of the stored row that equals row `i` of `columns`, whose hash is `hash`.
     pub fn find(&self, columns: &[&Column], i: usize, hash: u64) -> Option<usize> {
         let equal = |row: &u32| {
             let stored = self.columns.iter().zip(columns);
             self.hashes[*row as usize] == hash
-                && stored.into_iter().all(|(own, other)| own.compare_rows(*row as usize, other, i).is_eq())
+                && stored
+                    .into_iter()
+                    .all(|(stored_column, other)| stored_column.compare_rows(*row as usize, other, i).is_eq())
         };
         self.table.find(hash, equal).map(|row| *row as usize)
     }
 
-    /// Finds the row, or adds it; returns its number and whether it is new.
+    /// Finds or inserts a row. Returns its number, and true if it was inserted.
     pub fn find_or_add(&mut self, columns: &[&Column], i: usize, hash: u64) -> (usize, bool) {
         if let Some(row) = self.find(columns, i, hash) {
             return (row, false);
         }
         let row = self.len();
-        for (own, other) in self.columns.iter_mut().zip(columns) {
-            own.push_from(other, i);
+        for (stored_column, other) in self.columns.iter_mut().zip(columns) {
+            stored_column.push_from(other, i);
         }
         self.hashes.push(hash);
         let hashes = &self.hashes;
@@ -61,7 +62,8 @@ impl RowTable {
         (row, true)
     }
 
-    /// Bytes of memory, roughly: measured when it has grown by an eighth.
+    /// Returns the approximate memory usage in bytes. It is recomputed only after the row count has
+    /// grown by an eighth.
     pub fn memory(&mut self) -> usize {
         let rows = self.len();
         if rows > self.measured.0 + self.measured.0 / 8 {
@@ -72,7 +74,7 @@ impl RowTable {
     }
 }
 
-/// Hashes of the rows of dense columns.
+/// Returns the hash of each row of dense columns.
 pub fn hash_rows(columns: &[&Column], rows: usize) -> Vec<u64> {
     let mut hashes = vec![0; rows];
     for column in columns {
@@ -81,28 +83,27 @@ pub fn hash_rows(columns: &[&Column], rows: usize) -> Vec<u64> {
     hashes
 }
 
-/// Rows in dense columns.
-pub struct Materialized {
-    /// Columns.
+/// Rows held in memory as dense columns.
+pub struct MaterializedRows {
     pub columns: Vec<Column>,
-    /// Rows.
     pub rows: usize,
-    /// Bytes of memory, roughly.
+    /// Approximate memory usage.
     pub bytes: usize,
 }
 
-/// Reads an input to its end, or until it has more rows than an operator may hold; tells whether it is at its end.
+/// Reads an input until it ends or exceeds `work_mem`. Returns the rows, and true if the input has
+/// ended.
 pub fn materialize<'a>(
     input: &'a mut Box<dyn Operator>,
     kinds: &'a [TypeKind],
     cx: &'a mut Context<'_>,
-) -> BoxFuture<'a, Result<(Materialized, bool)>> {
+) -> BoxFuture<'a, Result<(MaterializedRows, bool)>> {
     Box::pin(async move {
-        let mut rows = Materialized::new(kinds);
+        let mut rows = MaterializedRows::new(kinds);
         while let Some(batch) = input.next(cx).await? {
             cx.check_cancel()?;
             rows.push(&batch.compact());
-            if rows.bytes + rows.rows * ROW_BYTES > cx.memory.limit() {
+            if rows.bytes + rows.rows * ROW_OVERHEAD_BYTES > cx.memory.limit() {
                 return Ok((rows, false));
             }
         }
@@ -110,14 +111,19 @@ pub fn materialize<'a>(
     })
 }
 
-/// Bytes that a hash table takes for each row beside its columns.
-const ROW_BYTES: usize = 24;
+/// Hash table overhead per row, in addition to the column data.
+const ROW_OVERHEAD_BYTES: usize = 24;
 
-/// How many of the pairs of rows make a batch of about [`BATCH_BYTES`]; at least one, if there are any.
-/// Rows of NULLs (`u32::MAX`) weigh nothing.
-pub fn fitting_pairs(left: &[Arc<Column>], left_rows: &[u32], right: &[Column], right_rows: &[u32]) -> usize {
-    let left: Vec<&Column> = left.iter().map(Arc::as_ref).filter(|c| c.varies()).collect();
-    let right: Vec<&Column> = right.iter().filter(|c| c.varies()).collect();
+/// Returns how many of the row pairs fit in a batch of about [`BATCH_BYTES`], and at least 1 if
+/// there are any. A row of NULLs (`u32::MAX`) counts as 0 bytes.
+pub fn count_fitting_pairs(
+    left: &[Arc<Column>],
+    left_rows: &[u32],
+    right: &[Column],
+    right_rows: &[u32],
+) -> usize {
+    let left: Vec<&Column> = left.iter().map(Arc::as_ref).filter(|c| c.is_variable_width()).collect();
+    let right: Vec<&Column> = right.iter().filter(|c| c.is_variable_width()).collect();
     if left.is_empty() && right.is_empty() {
         return left_rows.len();
     }
@@ -134,11 +140,10 @@ pub fn fitting_pairs(left: &[Arc<Column>], left_rows: &[u32], right: &[Column], 
     left_rows.len()
 }
 
-impl Materialized {
-    /// No rows of these types.
-    pub fn new(kinds: &[TypeKind]) -> Materialized {
+impl MaterializedRows {
+    pub fn new(kinds: &[TypeKind]) -> MaterializedRows {
         let columns = kinds.iter().map(|kind| Column::new(*kind, 0)).collect();
-        Materialized { columns, rows: 0, bytes: 0 }
+        MaterializedRows { columns, rows: 0, bytes: 0 }
     }
 
     /// Appends a dense batch.
@@ -150,12 +155,11 @@ impl Materialized {
         }
     }
 
-    /// The rows as one batch.
     pub fn into_batch(self) -> Batch {
         Batch::new(self.columns.into_iter().map(Arc::new).collect(), self.rows)
     }
 
-    /// Rows `rows` as a batch.
+    /// Copies the given rows into a batch.
     pub fn gather(&self, rows: &[u32]) -> Batch {
         let columns = self.columns.iter().map(|c| std::sync::Arc::new(c.gather(rows))).collect();
         Batch::new(columns, rows.len())

@@ -6,10 +6,10 @@
 
 use std::sync::Arc;
 
-use cairn_kv::seam::BoxFuture;
+use cairn_kv::env::BoxFuture;
 
-use super::apply::Portions;
-use super::{Context, Meters, Operator, Plan};
+use super::apply::InputReader;
+use super::{Context, ExecState, Operator, Plan};
 use crate::Result;
 use crate::batch::Batch;
 use crate::expr::{Program, Scalar};
@@ -19,9 +19,10 @@ use crate::types::{Datum, Oid};
 /// The mutable state that some expressions read or change.
 #[derive(Clone, Default)]
 pub struct Effects {
-    /// Sequences that they name by constants.
+    /// Sequences that the expressions name by a constant.
     sequences: Vec<Oid>,
-    /// They may touch anything: they call a volatile user function or choose a sequence at run time.
+    /// Whether the expressions may access any state, because they call a volatile user-defined
+    /// function or choose a sequence at run time.
     pub is_unknown: bool,
 }
 
@@ -82,7 +83,7 @@ pub(super) struct RowByRowPlan {
 }
 
 struct RowByRow {
-    input: Portions,
+    input: InputReader,
     filter: Option<Arc<Program>>,
 }
 
@@ -94,8 +95,8 @@ impl RowByRowPlan {
 }
 
 impl Plan for RowByRowPlan {
-    fn open(&self, meters: &Meters) -> Box<dyn Operator> {
-        let input = Portions::new(self.input.open(meters), true);
+    fn open(&self, exec_state: &ExecState) -> Box<dyn Operator> {
+        let input = InputReader::new(self.input.open(exec_state), true);
         Box::new(RowByRow { input, filter: self.filter.clone() })
     }
 }

@@ -1,123 +1,126 @@
-//! Table scans: over the primary index, over a secondary index alone where that has every column
-//! wanted, or over a secondary index with a look at each row.
+//! The table scan operator.
+//!
+//! It scans the primary index, scans a covering secondary index alone (index-only scan), or scans a
+//! secondary index and fetches each row from the primary index. Once a scan turns out to be large,
+//! it enables the prefilter and may hand the rest of its span to parallel workers.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_kv::seam::BoxFuture;
+use cairn_kv::env::BoxFuture;
 
-use super::cursor::Cursor;
-use super::decode::{Decoder, Decoding};
-use super::glance::Glancing;
-use super::parallel::{Next, ParallelScan, Passed, Taking};
-use super::sieve::Sieve;
-use super::term_scan::TermScan;
-use super::wanted::Wanted;
-use super::{Context, Meters, Operator, Plan};
+use super::decode::{BatchBuilder, BatchDecoder};
+use super::index_cursor::IndexCursor;
+use super::inverted_scan::InvertedIndexScan;
+use super::parallel::{KeySample, ParallelScan, ParallelScanStep, ScanPipeline};
+use super::prefilter::PrefilterPass;
+use super::runtime_filter::RuntimeFilter;
+use super::scan_filter::ScanFilter;
+use super::{Context, ExecState, Operator, Plan};
 use crate::batch::{BATCH_BYTES, Batch};
 use crate::catalog::TableDesc;
 use crate::expr::EvalContext;
 use crate::plan::access::AccessPlan;
-use crate::storage::entry::TableLayout;
 use crate::storage::key::{self, PREFIX_LEN};
+use crate::storage::layout::TableLayout;
 use crate::types::Datum;
 use crate::{Result, SqlError, SqlState};
 
-/// Rows a scan decodes before it hands them on: several batches, since each chunk opens iterators.
+/// Maximum rows per chunk. This is several batches, because each chunk opens new storage iterators.
 const SCAN_ROWS: usize = 4096;
 
-/// Bytes of the rows that it reads before it looks which of them it keeps: they stay in the processor's cache meanwhile.
-const SIFTED_BYTES: usize = 256 << 10;
+/// Bytes of encoded rows to collect before filtering them. Small enough to stay in the CPU cache.
+const LAZY_CHUNK_BYTES: usize = 256 << 10;
 
-/// Rows after which a scan is a large one; each KiB of wide ones counts.
-const FEW_ROWS: usize = 2 * SCAN_ROWS;
+/// Number of rows after which a scan counts as large. Wide rows count as 1 row per KiB.
+const LARGE_SCAN_ROWS: usize = 2 * SCAN_ROWS;
 
-/// Rows looked up at a time behind a secondary index.
+/// Number of rows to fetch from the primary index at once.
 pub(super) const LOOKUP_ROWS: usize = 512;
 
-/// The first ones where few are wanted: whoever passes over rows that others have locked often needs no more.
-const FIRST_ROWS: usize = 4;
+/// Size of the first fetch under a LIMIT. A SKIP LOCKED query often needs no more.
+const INITIAL_LOOKUP_ROWS: usize = 4;
 
-/// How a scan gets at its columns.
-enum Way {
-    /// Entries scanned have them all.
-    Direct(Arc<Decoder>),
-    /// Each entry leads to a row.
-    Lookup(Decoder),
-    /// Entries of several terms lead to a row.
-    Terms(Arc<Decoder>),
+/// How a scan obtains its columns.
+enum ScanMethod {
+    /// The scanned entries contain all columns.
+    Covering(Arc<BatchDecoder>),
+    /// Each index entry points to a row in the primary index.
+    Lookup(BatchDecoder),
+    /// The entries of several terms in an inverted index are combined to find each row.
+    Inverted(Arc<BatchDecoder>),
 }
 
 /// A compiled table scan.
 pub struct ScanPlan {
     pub(super) layout: Arc<TableLayout>,
     pub(super) access: AccessPlan,
-    way: Way,
-    pub(super) sieve: Sieve,
+    method: ScanMethod,
+    pub(super) filter: ScanFilter,
     limit: Option<u64>,
 }
 
 impl ScanPlan {
-    /// Compiles a scan. Of its output columns nobody looks at those that are `unread`.
+    /// Compiles a scan. The output columns listed in `unused_columns` are not decoded.
     pub fn new(
         table: &TableDesc,
         access: AccessPlan,
-        (columns, unread): (&[usize], &[usize]),
-        sieve: Sieve,
+        (columns, unused_columns): (&[usize], &[usize]),
+        filter: ScanFilter,
         limit: Option<u64>,
     ) -> ScanPlan {
         let layout = Arc::new(TableLayout::new(table));
-        let of_rows = || Decoder::of_rows(table, &layout, columns).without(unread);
-        let way = if access.search().is_some() {
-            Way::Terms(Arc::new(of_rows()))
+        let row_decoder = || BatchDecoder::for_rows(table, &layout, columns).without_columns(unused_columns);
+        let method = if access.search().is_some() {
+            ScanMethod::Inverted(Arc::new(row_decoder()))
         } else {
-            match Decoder::of_index(table, &layout, access.index, columns) {
-                Some(decoder) => Way::Direct(Arc::new(decoder.without(unread))),
-                None => Way::Lookup(of_rows()),
+            match BatchDecoder::for_index(table, &layout, access.index, columns) {
+                Some(decoder) => ScanMethod::Covering(Arc::new(decoder.without_columns(unused_columns))),
+                None => ScanMethod::Lookup(row_decoder()),
             }
         };
-        ScanPlan { layout, access, way, sieve, limit }
+        ScanPlan { layout, access, method, filter, limit }
     }
 }
 
 impl Plan for Arc<ScanPlan> {
-    fn open(&self, _: &Meters) -> Box<dyn Operator> {
-        if let Way::Terms(decoder) = &self.way {
-            return Box::new(TermScan::new(self.clone(), decoder.clone()));
+    fn open(&self, _: &ExecState) -> Box<dyn Operator> {
+        if let ScanMethod::Inverted(decoder) = &self.method {
+            return Box::new(InvertedIndexScan::new(self.clone(), decoder.clone()));
         }
         Box::new(TableScan {
             plan: self.clone(),
             cursor: None,
-            ahead: Ahead::default(),
+            pending: PendingLookups::default(),
             returned: 0,
-            passed: 0,
+            scanned: 0,
             parallel: None,
-            sieve: self.sieve.clone(),
+            filter: self.filter.clone(),
         })
     }
 }
 
 struct TableScan {
     plan: Arc<ScanPlan>,
-    /// Absent until the first call.
-    cursor: Option<Cursor>,
-    ahead: Ahead,
+    /// `None` until the first call.
+    cursor: Option<IndexCursor>,
+    pending: PendingLookups,
     returned: u64,
-    /// Rows scanned one after the other, see [`FEW_ROWS`].
-    passed: usize,
-    /// Reads the rest of the present span.
+    /// Rows scanned so far without parallel workers. See [`LARGE_SCAN_ROWS`].
+    scanned: usize,
+    /// Set while parallel workers read the rest of the current span.
     parallel: Option<ParallelScan>,
-    /// The plan's, and what joins want.
-    sieve: Sieve,
+    /// The plan's filter plus any runtime filters.
+    filter: ScanFilter,
 }
 
-/// Rows that entries have led to and that are not looked up yet.
+/// Row keys that were found in a secondary index and have not been fetched yet.
 #[derive(Default)]
-struct Ahead {
+struct PendingLookups {
     keys: Vec<Bytes>,
-    /// Those before it are.
-    from: usize,
-    /// Of few rows so many were looked up the last time.
+    /// Number of leading `keys` that have been fetched.
+    fetched: usize,
+    /// Size of the previous fetch under a LIMIT.
     step: usize,
 }
 
@@ -125,56 +128,60 @@ impl Operator for TableScan {
     fn next<'a>(&'a mut self, cx: &'a mut Context<'_>) -> BoxFuture<'a, Result<Option<Batch>>> {
         Box::pin(async move {
             if self.cursor.is_none() {
-                self.cursor = Some(Cursor::open(&self.plan.access, &self.plan.layout, cx.eval, &[])?);
+                self.cursor = Some(IndexCursor::open(&self.plan.access, &self.plan.layout, cx.eval, &[])?);
             }
-            let cursor = self.cursor.as_mut().expect("just opened");
+            let cursor = self.cursor.as_mut().expect("the cursor was opened above");
             loop {
                 cx.check_cancel()?;
                 if let Some(parallel) = &mut self.parallel {
                     match parallel.next().await? {
-                        Next::Rows(batch) => return Ok(Some(batch)),
-                        Next::Left(rest) => cursor.take_back(rest),
-                        Next::End => {}
+                        ParallelScanStep::Rows(batch) => return Ok(Some(batch)),
+                        ParallelScanStep::Fallback(rest) => cursor.restore_span(rest),
+                        ParallelScanStep::End => {}
                     }
                     self.parallel = None;
                 }
                 let plan = &self.plan;
-                // Where the parent wants few rows, no more are decoded; a filter may drop some.
+                // Under a LIMIT, decode only the rows needed, plus a margin if a filter may reject
+                // some.
                 let wanted = match plan.limit {
-                    Some(limit) if self.sieve.is_open() && limit > self.returned => limit - self.returned,
+                    Some(limit) if self.filter.is_empty() && limit > self.returned => limit - self.returned,
                     Some(limit) => limit.saturating_sub(self.returned).saturating_mul(4).max(64),
                     None => u64::MAX,
                 };
                 let mut batch = Batch::default();
-                if self.ahead.is_empty() {
+                if self.pending.is_empty() {
                     if cursor.is_done() {
                         return Ok(None);
                     }
-                    match &plan.way {
-                        Way::Direct(decoder) => {
-                            let from = cursor.rest().map(|span| span.start.clone());
-                            let mut chunk = Chunk::new(decoder, &self.sieve, wanted as usize);
+                    match &plan.method {
+                        ScanMethod::Covering(decoder) => {
+                            let from = cursor.current_span().map(|span| span.start.clone());
+                            let mut chunk = ScanChunk::new(decoder, &self.filter, wanted as usize);
                             cursor.visit(cx, &mut |key, value| chunk.add(key, value)).await?;
-                            let (rows, before) = (chunk.rows(), self.passed);
-                            self.passed += rows.max(chunk.bytes() >> 10);
+                            let (rows, before) = (chunk.rows(), self.scanned);
+                            self.scanned += rows.max(chunk.bytes() >> 10);
                             batch = chunk.finish(cx.eval)?;
-                            if before < FEW_ROWS && self.passed >= FEW_ROWS {
-                                self.sieve.glance_first(decoder, cx.eval);
+                            if before < LARGE_SCAN_ROWS && self.scanned >= LARGE_SCAN_ROWS {
+                                self.filter.enable_prefilter(decoder, cx.eval);
                             }
                             if let Some(first) = from
-                                && self.passed >= FEW_ROWS
+                                && self.scanned >= LARGE_SCAN_ROWS
                             {
-                                let taking = Taking { decoder: decoder.clone(), sieve: self.sieve.clone() };
-                                let go_on = go_parallel(cx, plan, taking, cursor, first, rows);
-                                self.parallel = go_on.await?;
+                                let pipeline =
+                                    ScanPipeline { decoder: decoder.clone(), filter: self.filter.clone() };
+                                let start = start_parallel_scan(cx, plan, pipeline, cursor, first, rows);
+                                self.parallel = start.await?;
                             }
                         }
-                        Way::Lookup(_) | Way::Terms(_) => self.ahead.scan(cx, cursor, plan, wanted).await?,
+                        ScanMethod::Lookup(_) | ScanMethod::Inverted(_) => {
+                            self.pending.scan(cx, cursor, plan, wanted).await?
+                        }
                     }
                 }
-                if let Way::Lookup(decoder) = &plan.way {
-                    batch = self.ahead.fetch(cx, decoder, plan.limit.is_some()).await?;
-                    self.sieve.filter(cx.eval, &mut batch)?;
+                if let ScanMethod::Lookup(decoder) = &plan.method {
+                    batch = self.pending.fetch(cx, decoder, plan.limit.is_some()).await?;
+                    self.filter.filter(cx.eval, &mut batch)?;
                 }
                 if !batch.is_empty() {
                     self.returned += batch.len() as u64;
@@ -184,112 +191,122 @@ impl Operator for TableScan {
         })
     }
 
-    fn narrow(&mut self, wanted: &Wanted) {
-        self.sieve.narrow(wanted);
+    fn push_runtime_filter(&mut self, wanted: &RuntimeFilter) {
+        self.filter.add_runtime_filter(wanted);
     }
 }
 
-/// Has the rest of the span that `cursor` is in read by several tasks, where that may be; `rows` were just read from
-/// `first` on.
-async fn go_parallel(
+/// Starts a parallel scan of the rest of the cursor's current span, if that is allowed. The scan
+/// has just read `rows` rows starting at key `first`.
+async fn start_parallel_scan(
     cx: &mut Context<'_>,
     plan: &ScanPlan,
-    taking: Taking,
-    cursor: &mut Cursor,
+    pipeline: ScanPipeline,
+    cursor: &mut IndexCursor,
     first: Bytes,
     rows: usize,
 ) -> Result<Option<ParallelScan>> {
-    if plan.access.reverse || plan.limit.is_some() || taking.sieve.is_volatile() {
+    if plan.access.reverse || plan.limit.is_some() || pipeline.filter.is_volatile() {
         return Ok(None);
     }
     let limit =
         |name| cx.eval.session.setting(name).and_then(|value| value.parse::<usize>().ok()).unwrap_or(0);
-    let helpers = limit("max_parallel_workers_per_gather").min(limit("max_parallel_workers"));
-    let Some(rest) = cursor.rest().filter(|_| helpers > 0) else { return Ok(None) };
-    let passed = Passed { first, last: rest.start.clone(), rows };
-    let parallel = ParallelScan::start((cx.txn, cx.node), cx.eval, taking, rest, passed, helpers).await?;
+    let workers = limit("max_parallel_workers_per_gather").min(limit("max_parallel_workers"));
+    let Some(rest) = cursor.current_span().filter(|_| workers > 0) else { return Ok(None) };
+    let sample = KeySample { first, last: rest.start.clone(), rows };
+    let parallel = ParallelScan::start((cx.txn, cx.node), cx.eval, pipeline, rest, sample, workers).await?;
     if parallel.is_some() {
-        cursor.pass_rest();
+        cursor.skip_current_span();
     }
     Ok(parallel)
 }
 
-/// Entries becoming a batch.
-pub struct Chunk<'a> {
-    glancing: Glancing<'a>,
-    decoding: Decoding<'a>,
-    sieve: &'a Sieve,
-    wanted: usize,
-    /// Rows and bytes of values that were read, and bytes of those that were taken.
+/// Collects key-value pairs into one filtered batch.
+pub struct ScanChunk<'a> {
+    prefilter: PrefilterPass<'a>,
+    builder: BatchBuilder<'a>,
+    filter: &'a ScanFilter,
+    max_rows: usize,
+    /// Rows and value bytes read, including those that the prefilter rejected.
     rows: usize,
     bytes: usize,
-    taken: usize,
+    /// Value bytes that passed the prefilter.
+    accepted_bytes: usize,
     failure: Option<SqlError>,
 }
 
-impl<'a> Chunk<'a> {
-    /// Takes so many rows at most, and keeps those that the sieve lets through.
-    pub fn new(decoder: &'a Decoder, sieve: &'a Sieve, wanted: usize) -> Chunk<'a> {
-        let wanted = wanted.min(SCAN_ROWS);
-        let decoding = if sieve.is_open() { decoder.start(wanted) } else { decoder.start_sifting(wanted) };
-        let glancing = sieve.glance(decoder);
-        Chunk { glancing, decoding, sieve, wanted, rows: 0, bytes: 0, taken: 0, failure: None }
+impl<'a> ScanChunk<'a> {
+    /// Starts a chunk of at most `max_rows` rows.
+    pub fn new(decoder: &'a BatchDecoder, filter: &'a ScanFilter, max_rows: usize) -> ScanChunk<'a> {
+        let max_rows = max_rows.min(SCAN_ROWS);
+        let builder = if filter.is_empty() { decoder.start(max_rows) } else { decoder.start_lazy(max_rows) };
+        let prefilter = filter.start_prefilter(decoder);
+        ScanChunk {
+            prefilter,
+            builder,
+            filter,
+            max_rows,
+            rows: 0,
+            bytes: 0,
+            accepted_bytes: 0,
+            failure: None,
+        }
     }
 
-    /// Reads an entry; says whether to go on.
+    /// Adds an entry. Returns false if the chunk is full or an error occurred.
     #[inline]
     pub fn add(&mut self, key: &[u8], value: &[u8]) -> bool {
         self.rows += 1;
         self.bytes += value.len();
-        self.take(key, value).unwrap_or_else(|error| {
+        self.try_add(key, value).unwrap_or_else(|error| {
             self.failure = Some(error);
             false
         })
     }
 
     #[inline]
-    fn take(&mut self, key: &[u8], value: &[u8]) -> Result<bool> {
-        if !self.glancing.may_keep(key, value)? {
+    fn try_add(&mut self, key: &[u8], value: &[u8]) -> Result<bool> {
+        if !self.prefilter.may_match(key, value)? {
             return Ok(true);
         }
-        self.decoding.add(key, value)?;
-        self.taken += value.len();
-        let most = if self.sieve.is_open() { BATCH_BYTES } else { SIFTED_BYTES };
-        Ok(self.decoding.rows() < self.wanted && self.taken < most)
+        self.builder.add(key, value)?;
+        self.accepted_bytes += value.len();
+        let max = if self.filter.is_empty() { BATCH_BYTES } else { LAZY_CHUNK_BYTES };
+        Ok(self.builder.rows() < self.max_rows && self.accepted_bytes < max)
     }
 
-    /// Rows read.
+    /// Returns the number of rows read, before filtering.
     pub fn rows(&self) -> usize {
         self.rows
     }
 
-    /// Bytes of the values read.
+    /// Returns the number of value bytes read, before filtering.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// The rows that are kept.
+    /// Applies the filter and returns the surviving rows.
     pub fn finish(mut self, eval: &EvalContext) -> Result<Batch> {
         self.failure.take().map_or(Ok(()), Err)?;
-        if self.sieve.is_open() {
-            return self.decoding.into_batch();
+        if self.filter.is_empty() {
+            return self.builder.into_batch();
         }
-        let mut rows = self.decoding.sift()?;
-        self.sieve.sift(eval, &mut rows)?;
+        let mut rows = self.builder.to_lazy_batch()?;
+        self.filter.filter_lazy(eval, &mut rows)?;
         rows.into_batch()
     }
 }
 
-impl Ahead {
+impl PendingLookups {
     fn is_empty(&self) -> bool {
-        self.from == self.keys.len()
+        self.fetched == self.keys.len()
     }
 
-    /// Finds the rows that the next entries of a secondary index lead to.
+    /// Reads the next secondary index entries and collects their row keys.
     async fn scan(
         &mut self,
         cx: &mut Context<'_>,
-        cursor: &mut Cursor,
+        cursor: &mut IndexCursor,
         plan: &ScanPlan,
         wanted: u64,
     ) -> Result<()> {
@@ -298,7 +315,7 @@ impl Ahead {
         let prefix = plan.layout.primary().prefix;
         let keys = &mut self.keys;
         keys.clear();
-        self.from = 0;
+        self.fetched = 0;
         let mut failure = None;
         let mut find = |key: &[u8], value: &[u8]| match index.primary_key(&key[PREFIX_LEN..], value) {
             Ok(primary_key) => {
@@ -314,44 +331,53 @@ impl Ahead {
         failure.map_or(Ok(()), Err)
     }
 
-    /// Looks up as many as make a batch; of few that are wanted fewer, and more each time.
-    async fn fetch(&mut self, cx: &mut Context<'_>, decoder: &Decoder, few: bool) -> Result<Batch> {
-        self.step = (2 * self.step).clamp(FIRST_ROWS, LOOKUP_ROWS);
-        let most = if few { self.step } else { LOOKUP_ROWS };
-        let (batch, fetched) = fetch_rows(cx, &self.keys[self.from..], decoder, most).await?;
-        self.from += fetched;
+    /// Fetches up to one batch of rows. If `has_limit` is true, it starts with a small fetch and
+    /// doubles the size on each call.
+    async fn fetch(
+        &mut self,
+        cx: &mut Context<'_>,
+        decoder: &BatchDecoder,
+        has_limit: bool,
+    ) -> Result<Batch> {
+        self.step = (2 * self.step).clamp(INITIAL_LOOKUP_ROWS, LOOKUP_ROWS);
+        let max = if has_limit { self.step } else { LOOKUP_ROWS };
+        let (batch, fetched) = fetch_rows(cx, &self.keys[self.fetched..], decoder, max).await?;
+        self.fetched += fetched;
         Ok(batch)
     }
 }
 
-/// Reads rows by their whole keys, in order, up to `most` or about [`BATCH_BYTES`] of them; returns how many.
-/// All must exist, as an index entry led to them, unless they are searched for rows to lock.
+/// Reads rows by key, in order, up to `max` rows or about [`BATCH_BYTES`]. Returns the batch and
+/// the number of keys consumed. The keys come from index entries, so a missing row is an error,
+/// except in a SKIP LOCKED scan.
 pub(super) async fn fetch_rows(
     cx: &mut Context<'_>,
     keys: &[Bytes],
-    decoder: &Decoder,
-    most: usize,
+    decoder: &BatchDecoder,
+    max: usize,
 ) -> Result<(Batch, usize)> {
-    let (mut rows, may_miss) = (decoder.start(keys.len().min(most)), cx.txn.passes_over());
-    let fetched = fetch(cx, keys, |position, value| {
+    let (mut rows, may_miss) = (decoder.start(keys.len().min(max)), cx.txn.is_skip_locked_scan());
+    let fetched = fetch_keys(cx, keys, |position, value| {
         let bytes = match value {
             Some(value) => {
                 rows.add(&keys[position], value)?;
                 value.len()
             }
             None if may_miss => 0,
-            None => return Err(dangling(&keys[position])),
+            None => return Err(dangling_entry_error(&keys[position])),
         };
-        // Another node's leaseholder is told of all keys, and sends some more ahead.
-        Ok(if position + 1 < most { bytes } else { BATCH_BYTES })
+        // Stop through the byte limit instead of truncating `keys`, so that a remote leaseholder
+        // receives all keys and can prefetch.
+        Ok(if position + 1 < max { bytes } else { BATCH_BYTES })
     })
     .await?;
     Ok((rows.into_batch()?, fetched))
 }
 
-/// Reads several keys in order; `row` takes each with its position and says how many bytes it makes of it.
-/// Stops at about [`BATCH_BYTES`], and at an error; returns how many were read.
-pub async fn fetch(
+/// Reads keys in order. `row` receives the position and value of each key and returns the number of
+/// output bytes it produced. Stops at about [`BATCH_BYTES`] or at an error. Returns the number of
+/// keys read.
+pub async fn fetch_keys(
     cx: &mut Context<'_>,
     keys: &[Bytes],
     mut row: impl FnMut(usize, Option<&[u8]>) -> Result<usize> + Send,
@@ -371,17 +397,17 @@ pub async fn fetch(
     failure.map_or(Ok(fetched), Err)
 }
 
-/// An index entry without a row.
-pub fn dangling(row_key: &[u8]) -> SqlError {
+/// Returns the error for an index entry whose row does not exist.
+pub fn dangling_entry_error(row_key: &[u8]) -> SqlError {
     SqlError::new(
         SqlState::DATA_CORRUPTED,
-        format!("an index entry leads to the missing row {}", key::describe_key(row_key)),
+        format!("index entry points to missing row {}", key::describe_key(row_key)),
     )
 }
 
-/// Appends a datum row from a batch row, reusing `out`.
+/// Replaces the contents of `out` with the values of the batch's `i`-th selected row.
 pub fn read_row(batch: &Batch, i: usize, out: &mut Vec<Datum>) {
-    let at = batch.physical(i);
+    let row_index = batch.physical(i);
     out.clear();
-    out.extend(batch.columns.iter().map(|c| c.get(at)));
+    out.extend(batch.columns.iter().map(|c| c.get(row_index)));
 }

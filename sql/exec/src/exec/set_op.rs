@@ -1,30 +1,28 @@
 //! INTERSECT and EXCEPT.
 //!
-//! The right side's rows are counted, the left side's looked up among them. Where the right side does not fit into
-//! memory, both are split by hash, and each part is an operation of its own.
+//! The operator counts the distinct rows of the right input in a hash table and looks up each left
+//! row in it. If the right input does not fit in memory, both inputs are partitioned by hash and
+//! each pair of partitions is processed separately.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use cairn_kv::seam::BoxFuture;
+use cairn_kv::env::BoxFuture;
 
 use super::distinct::Distinct;
-use super::row_hash::{RowTable, hash_rows};
-use super::spill::{MAX_LEVEL, Partitions, Run, RunScan};
-use super::{Context, Meters, Operator, Plan, PlanRef};
+use super::row_hash::{RowHashTable, hash_rows};
+use super::spill::{MAX_SPILL_DEPTH, RunScan, SpillPartitions, SpillRun};
+use super::{Context, ExecState, Operator, Plan, PlanRef};
 use crate::Result;
 use crate::batch::{Batch, Column};
 use crate::types::TypeKind;
 
-/// INTERSECT or EXCEPT of two inputs.
 pub struct SetOpPlan {
-    /// Left.
     pub left: PlanRef,
-    /// Right.
     pub right: PlanRef,
-    /// EXCEPT rather than INTERSECT.
+    /// True for EXCEPT, false for INTERSECT.
     pub except: bool,
-    /// ALL.
+    /// Whether duplicates are kept (ALL).
     pub all: bool,
 }
 
@@ -34,27 +32,28 @@ struct SetOp {
     kinds: Arc<[TypeKind]>,
     except: bool,
     all: bool,
-    /// The right side's distinct rows.
-    rows: RowTable,
-    /// How often each came from the right, and was not yet matched.
+    /// The distinct rows of the right input.
+    rows: RowHashTable,
+    /// For each of `rows`, the number of right occurrences not yet matched.
     counts: Vec<u64>,
-    /// Whether a left row equal to it has been returned.
+    /// For each of `rows`, whether an equal left row has been returned.
     returned: Vec<bool>,
     built: bool,
-    /// How often the rows have been split to come here.
+    /// Recursion depth: the number of times the inputs have been partitioned.
     level: u32,
-    /// Left and right rows of the parts that are to come, where the whole does not fit.
-    parts: Option<VecDeque<(Arc<Run>, Arc<Run>)>>,
-    part: Option<Box<SetOp>>,
+    /// Left and right rows of the partitions that have not been processed yet. Set only after
+    /// spilling.
+    pending_partitions: Option<VecDeque<(Arc<SpillRun>, Arc<SpillRun>)>>,
+    current_partition: Option<Box<SetOp>>,
 }
 
 impl Plan for SetOpPlan {
-    fn open(&self, meters: &Meters) -> Box<dyn Operator> {
+    fn open(&self, exec_state: &ExecState) -> Box<dyn Operator> {
         let kinds = self.left.kinds().clone();
-        let (left, right) = (self.left.open(meters), self.right.open(meters));
+        let (left, right) = (self.left.open(exec_state), self.right.open(exec_state));
         let operation = SetOp::new(left, right, kinds.clone(), self.except, self.all, 0);
         match self.except && !self.all {
-            // What is not on the right may be there more than once on the left.
+            // A left row without a match on the right may still have duplicates.
             true => Box::new(Distinct::new(Box::new(operation), kinds, 0)),
             false => Box::new(operation),
         }
@@ -73,7 +72,7 @@ impl SetOp {
         SetOp {
             left,
             right,
-            rows: RowTable::new(&kinds),
+            rows: RowHashTable::new(&kinds),
             kinds,
             except,
             all,
@@ -81,20 +80,20 @@ impl SetOp {
             returned: Vec::new(),
             built: false,
             level,
-            parts: None,
-            part: None,
+            pending_partitions: None,
+            current_partition: None,
         }
     }
 
-    /// Counts the right side's rows; splits both sides where they are too many.
+    /// Counts the right rows. Partitions both inputs if the hash table exceeds `work_mem`.
     async fn build(&mut self, cx: &mut Context<'_>) -> Result<()> {
-        let mut right: Option<Partitions> = None;
+        let mut right: Option<SpillPartitions> = None;
         while let Some(batch) = self.right.next(cx).await? {
             cx.check_cancel()?;
             let batch = batch.compact();
             if let Some(right) = &mut right {
-                scatter(&batch, right)?;
-                cx.breathe().await?;
+                partition_batch(&batch, right)?;
+                cx.yield_now().await?;
                 continue;
             }
             let columns: Vec<&Column> = batch.columns.iter().map(Arc::as_ref).collect();
@@ -107,36 +106,38 @@ impl SetOp {
                 self.counts[row] += 1;
             }
             let counted = self.counts.len() * size_of::<(u64, bool)>();
-            if self.rows.memory() + counted > cx.memory.limit() && self.level < MAX_LEVEL {
-                let parts = right.insert(Partitions::new(&self.kinds, self.level, cx)?);
-                self.unload(parts)?;
+            if self.rows.memory() + counted > cx.memory.limit() && self.level < MAX_SPILL_DEPTH {
+                let partitions = right.insert(SpillPartitions::new(&self.kinds, self.level, cx)?);
+                self.spill_table(partitions)?;
             }
         }
         if let Some(right) = right {
-            let mut left = Partitions::new(&self.kinds, self.level, cx)?;
+            let mut left = SpillPartitions::new(&self.kinds, self.level, cx)?;
             while let Some(batch) = self.left.next(cx).await? {
-                scatter(&batch.compact(), &mut left)?;
-                cx.breathe().await?;
+                partition_batch(&batch.compact(), &mut left)?;
+                cx.yield_now().await?;
             }
-            self.parts = Some(left.finish()?.into_iter().zip(right.finish()?).collect());
+            self.pending_partitions = Some(left.finish()?.into_iter().zip(right.finish()?).collect());
         }
         Ok(())
     }
 
-    /// Moves the rows counted so far to parts: each as often as it was counted, if that matters.
-    fn unload(&mut self, parts: &mut Partitions) -> Result<()> {
-        let table = std::mem::replace(&mut self.rows, RowTable::new(&self.kinds));
+    /// Moves the hash table to the partitions. With ALL, each row is written as many times as it
+    /// was counted.
+    fn spill_table(&mut self, partitions: &mut SpillPartitions) -> Result<()> {
+        let table = std::mem::replace(&mut self.rows, RowHashTable::new(&self.kinds));
         let columns: Vec<&Column> = table.columns.iter().collect();
         let hashes = hash_rows(&columns, table.len());
         let counts = std::mem::take(&mut self.counts);
         self.returned.clear();
         let times = |row: &u64| if self.all { *row as usize } else { 1 };
         let rows = counts.iter().enumerate().flat_map(|(i, n)| std::iter::repeat_n(i as u32, times(n)));
-        parts.add(&columns, &hashes, rows)
+        partitions.add(&columns, &hashes, rows)
     }
 
-    /// Whether a left row is part of the result; `row`: its number among the right rows, if it is there.
-    fn keep(&mut self, row: Option<usize>) -> bool {
+    /// Returns true if a left row belongs in the result. `row` is its number in the hash table, if
+    /// present.
+    fn should_emit(&mut self, row: Option<usize>) -> bool {
         let Some(row) = row else { return self.except };
         if !self.all {
             return !self.except && !std::mem::replace(&mut self.returned[row], true);
@@ -147,10 +148,10 @@ impl SetOp {
     }
 }
 
-/// Adds the rows of a dense batch to parts.
-fn scatter(batch: &Batch, parts: &mut Partitions) -> Result<()> {
+/// Adds the rows of a dense batch to the partitions.
+fn partition_batch(batch: &Batch, partitions: &mut SpillPartitions) -> Result<()> {
     let columns: Vec<&Column> = batch.columns.iter().map(Arc::as_ref).collect();
-    parts.add(&columns, &hash_rows(&columns, batch.rows), 0..batch.rows as u32)
+    partitions.add(&columns, &hash_rows(&columns, batch.rows), 0..batch.rows as u32)
 }
 
 impl Operator for SetOp {
@@ -159,30 +160,31 @@ impl Operator for SetOp {
             if !std::mem::replace(&mut self.built, true) {
                 self.build(cx).await?;
             }
-            while let Some(parts) = &mut self.parts {
-                if let Some(part) = &mut self.part
-                    && let Some(batch) = part.next(cx).await?
+            while let Some(partitions) = &mut self.pending_partitions {
+                if let Some(partition) = &mut self.current_partition
+                    && let Some(batch) = partition.next(cx).await?
                 {
                     return Ok(Some(batch));
                 }
-                let Some((left, right)) = parts.pop_front() else { return Ok(None) };
+                let Some((left, right)) = partitions.pop_front() else { return Ok(None) };
                 let (left, right) = (Box::new(RunScan::new(left)), Box::new(RunScan::new(right)));
                 let (kinds, level) = (self.kinds.clone(), self.level + 1);
-                self.part = Some(Box::new(SetOp::new(left, right, kinds, self.except, self.all, level)));
+                self.current_partition =
+                    Some(Box::new(SetOp::new(left, right, kinds, self.except, self.all, level)));
             }
             while let Some(batch) = self.left.next(cx).await? {
                 cx.check_cancel()?;
                 let mut batch = batch.compact();
-                let mut kept = Vec::new();
+                let mut selected = Vec::new();
                 let columns: Vec<&Column> = batch.columns.iter().map(Arc::as_ref).collect();
                 for (i, hash) in hash_rows(&columns, batch.rows).into_iter().enumerate() {
                     let row = self.rows.find(&columns, i, hash);
-                    if self.keep(row) {
-                        kept.push(i as u32);
+                    if self.should_emit(row) {
+                        selected.push(i as u32);
                     }
                 }
-                if !kept.is_empty() {
-                    batch.selection = Some(kept);
+                if !selected.is_empty() {
+                    batch.selection = Some(selected);
                     return Ok(Some(batch));
                 }
             }

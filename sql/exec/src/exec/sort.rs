@@ -1,85 +1,77 @@
-//! Sort, and the first rows of a sort.
+//! The Sort operator: in-memory sort, external merge sort and top-N sort.
 //!
-//! Rows are sorted in memory; where there are too many, `work_mem` of them at a time becomes a sorted run in a
-//! temporary file, and the runs are merged.
+//! If the input exceeds `work_mem`, each memory load is sorted and written to a temporary file as a
+//! run, and the runs are merged. With a LIMIT, the operator periodically discards all but the first
+//! N rows, and pushes the N-th key to its input as a runtime filter. The sort is stable.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-use cairn_kv::seam::BoxFuture;
+use cairn_kv::env::BoxFuture;
 
-use super::merge::{Merge, fan_in};
-use super::row_hash::{Materialized, fitting_pairs};
-use super::spill::{Run, TempFile};
-use super::wanted::{Edge, Wanted, What};
-use super::{Context, Meters, Operator, Plan, PlanRef};
+use super::row_hash::{MaterializedRows, count_fitting_pairs};
+use super::runtime_filter::{RuntimeFilter, RuntimeFilterKind, TopNBound};
+use super::sorted_merge::{SortedMerge, fan_in};
+use super::spill::{SpillRun, TempFile};
+use super::{Context, ExecState, Operator, Plan, PlanRef};
 use crate::Result;
 use crate::batch::{BATCH_ROWS, Batch, Column};
 use crate::expr::Program;
 use crate::interrupt;
 use crate::types::TypeKind;
 
-/// A compiled sort key.
-pub struct Key {
-    /// What to sort by.
+pub struct SortKeyProgram {
     pub program: Program,
-    /// Descending.
     pub descending: bool,
-    /// NULLs first.
     pub nulls_first: bool,
 }
 
-/// A sort.
 pub struct SortPlan {
-    /// Input.
     pub input: PlanRef,
-    /// Keys.
-    pub keys: Arc<[Key]>,
-    /// How many of the first rows are wanted.
+    pub keys: Arc<[SortKeyProgram]>,
+    /// Number of leading rows that the parent needs, if known.
     pub limit: Option<u64>,
 }
 
-/// A column to sort by.
+/// A sort key given by column position.
 #[derive(Clone, Copy)]
 pub struct SortColumn {
-    /// Position.
     pub index: usize,
-    /// Descending.
     pub descending: bool,
-    /// NULLs first.
     pub nulls_first: bool,
 }
 
 struct Sort {
     input: Box<dyn Operator>,
-    keys: Arc<[Key]>,
-    /// Columns of the input, and after them the keys that are none of them: each is computed once.
+    keys: Arc<[SortKeyProgram]>,
+    /// Types of the `width` input columns, followed by those of the computed sort keys. Each key is
+    /// computed once per row.
     kinds: Arc<[TypeKind]>,
     width: usize,
     columns: Arc<[SortColumn]>,
     limit: Option<u64>,
-    sorted: Option<Sorted>,
+    sorted: Option<SortOutput>,
 }
 
-enum Sorted {
+enum SortOutput {
     Memory { rows: Batch, order: Vec<u32>, next: usize },
-    Merged { runs: Merge, left: u64 },
+    Merged { runs: SortedMerge, left: u64 },
 }
 
 impl Plan for SortPlan {
-    fn open(&self, meters: &Meters) -> Box<dyn Operator> {
+    fn open(&self, exec_state: &ExecState) -> Box<dyn Operator> {
         let mut kinds = self.input.kinds().to_vec();
         let width = kinds.len();
-        let place = |key: &Key| {
+        let to_sort_column = |key: &SortKeyProgram| {
             let index = key.program.as_column().unwrap_or_else(|| {
                 kinds.push(key.program.ty().kind);
                 kinds.len() - 1
             });
             SortColumn { index, descending: key.descending, nulls_first: key.nulls_first }
         };
-        let columns = self.keys.iter().map(place).collect();
+        let columns = self.keys.iter().map(to_sort_column).collect();
         Box::new(Sort {
-            input: self.input.open(meters),
+            input: self.input.open(exec_state),
             keys: self.keys.clone(),
             kinds: kinds.into(),
             width,
@@ -90,8 +82,8 @@ impl Plan for SortPlan {
     }
 }
 
-/// Sorts rows of these types by some of their columns; equal ones keep their order.
-pub fn sorted(
+/// Returns an operator that sorts `input` by `columns`. The sort is stable.
+pub fn sort_operator(
     input: Box<dyn Operator>,
     kinds: Arc<[TypeKind]>,
     columns: Arc<[SortColumn]>,
@@ -107,18 +99,19 @@ pub fn sorted(
     })
 }
 
-/// A top-n keeps at most this many times its limit before it throws rows away.
-const SLACK: usize = 4;
+/// A top-N sort discards rows once it holds this many times its limit.
+const TOP_N_BUFFER_FACTOR: usize = 4;
 
 impl Sort {
-    async fn sort(&mut self, cx: &mut Context<'_>) -> Result<Sorted> {
+    async fn sort(&mut self, cx: &mut Context<'_>) -> Result<SortOutput> {
         let limit = self.limit.and_then(|l| usize::try_from(l).ok()).filter(|l| *l <= 1 << 20);
-        let mut kept = Materialized::new(&self.kinds);
+        let mut buffered = MaterializedRows::new(&self.kinds);
         let mut runs = Vec::new();
         let mut file = None;
-        // The last of the first rows, once there are as many as are wanted: what does not come before it is none of them.
-        let mut last: Option<Batch> = None;
-        let edge = limit.and_then(|_| self.tell_input());
+        // The N-th row so far, once N rows have been seen. A row that does not sort before it can
+        // be discarded.
+        let mut nth_row: Option<Batch> = None;
+        let bound = limit.and_then(|_| self.push_top_n_filter());
         loop {
             let batch = self.input.next(cx).await?;
             cx.check_cancel()?;
@@ -129,69 +122,75 @@ impl Sort {
                     let computed = key.program.eval(cx.eval, &batch)?;
                     batch.columns.push(computed);
                 }
-                if let Some(last) = &last {
-                    let comes_before = |i: &u32| compare(&self.columns, &batch, *i as usize, last, 0).is_lt();
+                if let Some(nth_row) = &nth_row {
+                    let comes_before =
+                        |i: &u32| compare_sort_keys(&self.columns, &batch, *i as usize, nth_row, 0).is_lt();
                     let first: Vec<u32> = (0..batch.rows as u32).filter(comes_before).collect();
                     batch = gather(&batch, &first);
                 }
-                kept.push(&batch);
+                buffered.push(&batch);
             }
-            let full = kept.bytes + kept.rows * size_of::<u32>() > cx.memory.limit();
-            let many = limit.is_some_and(|limit| kept.rows >= (limit * SLACK).max(4 * BATCH_ROWS));
-            if !done && !full && !many {
+            let full = buffered.bytes + buffered.rows * size_of::<u32>() > cx.memory.limit();
+            let should_trim =
+                limit.is_some_and(|limit| buffered.rows >= (limit * TOP_N_BUFFER_FACTOR).max(4 * BATCH_ROWS));
+            if !done && !full && !should_trim {
                 continue;
             }
-            let rows = kept.into_batch();
-            let mut order = interrupt::catch(|| Ok(self.order(&rows)))?;
+            let rows = buffered.into_batch();
+            let mut order = interrupt::catch(|| Ok(self.sorted_order(&rows)))?;
             order.truncate(limit.unwrap_or(usize::MAX));
             if done && runs.is_empty() {
-                return Ok(Sorted::Memory { rows, order, next: 0 });
+                return Ok(SortOutput::Memory { rows, order, next: 0 });
             }
-            kept = Materialized::new(&self.kinds);
+            buffered = MaterializedRows::new(&self.kinds);
             if !done && order.len() <= rows.rows / 2 {
                 if limit == Some(order.len()) {
-                    last = order.last().map(|row| gather(&rows, &[*row]));
-                    if let (Some(edge), Some(last)) = (&edge, &last) {
-                        edge.move_to(last.columns[self.columns[0].index].get(0));
+                    nth_row = order.last().map(|row| gather(&rows, &[*row]));
+                    if let (Some(bound), Some(nth_row)) = (&bound, &nth_row) {
+                        bound.update(nth_row.columns[self.columns[0].index].get(0));
                     }
                 }
-                kept.push(&gather(&rows, &order));
+                buffered.push(&gather(&rows, &order));
                 continue;
             }
             let file = match &file {
                 Some(file) => file,
                 None => file.insert(TempFile::create(cx)?),
             };
-            let mut run = Run::new(Arc::clone(file), self.kinds.clone(), cx.memory.piece(fan_in(cx)));
+            let mut run =
+                SpillRun::new(Arc::clone(file), self.kinds.clone(), cx.memory.buffer_size(fan_in(cx)));
             let columns: Vec<&Column> = rows.columns.iter().map(Arc::as_ref).collect();
-            for part in order.chunks(8 * BATCH_ROWS) {
-                run.append(&columns, part)?;
-                cx.breathe().await?;
+            for chunk in order.chunks(8 * BATCH_ROWS) {
+                run.append(&columns, chunk)?;
+                cx.yield_now().await?;
             }
             runs.push(run.finish()?);
             if done {
                 break;
             }
         }
-        let runs = Merge::of_runs(runs, &self.kinds, &self.columns, cx).await?;
-        Ok(Sorted::Merged { runs, left: self.limit.unwrap_or(u64::MAX) })
+        let runs = SortedMerge::from_runs(runs, &self.kinds, &self.columns, cx).await?;
+        Ok(SortOutput::Merged { runs, left: self.limit.unwrap_or(u64::MAX) })
     }
 
-    /// Tells the input that only the first rows are wanted; where they end is known later. `None`: the first key is none of its
-    /// columns.
-    fn tell_input(&mut self) -> Option<Arc<Edge>> {
+    /// Pushes a top-N runtime filter to the input and returns its bound, which is set later.
+    /// Returns `None` if the first sort key is not an input column.
+    fn push_top_n_filter(&mut self) -> Option<Arc<TopNBound>> {
         let first = self.columns.first().filter(|first| first.index < self.width)?;
-        let edge = Arc::new(Edge::new(first.descending));
-        self.input.narrow(&Wanted { what: What::First(Arc::clone(&edge)), columns: vec![first.index] });
-        Some(edge)
+        let bound = Arc::new(TopNBound::new(first.descending));
+        self.input.push_runtime_filter(&RuntimeFilter {
+            kind: RuntimeFilterKind::TopN(Arc::clone(&bound)),
+            columns: vec![first.index],
+        });
+        Some(bound)
     }
 
-    /// The rows' numbers in sorted order; equal rows keep theirs.
-    fn order(&self, rows: &Batch) -> Vec<u32> {
+    /// Returns the row numbers in stable sorted order.
+    fn sorted_order(&self, rows: &Batch) -> Vec<u32> {
         let mut order: Vec<u32> = (0..rows.rows as u32).collect();
         order.sort_by(|a, b| {
             interrupt::checkpoint();
-            compare(&self.columns, rows, *a as usize, rows, *b as usize)
+            compare_sort_keys(&self.columns, rows, *a as usize, rows, *b as usize)
         });
         order
     }
@@ -203,7 +202,7 @@ fn gather(rows: &Batch, order: &[u32]) -> Batch {
 
 /// Compares row `i` of a batch with row `j` of another.
 #[inline]
-pub fn compare(keys: &[SortColumn], a: &Batch, i: usize, b: &Batch, j: usize) -> Ordering {
+pub fn compare_sort_keys(keys: &[SortColumn], a: &Batch, i: usize, b: &Batch, j: usize) -> Ordering {
     for key in keys {
         let (x, y) = (&a.columns[key.index], &b.columns[key.index]);
         let order = match (x.is_null(i), y.is_null(j)) {
@@ -231,22 +230,22 @@ impl Operator for Sort {
                 let sorted = self.sort(cx).await?;
                 self.sorted = Some(sorted);
             }
-            match self.sorted.as_mut().expect("just sorted") {
-                Sorted::Memory { rows, order, next } => {
+            match self.sorted.as_mut().expect("the input was sorted above") {
+                SortOutput::Memory { rows, order, next } => {
                     rows.columns.truncate(self.width);
-                    let part = &order[*next..order.len().min(*next + BATCH_ROWS)];
-                    let part = &part[..fitting_pairs(&rows.columns, part, &[], part)];
-                    *next += part.len();
-                    Ok((!part.is_empty()).then(|| gather(rows, part)))
+                    let chunk = &order[*next..order.len().min(*next + BATCH_ROWS)];
+                    let chunk = &chunk[..count_fitting_pairs(&rows.columns, chunk, &[], chunk)];
+                    *next += chunk.len();
+                    Ok((!chunk.is_empty()).then(|| gather(rows, chunk)))
                 }
-                Sorted::Merged { runs, left } => {
-                    if *left == 0 {
+                SortOutput::Merged { runs, left: remaining } => {
+                    if *remaining == 0 {
                         return Ok(None);
                     }
                     let Some(mut batch) = runs.next(cx).await? else { return Ok(None) };
                     batch.columns.truncate(self.width);
-                    let rows = (batch.rows as u64).min(*left);
-                    *left -= rows;
+                    let rows = (batch.rows as u64).min(*remaining);
+                    *remaining -= rows;
                     Ok(Some(super::limit::slice(batch, 0, rows as usize)))
                 }
             }

@@ -1,31 +1,33 @@
-//! Scans of system views.
+//! The scan operator for system catalogs and views.
+//!
+//! Rows are generated from the in-memory catalog, from the large object store, or by inspecting the
+//! local store. There are no indexes, so the filter is applied to the generated rows.
 
 use std::sync::Arc;
 
-use cairn_kv::seam::{self, BoxFuture};
+use cairn_kv::env::{self, BoxFuture};
 use cairn_txn::TxnError;
 
-use super::large_object::Shown;
-use super::{Context, Meters, Operator, Plan};
-use crate::batch::{Batch, Column, Values};
+use super::large_object::LargeObjectScan;
+use super::{Context, ExecState, Operator, Plan};
+use crate::batch::{Batch, Column, ColumnValues};
 use crate::catalog::session::CatalogSession;
-use crate::catalog::system::inspect::{StoreRows, Wanted};
+use crate::catalog::system::inspect::{ColumnFilters, StoreRows};
 use crate::catalog::system::{CatalogSource, Row, Rows, SystemView};
 use crate::expr::{Program, Scalar};
 use crate::interrupt;
 use crate::types::Datum;
 use crate::{Result, SqlError, SqlState};
 
-/// A scan of a system view.
 pub struct SystemScanPlan {
-    /// Which.
     view: &'static SystemView,
-    /// Positions in the view's columns.
+    /// Positions of the output columns in the view.
     columns: Vec<usize>,
-    /// Over the output columns.
+    /// Evaluated on the output columns.
     filter: Option<Program>,
-    /// Columns that the filter wants to have a value, which the view may know how to find.
-    wanted: Vec<(&'static str, Program)>,
+    /// The `column = constant` conditions of the filter. A view may use them to avoid generating
+    /// all rows.
+    equality_hints: Vec<(&'static str, Program)>,
     /// An output column that the filter compares with one OID, and that OID.
     oid_key: Option<(usize, Program)>,
 }
@@ -42,7 +44,7 @@ impl SystemScanPlan {
             Some(one) => std::slice::from_ref(one),
             None => &[],
         };
-        let wanted = conjuncts.iter().filter_map(|conjunct| {
+        let hints = conjuncts.iter().filter_map(|conjunct| {
             let Scalar::Call { function, args, .. } = conjunct else { return None };
             let (column, value) = match args.as_slice() {
                 [Scalar::Column { index, .. }, value] | [value, Scalar::Column { index, .. }] => {
@@ -50,10 +52,10 @@ impl SystemScanPlan {
                 }
                 _ => return None,
             };
-            let is_given = matches!(value, Scalar::Const { .. } | Scalar::Param { .. });
-            (function.symbol == "=" && is_given).then(|| (view.columns[columns[column]].0, value))
+            let is_constant = matches!(value, Scalar::Const { .. } | Scalar::Param { .. });
+            (function.symbol == "=" && is_constant).then(|| (view.columns[columns[column]].0, value))
         });
-        let wanted = wanted.map(|(column, value)| Ok((column, Program::compile(value)?)));
+        let hints = hints.map(|(column, value)| Ok((column, Program::compile(value)?)));
         let oid_key = conjuncts.iter().find_map(oid_key);
         Ok(SystemScanPlan {
             oid_key: match oid_key {
@@ -63,7 +65,7 @@ impl SystemScanPlan {
             view,
             columns: columns.to_vec(),
             filter: filter.map(Program::compile).transpose()?,
-            wanted: wanted.collect::<Result<_>>()?,
+            equality_hints: hints.collect::<Result<_>>()?,
         })
     }
 }
@@ -81,58 +83,62 @@ fn oid_key(condition: &Scalar) -> Option<(usize, &Scalar)> {
 
 struct SystemScan {
     plan: Arc<SystemScanPlan>,
-    state: State,
+    state: SystemScanState,
 }
 
-enum State {
+enum SystemScanState {
     New,
-    /// Large objects are being read.
-    Objects(Shown),
-    /// Rows of the store are being read.
+    /// Reading large objects.
+    Objects(LargeObjectScan),
+    /// Reading rows from the store.
     Reading(Box<dyn StoreRows>),
     Done,
 }
 
-/// Some rows of the store, and where there may be more.
-type Piece = (Vec<Row>, Option<Box<dyn StoreRows>>);
+/// A chunk of store rows, and the reader if there may be more.
+type StoreChunk = (Vec<Row>, Option<Box<dyn StoreRows>>);
 
 impl Plan for Arc<SystemScanPlan> {
-    fn open(&self, _: &Meters) -> Box<dyn Operator> {
-        Box::new(SystemScan { plan: self.clone(), state: State::New })
+    fn open(&self, _: &ExecState) -> Box<dyn Operator> {
+        Box::new(SystemScan { plan: self.clone(), state: SystemScanState::New })
     }
 }
 
 impl Operator for SystemScan {
     fn next<'a>(&'a mut self, cx: &'a mut Context<'_>) -> BoxFuture<'a, Result<Option<Batch>>> {
         Box::pin(async move {
-            if matches!(self.state, State::New) {
+            if matches!(self.state, SystemScanState::New) {
                 self.plan.view.check_access(&*catalog(cx)?)?;
             }
             loop {
-                cx.breathe().await?;
-                let mut batch = match (std::mem::replace(&mut self.state, State::Done), self.plan.view.rows) {
-                    (State::Done, _) => return Ok(None),
-                    (State::New, Rows::Catalog(rows)) => self.of_catalog(cx, rows).await?,
-                    (State::New, Rows::Objects { has_pages }) => {
-                        self.of_objects(cx, Shown::new(has_pages)).await?
-                    }
-                    (State::Objects(shown), _) => self.of_objects(cx, shown).await?,
-                    (State::New, Rows::Store(open)) => {
-                        let values = self.plan.wanted.iter();
-                        let values =
-                            values.map(|(column, value)| Ok((*column, value.eval_row(cx.eval, &[])?)));
-                        let wanted = Wanted(values.collect::<Result<_>>()?);
-                        let inspected = cx.node.inspected().clone();
-                        self.of_store(cx, move || open(&inspected, &wanted)).await?
-                    }
-                    (State::Reading(rows), _) => self.of_store(cx, move || Ok(rows)).await?,
-                };
-                // Catalogs have no indexes. This pass spares the filter nearly all rows.
+                cx.yield_now().await?;
+                let mut batch =
+                    match (std::mem::replace(&mut self.state, SystemScanState::Done), self.plan.view.rows) {
+                        (SystemScanState::Done, _) => return Ok(None),
+                        (SystemScanState::New, Rows::Catalog(rows)) => self.scan_catalog(cx, rows).await?,
+                        (SystemScanState::New, Rows::Objects { has_pages }) => {
+                            self.scan_large_objects(cx, LargeObjectScan::new(has_pages)).await?
+                        }
+                        (SystemScanState::Objects(object_scan), _) => {
+                            self.scan_large_objects(cx, object_scan).await?
+                        }
+                        (SystemScanState::New, Rows::Store(open)) => {
+                            let values = self.plan.equality_hints.iter();
+                            let values =
+                                values.map(|(column, value)| Ok((*column, value.eval_row(cx.eval, &[])?)));
+                            let hints = ColumnFilters(values.collect::<Result<_>>()?);
+                            let inspected = cx.node.inspected().clone();
+                            self.scan_store(cx, move || open(&inspected, &hints)).await?
+                        }
+                        (SystemScanState::Reading(rows), _) => self.scan_store(cx, move || Ok(rows)).await?,
+                    };
+                // Catalogs have no indexes. This cheap OID comparison removes nearly all rows
+                // before the filter runs.
                 if let Some((column, value)) = &self.plan.oid_key
-                    && let Datum::Oid(wanted) = value.eval_row(cx.eval, &[])?
-                    && let Values::U32(oids) = batch.columns[*column].values()
+                    && let Datum::Oid(hints) = value.eval_row(cx.eval, &[])?
+                    && let ColumnValues::U32(oids) = batch.columns[*column].values()
                 {
-                    let rows = (0..oids.len() as u32).filter(|row| oids[*row as usize] == wanted).collect();
+                    let rows = (0..oids.len() as u32).filter(|row| oids[*row as usize] == hints).collect();
                     batch.selection = Some(rows);
                     batch = batch.compact();
                 }
@@ -155,78 +161,83 @@ fn catalog(cx: &Context<'_>) -> Result<Arc<dyn CatalogSource>> {
 }
 
 impl SystemScan {
-    async fn of_catalog(
+    async fn scan_catalog(
         &mut self,
         cx: &mut Context<'_>,
         rows: fn(&dyn CatalogSource) -> Vec<Row>,
     ) -> Result<Batch> {
         let (source, view) = (catalog(cx)?, self.plan.view);
-        if let Some(all) = source.kept(view.oid) {
-            return Ok(self.chosen(&all));
+        if let Some(all) = source.cached_view(view.oid) {
+            return Ok(self.project(&all));
         }
         if view.name == "pg_sequences" {
-            // Their last values are data, and the views' functions do not wait.
+            // Sequence values are stored as data, and the row generator is synchronous, so load
+            // them first.
             cx.eval.session.read_sequences().await?;
         }
         if matches!(view.name, "pg_locks" | "pg_stat_activity") {
-            // They are in the leaseholder's memory.
-            for warning in cx.node.look_up_locks(cx.cancel).await? {
+            // Locks are held in the leaseholders' memory.
+            for warning in cx.node.refresh_locks(cx.cancel).await? {
                 cx.eval.session.warn(warning);
             }
         }
         if matches!(view.name, "pg_stat_activity" | "pg_stat_ssl" | "pg_stat_database") {
-            // Some are on other nodes.
+            // Include the sessions on other nodes.
             source.fetch_remote_sessions().await;
         }
         let rows = interrupt::catch(|| Ok(rows(&*source)))?;
-        if !source.is_lasting() {
-            return Ok(batch(view, &self.plan.columns, &rows));
+        if !source.is_cacheable() {
+            return Ok(rows_to_batch(view, &self.plan.columns, &rows));
         }
-        let every: Vec<usize> = (0..view.columns.len()).collect();
-        let all = batch(view, &every, &rows);
-        let chosen = self.chosen(&all);
-        source.keep(view.oid, all);
-        Ok(chosen)
+        let all_columns: Vec<usize> = (0..view.columns.len()).collect();
+        let all = rows_to_batch(view, &all_columns, &rows);
+        let projected = self.project(&all);
+        source.cache_view(view.oid, all);
+        Ok(projected)
     }
 
-    /// The columns that are asked for, of all.
-    fn chosen(&self, all: &Batch) -> Batch {
+    /// Projects the output columns from a batch that has all of the view's columns.
+    fn project(&self, all: &Batch) -> Batch {
         let columns = self.plan.columns.iter().map(|position| all.columns[*position].clone());
         Batch::new(columns.collect(), all.rows)
     }
 
-    /// The next large objects.
-    async fn of_objects(&mut self, cx: &mut Context<'_>, mut shown: Shown) -> Result<Batch> {
+    /// Reads the next large object rows.
+    async fn scan_large_objects(
+        &mut self,
+        cx: &mut Context<'_>,
+        mut object_scan: LargeObjectScan,
+    ) -> Result<Batch> {
         let source = catalog(cx)?;
-        let rows = shown.next(cx.txn, &*source).await?;
+        let rows = object_scan.next(cx.txn, &*source).await?;
         if !rows.is_empty() {
-            self.state = State::Objects(shown);
+            self.state = SystemScanState::Objects(object_scan);
         }
-        Ok(batch(self.plan.view, &self.plan.columns, &rows))
+        Ok(rows_to_batch(self.plan.view, &self.plan.columns, &rows))
     }
 
-    /// Reads some more, away from the workers: it may take long.
-    async fn of_store(
+    /// Reads the next store rows on a blocking thread, because this may take a long time.
+    async fn scan_store(
         &mut self,
         cx: &mut Context<'_>,
         rows: impl FnOnce() -> Result<Box<dyn StoreRows>> + Send + 'static,
     ) -> Result<Batch> {
         let runtime = Arc::clone(&cx.node.db().store().env().runtime);
-        let read = move || -> Result<Piece> {
+        let read = move || -> Result<StoreChunk> {
             let mut reader = rows()?;
-            let mut some = Vec::new();
-            let goes_on = reader.more(&mut some)?;
-            Ok((some, goes_on.then_some(reader)))
+            let mut chunk = Vec::new();
+            let has_more = reader.next_batch(&mut chunk)?;
+            Ok((chunk, has_more.then_some(reader)))
         };
-        let read = seam::blocking(&*runtime, "inspection", move || Ok(read())).await;
+        let read = env::blocking(&*runtime, "inspection", move || Ok(read())).await;
         let (rows, reader) = read.map_err(TxnError::from)??;
-        self.state = reader.map_or(State::Done, State::Reading);
-        Ok(batch(self.plan.view, &self.plan.columns, &rows))
+        self.state = reader.map_or(SystemScanState::Done, SystemScanState::Reading);
+        Ok(rows_to_batch(self.plan.view, &self.plan.columns, &rows))
     }
 }
 
-/// Some columns of a view's rows.
-fn batch(view: &SystemView, positions: &[usize], rows: &[Row]) -> Batch {
+/// Builds a batch from the given columns of a view's rows.
+fn rows_to_batch(view: &SystemView, positions: &[usize], rows: &[Row]) -> Batch {
     let new = |position: &usize| Column::new(view.columns[*position].1, rows.len());
     let mut columns: Vec<Column> = positions.iter().map(new).collect();
     for row in rows {

@@ -1,7 +1,8 @@
-//! Triggers at work.
+//! Trigger execution.
 //!
-//! What changes rows asks a table's triggers before each row. Rows for those that run after it are noted, and looked at when
-//! the statement is through, behind what foreign keys have done. Tables without triggers have none of this.
+//! A data-modifying operator fires BEFORE ROW and INSTEAD OF triggers as it processes each row. For
+//! AFTER triggers it queues an event, and the queue is processed at the end of the statement, after
+//! the foreign key checks and actions. Tables without triggers skip all of this.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -10,52 +11,54 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::Context;
-use super::noted::{Note, Notes};
-use super::references::{Deferred, Events};
-use super::spill::Buffer;
+use super::event_queue::{EventQueue, QueuedEvent};
+use super::foreign_key::{DeferredEvent, StatementEvents};
+use super::spill::RowBuffer;
 use super::writer::TableWriter;
 use crate::ast::TriggerTiming;
 use crate::batch::Batch;
-use crate::bind::Changes;
-use crate::catalog::family::Member;
+use crate::bind::TableChanges;
+use crate::catalog::inheritance_tree::TreeMember;
 use crate::catalog::{ColumnDesc, TableDesc, TriggerDesc};
 use crate::expr::Program;
-use crate::plan::variables::RowsTable;
-use crate::plan::{OutputColumn, TableRules};
+use crate::plan::variables::TransitionTableRef;
+use crate::plan::{OutputColumn, TableConstraints};
 use crate::types::{Datum, Oid, TypeKind};
 use crate::{Result, SqlError, SqlState};
 
-/// The triggers of a table that a statement may run.
+/// The triggers of a table that a statement may fire.
 #[derive(Debug)]
-pub struct Triggers {
+pub struct TableTriggers {
     table: Arc<TableDesc>,
-    /// With WHEN, over the columns of OLD and NEW.
+    /// Each trigger with its WHEN condition, which is evaluated on the OLD columns followed by the
+    /// NEW columns.
     all: Vec<(TriggerDesc, Option<Program>)>,
-    /// Positions of the columns that they see.
-    shown: Vec<usize>,
+    /// Positions of the columns that trigger functions can see.
+    visible_columns: Vec<usize>,
 }
 
-/// A row that has been changed, for triggers that run after the statement.
+/// A changed row, queued for AFTER triggers and transition tables.
 #[derive(Clone, Debug)]
-pub struct Changed {
-    wakes: Wakes,
+pub struct AfterTriggerEvent {
+    shared: AfterTriggerShared,
     old: Option<Datum>,
     new: Option<Datum>,
 }
 
-/// What a change of a row is to triggers.
+/// The part of a [`AfterTriggerEvent`] that many rows have in common (PostgreSQL's
+/// `AfterTriggerSharedData`).
 #[derive(Clone, Debug)]
-pub struct Wakes {
-    triggers: Arc<Triggers>,
-    event: Event,
-    /// Which of them it is for.
+pub struct AfterTriggerShared {
+    triggers: Arc<TableTriggers>,
+    event: TriggerOp,
+    /// Positions of the triggers to fire.
     fires: Vec<usize>,
     /// The role that changed the row, which the triggers run as. Unused if `fires` is empty.
     role: Oid,
 }
 
-impl PartialEq for Wakes {
-    fn eq(&self, other: &Wakes) -> bool {
+impl PartialEq for AfterTriggerShared {
+    fn eq(&self, other: &AfterTriggerShared) -> bool {
         Arc::ptr_eq(&self.triggers, &other.triggers)
             && self.event == other.event
             && self.fires == other.fires
@@ -63,15 +66,15 @@ impl PartialEq for Wakes {
     }
 }
 
-impl Note for Changed {
-    type Subject = Wakes;
+impl QueuedEvent for AfterTriggerEvent {
+    type Shared = AfterTriggerShared;
 
-    fn into_parts(self) -> (Wakes, [Option<Datum>; 2]) {
-        (self.wakes, [self.old, self.new])
+    fn into_parts(self) -> (AfterTriggerShared, [Option<Datum>; 2]) {
+        (self.shared, [self.old, self.new])
     }
 
-    fn from_parts(wakes: Wakes, [old, new]: [Option<Datum>; 2]) -> Changed {
-        Changed { wakes, old, new }
+    fn from_parts(shared: AfterTriggerShared, [old, new]: [Option<Datum>; 2]) -> AfterTriggerEvent {
+        AfterTriggerEvent { shared, old, new }
     }
 }
 
@@ -81,51 +84,47 @@ impl Note for Changed {
 #[derive(Debug, Default)]
 pub struct StatementTriggers {
     /// Tables and events whose BEFORE triggers have fired.
-    started: Vec<(Oid, Event)>,
+    started: Vec<(Oid, TriggerOp)>,
     /// AFTER triggers in firing order, each with the number of row events that precede it and the
     /// role that it runs as, if that is not the statement's role.
-    queued: Vec<(Arc<Triggers>, Event, u64, Option<Oid>)>,
+    queued: Vec<(Arc<TableTriggers>, TriggerOp, u64, Option<Oid>)>,
 }
 
-/// The tables of REFERENCING with their rows.
-pub type TransitionTables = Vec<(RowsTable, Arc<Buffer>)>;
+/// The transition tables (REFERENCING) of a trigger, with their rows.
+pub type TransitionTables = Vec<(TransitionTableRef, Arc<RowBuffer>)>;
 
-/// The same for a trigger that waits for the end of the transaction.
+/// An AFTER trigger event that is deferred until the transaction commits.
 #[derive(Clone, Debug)]
-pub struct Waiting {
-    /// Table.
+pub struct DeferredTrigger {
     pub table: Oid,
-    /// Trigger.
     pub trigger: Oid,
     /// The role that changed the row, which the trigger runs as.
     pub role: Oid,
-    /// What happened.
-    pub event: Event,
-    /// The row before.
+    pub event: TriggerOp,
+    /// The OLD row.
     pub old: Option<Datum>,
-    /// The row after.
+    /// The NEW row.
     pub new: Option<Datum>,
 }
 
-/// Whether a trigger is there for an event.
-fn is_for(trigger: &TriggerDesc, event: Event) -> bool {
+fn fires_on(trigger: &TriggerDesc, event: TriggerOp) -> bool {
     match event {
-        Event::Insert => trigger.on_insert,
-        Event::Update => trigger.on_update,
-        Event::Delete => trigger.on_delete,
-        Event::Truncate => trigger.on_truncate,
+        TriggerOp::Insert => trigger.on_insert,
+        TriggerOp::Update => trigger.on_update,
+        TriggerOp::Delete => trigger.on_delete,
+        TriggerOp::Truncate => trigger.on_truncate,
     }
 }
 
-impl Triggers {
-    /// Compiles those of a table; `None`: there are none.
-    /// `assigned` holds the positions of the columns that updates assign, for `UPDATE OF`.
-    pub fn new(rules: &TableRules, assigned: &[usize]) -> Result<Option<Arc<Triggers>>> {
+impl TableTriggers {
+    /// Compiles the triggers of a table. Returns `None` if there are none. `assigned` holds the
+    /// positions of the columns that updates assign, for `UPDATE OF`.
+    pub fn new(rules: &TableConstraints, assigned: &[usize]) -> Result<Option<Arc<TableTriggers>>> {
         if rules.triggers.is_empty() {
             return Ok(None);
         }
-        let changes =
-            Changes { updates: assigned.to_vec(), ..Changes::default() }.with_generated(&rules.table);
+        let changes = TableChanges { updates: assigned.to_vec(), ..TableChanges::default() }
+            .with_generated(&rules.table);
         let compiled = rules.triggers.iter().map(|(trigger, condition)| {
             let mut trigger = trigger.clone();
             trigger.on_update &=
@@ -133,28 +132,33 @@ impl Triggers {
             Ok((trigger, condition.as_ref().map(Program::compile).transpose()?))
         });
         let columns = rules.table.columns.iter().enumerate().filter(|(_, column)| !column.hidden);
-        Ok(Some(Arc::new(Triggers {
+        Ok(Some(Arc::new(TableTriggers {
             table: rules.table.clone(),
             all: compiled.collect::<Result<_>>()?,
-            shown: columns.map(|(position, _)| position).collect(),
+            visible_columns: columns.map(|(position, _)| position).collect(),
         })))
     }
 
-    fn of(&self, timing: TriggerTiming, each_row: bool, event: Event) -> impl Iterator<Item = usize> {
+    fn matching(
+        &self,
+        timing: TriggerTiming,
+        each_row: bool,
+        event: TriggerOp,
+    ) -> impl Iterator<Item = usize> {
         let all = self.all.iter().enumerate();
-        let fits = move |trigger: &TriggerDesc| {
-            trigger.timing == timing && trigger.for_each_row == each_row && is_for(trigger, event)
+        let is_match = move |trigger: &TriggerDesc| {
+            trigger.timing == timing && trigger.for_each_row == each_row && fires_on(trigger, event)
         };
-        all.filter(move |(_, (trigger, _))| fits(trigger)).map(|(number, _)| number)
+        all.filter(move |(_, (trigger, _))| is_match(trigger)).map(|(number, _)| number)
     }
 
     fn record(&self, row: &[Datum]) -> Datum {
         let field = |position: &usize| (self.table.columns[*position].ty.kind, row[*position].clone());
-        Datum::record(self.shown.iter().map(field).collect())
+        Datum::record(self.visible_columns.iter().map(field).collect())
     }
 
-    /// Whether WHEN lets a trigger run.
-    async fn wants(
+    /// Evaluates the WHEN condition of a trigger.
+    async fn check_when(
         &self,
         cx: &mut Context<'_>,
         number: usize,
@@ -163,30 +167,31 @@ impl Triggers {
     ) -> Result<bool> {
         let Some(condition) = &self.all[number].1 else { return Ok(true) };
         let width = self.table.columns.len();
-        let mut both = Vec::with_capacity(2 * width);
+        let mut old_and_new = Vec::with_capacity(2 * width);
         for row in [old, new] {
             match row {
-                Some(row) => both.extend_from_slice(row),
-                None => both.resize(both.len() + width, Datum::Null),
+                Some(row) => old_and_new.extend_from_slice(row),
+                None => old_and_new.resize(old_and_new.len() + width, Datum::Null),
             }
         }
-        Ok(matches!(cx.evaluate(condition, &both).await?, Datum::Bool(true)))
+        Ok(matches!(cx.evaluate(condition, &old_and_new).await?, Datum::Bool(true)))
     }
 
-    /// Runs what comes before a row, or instead of it, which may change `new`; false: the row is left alone.
-    async fn for_row(
+    /// Fires the BEFORE ROW or INSTEAD OF triggers, which may modify `new`. Returns false if a
+    /// trigger returned NULL, which skips the row.
+    async fn fire_row_triggers(
         &self,
         cx: &mut Context<'_>,
         timing: TriggerTiming,
-        event: Event,
+        event: TriggerOp,
         old: Option<&[Datum]>,
         mut new: Option<&mut Vec<Datum>>,
     ) -> Result<bool> {
-        for number in self.of(timing, true, event) {
-            if !self.wants(cx, number, old, new.as_deref().map(|row| &row[..])).await? {
+        for number in self.matching(timing, true, event) {
+            if !self.check_when(cx, number, old, new.as_deref().map(|row| &row[..])).await? {
                 continue;
             }
-            let firing = Firing {
+            let firing = TriggerCall {
                 table: &self.table,
                 trigger: &self.all[number].0,
                 event,
@@ -196,7 +201,7 @@ impl Triggers {
             };
             let Datum::Record(returned) = cx.fire(firing).await? else { return Ok(false) };
             if let Some(new) = &mut new {
-                for (position, (_, value)) in self.shown.iter().zip(&returned.fields) {
+                for (position, (_, value)) in self.visible_columns.iter().zip(&returned.fields) {
                     new[*position] = value.clone();
                 }
             }
@@ -204,62 +209,67 @@ impl Triggers {
         Ok(true)
     }
 
-    /// Runs what comes before or after the whole statement.
-    async fn around(
+    /// Fires the BEFORE or AFTER statement-level triggers.
+    async fn fire_statement_triggers(
         &self,
         cx: &mut Context<'_>,
         timing: TriggerTiming,
-        event: Event,
-        changed: &Notes<Changed>,
+        event: TriggerOp,
+        changed: &EventQueue<AfterTriggerEvent>,
     ) -> Result<()> {
-        for number in self.of(timing, false, event) {
-            if self.wants(cx, number, None, None).await? {
+        for number in self.matching(timing, false, event) {
+            if self.check_when(cx, number, None, None).await? {
                 let trigger = &self.all[number].0;
                 let tables = self.transition_tables(cx, trigger, event, changed)?;
-                cx.fire(Firing { table: &self.table, trigger, event, old: None, new: None, tables }).await?;
+                cx.fire(TriggerCall { table: &self.table, trigger, event, old: None, new: None, tables })
+                    .await?;
             }
         }
         Ok(())
     }
 
-    /// The tables of REFERENCING, with the rows that the statement has changed here.
+    /// Builds a trigger's transition tables from the rows that the statement has changed in this
+    /// table.
     fn transition_tables(
         &self,
         cx: &Context<'_>,
         trigger: &TriggerDesc,
-        event: Event,
-        changed: &Notes<Changed>,
+        event: TriggerOp,
+        changed: &EventQueue<AfterTriggerEvent>,
     ) -> Result<TransitionTables> {
-        let columns = || self.shown.iter().map(|position| &self.table.columns[*position]);
+        let columns = || self.visible_columns.iter().map(|position| &self.table.columns[*position]);
         let kinds: Arc<[TypeKind]> = columns().map(|column| column.ty.kind).collect();
         let column =
             |column: &ColumnDesc| OutputColumn { name: column.name.clone(), ty: column.ty, source: (0, 0) };
         let mut tables = Vec::new();
         for (which, name) in [&trigger.old_table, &trigger.new_table].into_iter().enumerate() {
             let Some(name) = name else { continue };
-            // No table of WITH has such a number.
+            // Use numbers that cannot collide with those of CTEs.
             let (name, number) = (name.as_str().into(), usize::MAX - which);
-            let table = RowsTable { name, number, schema: columns().map(column).collect() };
-            tables.push((which, table, Buffer::new(kinds.clone())));
+            let table = TransitionTableRef { name, number, schema: columns().map(column).collect() };
+            tables.push((which, table, RowBuffer::new(kinds.clone())));
         }
         let mut next = 0;
         while !tables.is_empty() {
-            let notes = changed.read(next)?;
-            if notes.is_empty() {
+            let queued_events = changed.read(next)?;
+            if queued_events.is_empty() {
                 break;
             }
-            next += notes.len() as u64;
-            let is_own = |wakes: &Wakes| wakes.triggers.table.id == self.table.id && wakes.event == event;
+            next += queued_events.len() as u64;
+            let is_for_table = |shared: &AfterTriggerShared| {
+                shared.triggers.table.id == self.table.id && shared.event == event
+            };
             for (which, _, rows) in &mut tables {
-                let own = notes.iter().filter(|one| is_own(&one.wakes));
+                let table_rows = queued_events.iter().filter(|queued| is_for_table(&queued.shared));
                 let values = |row: &Datum| match row {
                     Datum::Record(record) => record.fields.iter().map(|(_, value)| value.clone()).collect(),
                     _ => Vec::new(),
                 };
-                let own = own.filter_map(|one| if *which == 0 { one.old.as_ref() } else { one.new.as_ref() });
-                let own: Vec<Vec<Datum>> = own.map(values).collect();
-                if !own.is_empty() {
-                    rows.push(Batch::from_rows(&kinds, own.iter().map(|row| &row[..])), cx)?;
+                let table_rows = table_rows
+                    .filter_map(|queued| if *which == 0 { queued.old.as_ref() } else { queued.new.as_ref() });
+                let table_rows: Vec<Vec<Datum>> = table_rows.map(values).collect();
+                if !table_rows.is_empty() {
+                    rows.push(Batch::from_rows(&kinds, table_rows.iter().map(|row| &row[..])), cx)?;
                 }
             }
         }
@@ -267,29 +277,31 @@ impl Triggers {
     }
 }
 
-/// Fires the AFTER ROW triggers of the events in `range`. `made` caches transition tables by
+/// Fires the AFTER ROW triggers of the events in `range`. `table_cache` caches transition tables by
 /// trigger; a trigger that has them is defined for a single event.
-async fn run_after(
+async fn fire_after_row_triggers(
     cx: &mut Context<'_>,
-    changed: &Notes<Changed>,
+    changed: &EventQueue<AfterTriggerEvent>,
     range: Range<u64>,
-    made: &mut BTreeMap<Oid, TransitionTables>,
+    table_cache: &mut BTreeMap<Oid, TransitionTables>,
 ) -> Result<()> {
     let mut next = range.start;
     loop {
-        let mut notes = changed.read(next)?;
-        notes.truncate((range.end - next) as usize);
-        if notes.is_empty() {
+        let mut queued_events = changed.read(next)?;
+        queued_events.truncate((range.end - next) as usize);
+        if queued_events.is_empty() {
             return Ok(());
         }
-        next += notes.len() as u64;
-        for Changed { wakes: Wakes { triggers, event, fires, role }, old, new } in notes {
+        next += queued_events.len() as u64;
+        for AfterTriggerEvent { shared: AfterTriggerShared { triggers, event, fires, role }, old, new } in
+            queued_events
+        {
             for number in fires {
                 let trigger = &triggers.all[number].0;
                 let (old, new) = (old.clone(), new.clone());
-                if trigger.deferrable && cx.eval.session.defers(trigger.id, trigger.deferred)? {
+                if trigger.deferrable && cx.eval.session.is_deferred(trigger.id, trigger.deferred)? {
                     let (table, trigger) = (triggers.table.id, trigger.id);
-                    cx.txn.note(Arc::new(Deferred::Trigger(Waiting {
+                    cx.txn.defer(Arc::new(DeferredEvent::Trigger(DeferredTrigger {
                         table,
                         trigger,
                         role,
@@ -299,17 +311,17 @@ async fn run_after(
                     })));
                     continue;
                 }
-                let tables = match made.get(&trigger.id) {
+                let tables = match table_cache.get(&trigger.id) {
                     Some(tables) => tables.clone(),
                     None => {
                         let tables = triggers.transition_tables(cx, trigger, event, changed)?;
-                        made.entry(trigger.id).or_insert(tables).clone()
+                        table_cache.entry(trigger.id).or_insert(tables).clone()
                     }
                 };
-                let caller = cx.act_as(role);
+                let caller = cx.switch_role(role);
                 let fired =
-                    cx.fire(Firing { table: &triggers.table, trigger, event, old, new, tables }).await;
-                cx.act_again(caller);
+                    cx.fire(TriggerCall { table: &triggers.table, trigger, event, old, new, tables }).await;
+                cx.restore_role(caller);
                 fired?;
             }
         }
@@ -317,22 +329,23 @@ async fn run_after(
 }
 
 /// Fires and removes all queued AFTER triggers. Foreign key actions must have finished.
-pub async fn after_statement(cx: &mut Context<'_>, events: &mut Events) -> Result<()> {
-    let changed = std::mem::take(&mut events.changed);
+pub async fn after_statement(cx: &mut Context<'_>, events: &mut StatementEvents) -> Result<()> {
+    let changed = std::mem::take(&mut events.trigger_events);
     let (mut tables, mut next) = (BTreeMap::new(), 0);
     for (triggers, event, rows, role) in std::mem::take(&mut events.statements).queued {
-        run_after(cx, &changed, next..rows, &mut tables).await?;
+        fire_after_row_triggers(cx, &changed, next..rows, &mut tables).await?;
         next = rows;
-        let caller = role.map(|role| cx.act_as(role)).unwrap_or_default();
-        let fired = triggers.around(cx, TriggerTiming::After, event, &changed).await;
-        cx.act_again(caller);
+        let caller = role.map(|role| cx.switch_role(role)).unwrap_or_default();
+        let fired = triggers.fire_statement_triggers(cx, TriggerTiming::After, event, &changed).await;
+        cx.restore_role(caller);
         fired?;
     }
-    run_after(cx, &changed, next..changed.len(), &mut tables).await
+    fire_after_row_triggers(cx, &changed, next..changed.len(), &mut tables).await
 }
 
-/// The error for a row that a statement is about to change, and that what it has run has changed already.
-pub fn modified(verb: &str) -> SqlError {
+/// Returns the error for a row that a trigger or function of the same statement has already
+/// modified.
+pub fn already_modified_error(verb: &str) -> SqlError {
     let message =
         format!("tuple to be {verb} was already modified by an operation triggered by the current command");
     let hint =
@@ -340,8 +353,8 @@ pub fn modified(verb: &str) -> SqlError {
     SqlError::new(SqlState(*b"27000"), message).hint(hint)
 }
 
-/// Fails where functions or triggers that a statement runs have changed a row that it has `seen` and is about to change:
-/// the row's index entries are not those any more that it would remove.
+/// Fails if a function or trigger run by the statement has changed the row since the statement read
+/// it as `seen`. The statement would otherwise remove the wrong index entries.
 pub async fn check_unmodified(
     cx: &mut Context<'_>,
     key: &[u8],
@@ -349,7 +362,7 @@ pub async fn check_unmodified(
     verb: &str,
 ) -> Result<()> {
     match cx.session.is_some() && cx.txn.has_hidden_write(key, seen).await? {
-        true => Err(modified(verb)),
+        true => Err(already_modified_error(verb)),
         false => Ok(()),
     }
 }
@@ -359,15 +372,17 @@ impl TableWriter {
     pub async fn before_statement(
         &self,
         cx: &mut Context<'_>,
-        events: &mut Events,
-        kinds: &[Event],
+        events: &mut StatementEvents,
+        kinds: &[TriggerOp],
     ) -> Result<()> {
         let Some(triggers) = &self.triggers else { return Ok(()) };
         for event in kinds {
             let key = (self.table.id, *event);
             if !events.statements.started.contains(&key) {
                 events.statements.started.push(key);
-                triggers.around(cx, TriggerTiming::Before, *event, &Notes::default()).await?;
+                triggers
+                    .fire_statement_triggers(cx, TriggerTiming::Before, *event, &EventQueue::default())
+                    .await?;
             }
         }
         Ok(())
@@ -375,38 +390,48 @@ impl TableWriter {
 
     /// Queues the AFTER STATEMENT triggers for `kinds`, replacing earlier entries for this table.
     /// They run as `role`, or as the statement's role if it is `None`.
-    pub fn queue_after_statement(&self, events: &mut Events, kinds: &[Event], role: Option<Oid>) {
+    pub fn queue_after_statement(
+        &self,
+        events: &mut StatementEvents,
+        kinds: &[TriggerOp],
+        role: Option<Oid>,
+    ) {
         let Some(triggers) = &self.triggers else { return };
-        let (queued, rows) = (&mut events.statements.queued, events.changed.len());
+        let (queued, rows) = (&mut events.statements.queued, events.trigger_events.len());
         queued.retain(|(other, event, ..)| other.table.id != self.table.id || !kinds.contains(event));
         queued.extend(kinds.iter().rev().map(|event| (triggers.clone(), *event, rows, role)));
     }
 
-    /// Runs what comes before a row is inserted, and may change it; false: it is not.
+    /// Fires the BEFORE INSERT row triggers, which may modify the row. Returns false if the row
+    /// must be skipped.
     pub async fn before_insert(&self, cx: &mut Context<'_>, row: &mut Vec<Datum>) -> Result<bool> {
         match &self.triggers {
             Some(triggers) => {
-                triggers.for_row(cx, TriggerTiming::Before, Event::Insert, None, Some(row)).await
+                triggers
+                    .fire_row_triggers(cx, TriggerTiming::Before, TriggerOp::Insert, None, Some(row))
+                    .await
             }
             None => Ok(true),
         }
     }
 
-    /// Runs what is done instead of a change to a row of a view; false: that has done nothing.
-    pub async fn instead(
+    /// Fires the INSTEAD OF triggers of a view. Returns false if there are none or one returned
+    /// NULL.
+    pub async fn fire_instead_of(
         &self,
         cx: &mut Context<'_>,
-        event: Event,
+        event: TriggerOp,
         old: Option<&[Datum]>,
         new: Option<&mut Vec<Datum>>,
     ) -> Result<bool> {
         match &self.triggers {
-            Some(triggers) => triggers.for_row(cx, TriggerTiming::InsteadOf, event, old, new).await,
+            Some(triggers) => triggers.fire_row_triggers(cx, TriggerTiming::InsteadOf, event, old, new).await,
             None => Ok(false),
         }
     }
 
-    /// The same for a row that is there; `new`: none where it is deleted.
+    /// Fires the BEFORE UPDATE row triggers, or the BEFORE DELETE ones if `new` is `None`. Returns
+    /// false if the row must be skipped.
     pub async fn before_change(
         &self,
         cx: &mut Context<'_>,
@@ -416,64 +441,75 @@ impl TableWriter {
     ) -> Result<bool> {
         let Some(triggers) = &self.triggers else { return Ok(true) };
         let (event, verb) =
-            if new.is_some() { (Event::Update, "updated") } else { (Event::Delete, "deleted") };
-        if triggers.of(TriggerTiming::Before, true, event).next().is_none() {
+            if new.is_some() { (TriggerOp::Update, "updated") } else { (TriggerOp::Delete, "deleted") };
+        if triggers.matching(TriggerTiming::Before, true, event).next().is_none() {
             return Ok(true);
         }
-        // Nobody else changes it while they run.
-        let strength = self.change_strength(old, new.as_deref().map(|new| &new[..]));
+        // Lock the row, so that no other transaction changes it while the triggers run.
+        let strength = self.change_lock_strength(old, new.as_deref().map(|new| &new[..]));
         let seen = cx.txn.get_locked(key, strength).await?;
-        if !triggers.for_row(cx, TriggerTiming::Before, event, Some(old), new).await? {
+        if !triggers.fire_row_triggers(cx, TriggerTiming::Before, event, Some(old), new).await? {
             return Ok(false);
         }
         if cx.txn.get_newest(key).await? != seen {
-            return Err(modified(verb));
+            return Err(already_modified_error(verb));
         }
         Ok(true)
     }
 
-    /// Notes a row of one of several tables for the triggers of the one that the statement names, which see all of them.
-    pub fn after_member(
+    /// Queues a changed row of a partition or child table for the transition tables of the root
+    /// table's triggers.
+    pub fn queue_member_transition(
         &self,
-        events: &mut Events,
-        event: Event,
-        member: &Member,
+        events: &mut StatementEvents,
+        event: TriggerOp,
+        member: &TreeMember,
         old: Option<&[Datum]>,
         new: Option<&[Datum]>,
     ) {
         let Some(triggers) = &self.triggers else { return };
-        let is_seen = |trigger: &TriggerDesc| trigger.has_tables() && is_for(trigger, event);
-        if member.table.id == self.table.id || !triggers.all.iter().any(|(trigger, _)| is_seen(trigger)) {
+        let captures_rows =
+            |trigger: &TriggerDesc| trigger.has_transition_tables() && fires_on(trigger, event);
+        if member.table.id == self.table.id || !triggers.all.iter().any(|(trigger, _)| captures_rows(trigger))
+        {
             return;
         }
-        let record = |row: &[Datum]| triggers.record(&member.seen_row(row));
+        let record = |row: &[Datum]| triggers.record(&member.to_root_row(row));
         let (old, new) = (old.map(record), new.map(record));
-        let wakes = Wakes { triggers: triggers.clone(), event, fires: Vec::new(), role: self.table.owner };
-        events.changed.push(Changed { wakes, old, new });
+        let shared = AfterTriggerShared {
+            triggers: triggers.clone(),
+            event,
+            fires: Vec::new(),
+            role: self.table.owner,
+        };
+        events.trigger_events.push(AfterTriggerEvent { shared, old, new });
     }
 
-    /// Notes a row for the triggers that run after the statement.
-    pub async fn after_row(
+    /// Queues a changed row for AFTER ROW triggers and transition tables.
+    pub async fn queue_after_row(
         &self,
         cx: &mut Context<'_>,
-        events: &mut Events,
-        event: Event,
+        events: &mut StatementEvents,
+        event: TriggerOp,
         old: Option<&[Datum]>,
         new: Option<&[Datum]>,
     ) -> Result<()> {
         let Some(triggers) = &self.triggers else { return Ok(()) };
         let mut fires = Vec::new();
-        for number in triggers.of(TriggerTiming::After, true, event) {
-            if triggers.wants(cx, number, old, new).await? {
+        for number in triggers.matching(TriggerTiming::After, true, event) {
+            if triggers.check_when(cx, number, old, new).await? {
                 fires.push(number);
             }
         }
         if !fires.is_empty()
-            || triggers.all.iter().any(|(trigger, _)| trigger.has_tables() && is_for(trigger, event))
+            || triggers
+                .all
+                .iter()
+                .any(|(trigger, _)| trigger.has_transition_tables() && fires_on(trigger, event))
         {
             let role = cx.current_role().unwrap_or(self.table.owner);
-            events.changed.push(Changed {
-                wakes: Wakes { triggers: triggers.clone(), event, fires, role },
+            events.trigger_events.push(AfterTriggerEvent {
+                shared: AfterTriggerShared { triggers: triggers.clone(), event, fires, role },
                 old: old.map(|row| triggers.record(row)),
                 new: new.map(|row| triggers.record(row)),
             });
@@ -482,39 +518,36 @@ impl TableWriter {
     }
 }
 
-/// What a trigger runs for.
+/// The operation that fires a trigger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
-pub enum Event {
+pub enum TriggerOp {
     Insert,
     Update,
     Delete,
     Truncate,
 }
 
-impl Event {
-    /// As TG_OP has it.
+impl TriggerOp {
+    /// Returns the value of `TG_OP`.
     pub fn name(self) -> &'static str {
         match self {
-            Event::Insert => "INSERT",
-            Event::Update => "UPDATE",
-            Event::Delete => "DELETE",
-            Event::Truncate => "TRUNCATE",
+            TriggerOp::Insert => "INSERT",
+            TriggerOp::Update => "UPDATE",
+            TriggerOp::Delete => "DELETE",
+            TriggerOp::Truncate => "TRUNCATE",
         }
     }
 }
 
-/// A trigger that is to run.
-pub struct Firing<'a> {
-    /// The table.
+/// One invocation of a trigger.
+pub struct TriggerCall<'a> {
     pub table: &'a Arc<TableDesc>,
-    /// The trigger.
     pub trigger: &'a TriggerDesc,
-    /// Why.
-    pub event: Event,
-    /// The row before; of statements, none.
+    pub event: TriggerOp,
+    /// The OLD row; `None` for a statement-level trigger.
     pub old: Option<Datum>,
-    /// The row after, likewise.
+    /// The NEW row; `None` for a statement-level trigger.
     pub new: Option<Datum>,
     /// Transition tables with their rows.
     pub tables: TransitionTables,

@@ -1,48 +1,46 @@
-//! VALUES: rows of expressions without columns.
+//! The Values operator, which evaluates rows of expressions that have no input columns.
 
 use std::sync::Arc;
 
-use cairn_kv::seam::BoxFuture;
+use cairn_kv::env::BoxFuture;
 
-use super::{Context, Meters, Operator, Plan};
+use super::{Context, ExecState, Operator, Plan};
 use crate::Result;
 use crate::batch::{BATCH_ROWS, Batch, Column};
 use crate::expr::{Program, SequenceRef};
 use crate::types::TypeKind;
 
-/// Rows of expressions.
 pub struct ValuesPlan {
-    /// Rows.
     pub rows: Arc<[Vec<Program>]>,
-    /// Types of the columns.
+    /// Types of the output columns.
     pub kinds: Arc<[TypeKind]>,
-    /// `nextval` calls in each batch of rows.
+    /// The `nextval` calls in each batch of rows.
     pub sequences: Arc<[Vec<SequenceRef>]>,
     /// Evaluate each row only after the previous one is consumed; see [`super::row_order`].
-    pub one_by_one: bool,
+    pub row_at_a_time: bool,
 }
 
-struct Values {
+struct ValuesScan {
     plan: ValuesPlan,
     next: usize,
 }
 
 impl Plan for ValuesPlan {
-    fn open(&self, _: &Meters) -> Box<dyn Operator> {
+    fn open(&self, _: &ExecState) -> Box<dyn Operator> {
         let plan = ValuesPlan {
             rows: self.rows.clone(),
             kinds: self.kinds.clone(),
             sequences: self.sequences.clone(),
-            one_by_one: self.one_by_one,
+            row_at_a_time: self.row_at_a_time,
         };
-        Box::new(Values { plan, next: 0 })
+        Box::new(ValuesScan { plan, next: 0 })
     }
 }
 
-impl Operator for Values {
+impl Operator for ValuesScan {
     fn next<'a>(&'a mut self, cx: &'a mut Context<'_>) -> BoxFuture<'a, Result<Option<Batch>>> {
         Box::pin(async move {
-            let limit = if self.plan.one_by_one { 1 } else { BATCH_ROWS };
+            let limit = if self.plan.row_at_a_time { 1 } else { BATCH_ROWS };
             let count = (self.plan.rows.len() - self.next).min(limit);
             if count == 0 {
                 return Ok(None);

@@ -1,4 +1,4 @@
-//! All rows of a locked table, for what has no plan: an index being built.
+//! Reads every row of a locked table without a query plan, for DDL such as an index build.
 
 use std::sync::Arc;
 
@@ -6,118 +6,126 @@ use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_txn::{Scan, Txn};
 
-use super::decode::Decoder;
-use super::parallel::{Next, ParallelScan, Passed, Taking};
-use super::scan::Chunk;
-use super::sieve::Sieve;
+use super::decode::BatchDecoder;
+use super::parallel::{KeySample, ParallelScan, ParallelScanStep, ScanPipeline};
+use super::scan::ScanChunk;
+use super::scan_filter::ScanFilter;
 use crate::Result;
 use crate::batch::Batch;
 use crate::catalog::TableDesc;
 use crate::exec::ExecEnv;
 use crate::expr::EvalContext;
 use crate::plan::access::Span;
-use crate::storage::entry::TableLayout;
 use crate::storage::key;
+use crate::storage::layout::TableLayout;
 
-/// Tasks that help.
-const HELPERS: usize = 1;
+const PARALLEL_WORKERS: usize = 1;
 
-/// Reads all rows of a table in the order of its primary key: all that are committed, whatever the snapshot, as the same
-/// statement may have written them anew.
-pub struct WholeTable {
-    decoder: Arc<Decoder>,
-    /// What is left, where the transaction itself reads.
-    rest: Option<Scan>,
+/// Reads all rows of a table in primary key order. It reads the latest committed data instead of
+/// the snapshot, because the same statement may just have rewritten the table.
+pub struct FullTableReader {
+    decoder: Arc<BatchDecoder>,
+    /// The remaining span, if it is read through the transaction and not by `parallel`.
+    remaining: Option<Scan>,
     parallel: Option<ParallelScan>,
-    /// Where `rest` is of another index.
-    order: Option<Order>,
-    /// As of when.
-    at: Timestamp,
+    /// Set if `remaining` is a span of a secondary index.
+    order: Option<IndexOrderReader>,
+    /// The read timestamp.
+    read_ts: Timestamp,
 }
 
-/// An index that leads to the rows.
-struct Order {
+/// Reads the rows in the order of a secondary index.
+struct IndexOrderReader {
     layout: Arc<TableLayout>,
     index: usize,
-    /// Of the next rows.
+    /// Keys of the next rows to fetch.
     keys: Vec<Bytes>,
 }
 
-impl WholeTable {
-    /// Begins to read some of its columns, by position.
+impl FullTableReader {
+    /// Starts reading the columns at the given positions.
     pub async fn open(
         txn: &mut Txn,
         node: &ExecEnv,
         table: &TableDesc,
         columns: &[usize],
-    ) -> Result<WholeTable> {
+    ) -> Result<FullTableReader> {
         let layout = Arc::new(TableLayout::new(table));
-        let decoder = Arc::new(Decoder::of_rows(table, &layout, columns));
+        let decoder = Arc::new(BatchDecoder::for_rows(table, &layout, columns));
         let start = Bytes::copy_from_slice(&layout.primary().prefix);
         let end = Bytes::copy_from_slice(&key::index_end(layout.primary().id));
-        let taking = Taking { decoder: decoder.clone(), sieve: Sieve::default() };
-        let passed = Passed { first: start.clone(), last: start.clone(), rows: 0 };
+        let pipeline = ScanPipeline { decoder: decoder.clone(), filter: ScanFilter::default() };
+        let sample = KeySample { first: start.clone(), last: start.clone(), rows: 0 };
         let span = Span { start: start.clone(), end: end.clone() };
         let eval = EvalContext::constant();
-        let at = txn.newest().await?;
-        let before = txn.look_at(at, false);
-        let parallel = ParallelScan::start((txn, node), &eval, taking, &span, passed, HELPERS).await;
-        txn.look_back(before);
+        let read_ts = txn.latest_timestamp().await?;
+        let saved_view = txn.begin_latest_read(read_ts, false);
+        let parallel =
+            ParallelScan::start((txn, node), &eval, pipeline, &span, sample, PARALLEL_WORKERS).await;
+        txn.end_latest_read(saved_view);
         let parallel = parallel?;
-        let rest = parallel.is_none().then_some(Scan { start, end, reverse: false });
-        Ok(WholeTable { decoder, rest, parallel, order: None, at })
+        let remaining = parallel.is_none().then_some(Scan { start, end, reverse: false });
+        Ok(FullTableReader { decoder, remaining, parallel, order: None, read_ts })
     }
 
-    /// The same in the order of another index, which has one entry for each row.
-    pub async fn open_by(
+    /// Starts reading in the order of another index, which must have exactly one entry per row.
+    pub async fn open_in_index_order(
         txn: &mut Txn,
         table: &TableDesc,
         columns: &[usize],
         index: usize,
-    ) -> Result<WholeTable> {
+    ) -> Result<FullTableReader> {
         let layout = Arc::new(TableLayout::new(table));
-        let decoder = Arc::new(Decoder::of_rows(table, &layout, columns));
+        let decoder = Arc::new(BatchDecoder::for_rows(table, &layout, columns));
         let start = Bytes::copy_from_slice(&layout.indexes[index].prefix);
         let end = Bytes::copy_from_slice(&key::index_end(layout.indexes[index].id));
-        let (rest, order) =
-            (Some(Scan { start, end, reverse: false }), Order { layout, index, keys: Vec::new() });
-        Ok(WholeTable { decoder, rest, parallel: None, order: Some(order), at: txn.newest().await? })
+        let (remaining, order) =
+            (Some(Scan { start, end, reverse: false }), IndexOrderReader { layout, index, keys: Vec::new() });
+        Ok(FullTableReader {
+            decoder,
+            remaining,
+            parallel: None,
+            order: Some(order),
+            read_ts: txn.latest_timestamp().await?,
+        })
     }
 
-    /// The next rows.
+    /// Returns the next batch, or `None` at the end.
     pub async fn next(&mut self, txn: &mut Txn) -> Result<Option<Batch>> {
         if let Some(order) = &mut self.order {
-            let before = txn.look_at(self.at, false);
-            let batch = order.next(txn, &mut self.rest, &self.decoder).await;
-            txn.look_back(before);
+            let saved_view = txn.begin_latest_read(self.read_ts, false);
+            let batch = order.next(txn, &mut self.remaining, &self.decoder).await;
+            txn.end_latest_read(saved_view);
             return batch;
         }
         if let Some(parallel) = &mut self.parallel {
             match parallel.next().await? {
-                Next::Rows(batch) => return Ok(Some(batch)),
-                Next::Left(Span { start, end }) => self.rest = Some(Scan { start, end, reverse: false }),
-                Next::End => {}
+                ParallelScanStep::Rows(batch) => return Ok(Some(batch)),
+                ParallelScanStep::Fallback(Span { start, end }) => {
+                    self.remaining = Some(Scan { start, end, reverse: false })
+                }
+                ParallelScanStep::End => {}
             }
             self.parallel = None;
         }
-        let Some(scan) = self.rest.take() else { return Ok(None) };
-        let sieve = Sieve::default();
-        let mut chunk = Chunk::new(&self.decoder, &sieve, usize::MAX);
-        let before = txn.look_at(self.at, false);
+        let Some(scan) = self.remaining.take() else { return Ok(None) };
+        let filter = ScanFilter::default();
+        let mut chunk = ScanChunk::new(&self.decoder, &filter, usize::MAX);
+        let saved_view = txn.begin_latest_read(self.read_ts, false);
         let next = txn.scan(&scan, &mut |key, value| chunk.add(key, value)).await;
-        txn.look_back(before);
-        self.rest = next?.map(|start| Scan { start, ..scan });
+        txn.end_latest_read(saved_view);
+        self.remaining = next?.map(|start| Scan { start, ..scan });
         chunk.finish(&EvalContext::constant()).map(Some)
     }
 }
 
-impl Order {
-    /// The next rows; `rest`: the entries that were not read yet.
+impl IndexOrderReader {
+    /// Returns the next batch. `rest` is the unread part of the index.
     async fn next(
         &mut self,
         txn: &mut Txn,
         rest: &mut Option<Scan>,
-        decoder: &Decoder,
+        decoder: &BatchDecoder,
     ) -> Result<Option<Batch>> {
         while self.keys.is_empty() {
             let Some(scan) = rest.take() else { return Ok(None) };
@@ -125,7 +133,9 @@ impl Order {
             let index = &layout.indexes[self.index];
             let mut add = |entry: &[u8], value: &[u8]| {
                 match index.primary_key(&entry[key::PREFIX_LEN..], value) {
-                    Ok(own) => keys.push(Bytes::from([&layout.primary().prefix[..], own].concat())),
+                    Ok(primary_key) => {
+                        keys.push(Bytes::from([&layout.primary().prefix[..], primary_key].concat()))
+                    }
                     Err(error) => failure = Some(error),
                 }
                 failure.is_none()
@@ -134,8 +144,8 @@ impl Order {
             failure.map_or(Ok(()), Err)?;
             *rest = next.map(|start| Scan { start, ..scan });
         }
-        let (sieve, keys) = (Sieve::default(), &self.keys);
-        let mut chunk = Chunk::new(decoder, &sieve, usize::MAX);
+        let (filter, keys) = (ScanFilter::default(), &self.keys);
+        let mut chunk = ScanChunk::new(decoder, &filter, usize::MAX);
         let mut add = |at: usize, value: Option<&[u8]>| value.is_none_or(|value| chunk.add(&keys[at], value));
         let read = txn.get_many(keys, &mut add).await?;
         self.keys.drain(..read);

@@ -1,15 +1,15 @@
 //! Reservoir sampling of a table's rows, and the column statistics computed from the sample.
 
 use bytes::Bytes;
-use cairn_kv::seam::Rng;
+use cairn_kv::env::Rng;
 use cairn_txn::{Scan, Txn, TxnError};
 
 use crate::Result;
-use crate::catalog::statistics::Values;
+use crate::catalog::statistics::StatsValues;
 use crate::catalog::{ColumnDesc, ColumnStats, TableDesc, TableStats};
 use crate::interrupt;
-use crate::storage::entry::TableLayout;
 use crate::storage::key::{self, PREFIX_LEN};
+use crate::storage::layout::TableLayout;
 use crate::storage::row::RowLayout;
 use crate::types::jsonb::Jsonb;
 use crate::types::{Datum, Type, compare, is_equal};
@@ -21,7 +21,7 @@ const MAX_SAMPLE_BYTES: usize = 64 << 20;
 /// Limit on the common values and histograms of a table, which are stored in one row.
 const MAX_STATS_BYTES: usize = 1 << 20;
 /// Strings and documents are shortened to this many bytes.
-const WIDE: usize = 100;
+const MAX_VALUE_BYTES: usize = 100;
 
 /// A uniform random sample of rows, without hidden columns.
 pub struct Sample {
@@ -57,9 +57,9 @@ impl Sample {
     ) -> Result<()> {
         let layout = TableLayout::new(part);
         // A partition may have its columns in another order.
-        let shown = table.columns.iter().filter(|column| !column.hidden);
-        let place = |column: &ColumnDesc| part.columns.iter().position(|own| own.name == column.name);
-        let places: Vec<usize> = shown.filter_map(place).collect();
+        let visible = table.columns.iter().filter(|column| !column.hidden);
+        let position = |column: &ColumnDesc| part.columns.iter().position(|own| own.name == column.name);
+        let positions: Vec<usize> = visible.filter_map(position).collect();
         let start = Bytes::copy_from_slice(&layout.primary().prefix);
         let end = Bytes::copy_from_slice(&key::index_end(layout.primary().id));
         let mut rest = Some(Scan { start, end, reverse: false });
@@ -69,7 +69,7 @@ impl Sample {
             }
             let mut failure = None;
             let mut visit = |key: &[u8], value: &[u8]| {
-                failure = self.offer(rng, &layout.row, &places, (key, value)).err();
+                failure = self.offer(rng, &layout.row, &positions, (key, value)).err();
                 failure.is_none()
             };
             let next = reader.scan(&scan, &mut visit).await?;
@@ -84,7 +84,7 @@ impl Sample {
         &mut self,
         rng: &dyn Rng,
         layout: &RowLayout,
-        places: &[usize],
+        positions: &[usize],
         (key, value): (&[u8], &[u8]),
     ) -> Result<()> {
         self.seen += 1;
@@ -97,7 +97,7 @@ impl Sample {
         let mut row = Vec::new();
         layout.decode(&key[PREFIX_LEN..], value, &mut row)?;
         let row: Vec<Datum> =
-            places.iter().map(|at| narrowed(std::mem::replace(&mut row[*at], Datum::Null))).collect();
+            positions.iter().map(|at| shorten_value(std::mem::replace(&mut row[*at], Datum::Null))).collect();
         self.memory += row_memory(&row);
         match self.rows.get_mut(slot) {
             Some(kept) => self.memory -= row_memory(&std::mem::replace(kept, row)),
@@ -117,9 +117,14 @@ impl Sample {
         let mut columns = Vec::with_capacity(table.columns.len());
         for column in table.columns.iter().rev() {
             let mut stats = if column.hidden {
-                ColumnStats::new(-1.0, 0.0, Values::default(), column.ty)
+                ColumnStats::new(-1.0, 0.0, StatsValues::default(), column.ty)
             } else {
-                statistics(self.rows.iter_mut().filter_map(Vec::pop).collect(), rows, column.ty, self.target)
+                compute_column_stats(
+                    self.rows.iter_mut().filter_map(Vec::pop).collect(),
+                    rows,
+                    column.ty,
+                    self.target,
+                )
             };
             shrink(&mut stats, MAX_STATS_BYTES / table.columns.len());
             columns.push(stats);
@@ -154,56 +159,58 @@ fn shrink(stats: &mut ColumnStats, max_bytes: usize) {
     }
 }
 
-/// A value, or what stands for a wide one: nothing that could be common.
-fn narrowed(value: Datum) -> Datum {
+/// Shortens a wide value. Strings are truncated, and a JSON document is replaced by its hash.
+fn shorten_value(value: Datum) -> Datum {
     match value {
-        Datum::Text(text) if text.len() > WIDE => {
-            let end = (0..=WIDE).rev().find(|at| text.is_char_boundary(*at)).unwrap_or(0);
+        Datum::Text(text) if text.len() > MAX_VALUE_BYTES => {
+            let end = (0..=MAX_VALUE_BYTES).rev().find(|at| text.is_char_boundary(*at)).unwrap_or(0);
             Datum::text(&text[..end])
         }
-        Datum::Bytea(bytes) if bytes.len() > WIDE => Datum::Bytea(bytes[..WIDE].into()),
-        Datum::Jsonb(document) if document.as_bytes().len() > WIDE => {
+        Datum::Bytea(bytes) if bytes.len() > MAX_VALUE_BYTES => Datum::Bytea(bytes[..MAX_VALUE_BYTES].into()),
+        Datum::Jsonb(document) if document.as_bytes().len() > MAX_VALUE_BYTES => {
             let digest = ring::digest::digest(&ring::digest::SHA256, document.as_bytes());
             let digits: String = digest.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
-            Datum::Jsonb(Jsonb::parse(&format!("\"{digits}\"")).expect("a string is a document"))
+            Datum::Jsonb(Jsonb::parse(&format!("\"{digits}\"")).expect("a quoted hex string is valid JSON"))
         }
         other => other,
     }
 }
 
-/// Statistics of a column from sampled values, in a table of `rows`.
-fn statistics(mut values: Vec<Datum>, rows: f64, ty: Type, target: usize) -> ColumnStats {
+/// Computes a column's statistics from sampled values, for a table with `rows` rows.
+fn compute_column_stats(mut values: Vec<Datum>, rows: f64, ty: Type, target: usize) -> ColumnStats {
     let seen = values.len();
     values.retain(|v| !v.is_null());
     let nulls = (seen - values.len()) as f64 / seen.max(1) as f64;
     if !ty.kind.is_ordered() || values.is_empty() {
-        return ColumnStats::new(0.0, nulls, Values::default(), ty);
+        return ColumnStats::new(0.0, nulls, StatsValues::default(), ty);
     }
     values.sort_by(|a, b| compare(a, b, ty.kind));
-    // Where each distinct value begins, and how often it is there.
+    // The start index and the count of each distinct value.
     let mut runs: Vec<(usize, usize)> = Vec::new();
-    for (place, value) in values.iter().enumerate() {
+    for (position, value) in values.iter().enumerate() {
         match runs.last_mut() {
             Some((first, count)) if is_equal(&values[*first], value, ty.kind) => *count += 1,
-            _ => runs.push((place, 1)),
+            _ => runs.push((position, 1)),
         }
     }
     let (sampled, distinct) = (values.len() as f64, runs.len() as f64);
-    let once = runs.iter().filter(|(_, count)| *count == 1).count() as f64;
-    // The estimator of Haas and Stokes that PostgreSQL uses, too ("Duj1").
+    let singletons = runs.iter().filter(|(_, count)| *count == 1).count() as f64;
+    // The Haas-Stokes estimator "Duj1", which PostgreSQL also uses.
     let rows = (rows * (1.0 - nulls)).max(sampled);
-    let estimate = (sampled * distinct / (sampled - once + once * sampled / rows)).clamp(distinct, rows);
-    let all_seen = once == 0.0 || sampled == rows;
-    // What grows with the table is told as a fraction of it.
-    let told = match if all_seen { distinct } else { estimate } {
+    let estimate =
+        (sampled * distinct / (sampled - singletons + singletons * sampled / rows)).clamp(distinct, rows);
+    let all_seen = singletons == 0.0 || sampled == rows;
+    // As in PostgreSQL, a count that likely grows with the table is stored as a negative fraction
+    // of the rows.
+    let n_distinct = match if all_seen { distinct } else { estimate } {
         n if n > rows * 0.1 => -(n / rows) * (1.0 - nulls),
         n => n,
     };
     let mut common: Vec<(usize, usize)> = runs.iter().copied().filter(|(_, count)| *count > 1).collect();
-    common.sort_by_key(|(place, count)| (std::cmp::Reverse(*count), *place));
+    common.sort_by_key(|(position, count)| (std::cmp::Reverse(*count), *position));
     common.truncate(target);
     if runs.len() > target || common.len() < runs.len() {
-        // Only those that are more common than the average.
+        // Keep only the values that are clearly more common than the average.
         common.retain(|(_, count)| *count as f64 > 1.25 * sampled / distinct);
     }
     let mut others = vec![true; values.len()];
@@ -219,8 +226,9 @@ fn statistics(mut values: Vec<Datum>, rows: f64, ty: Type, target: usize) -> Col
         }
     };
     let fraction = |count: usize| count as f64 / seen as f64;
-    let common = common.iter().map(|(place, count)| (values[*place].clone(), fraction(*count))).collect();
+    let common =
+        common.iter().map(|(position, count)| (values[*position].clone(), fraction(*count))).collect();
     // The values are stored as text, which for nested records can exceed any memory budget.
-    interrupt::catch(|| Ok(ColumnStats::new(told, nulls, Values { common, bounds }, ty)))
-        .unwrap_or_else(|_| ColumnStats::new(told, nulls, Values::default(), ty))
+    interrupt::catch(|| Ok(ColumnStats::new(n_distinct, nulls, StatsValues { common, bounds }, ty)))
+        .unwrap_or_else(|_| ColumnStats::new(n_distinct, nulls, StatsValues::default(), ty))
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_kv::seam::blocking;
+use cairn_kv::env::blocking;
 use cairn_txn::{CancelToken, Isolation, Txn, TxnError, TxnOptions};
 
 use super::sample::Sample;
@@ -22,7 +22,7 @@ use crate::{Result, SqlState};
 /// Interval at which the worker checks whether `autovacuum_naptime` has passed.
 const TICK: Duration = Duration::from_secs(1);
 
-/// Least time between two scans of a table whose size is stable, or after a failed scan. This is
+/// Minimum time between two scans of a table whose size is stable, or after a failed scan. This is
 /// PostgreSQL's default `autovacuum_naptime`.
 const MIN_INTERVAL_NANOS: u64 = 60_000_000_000;
 
@@ -107,7 +107,7 @@ impl Worker {
             return Ok(());
         }
         // This follows the reload, so a table that has counters and no descriptor was dropped.
-        node.catch_up(&CancelToken::default()).await?;
+        node.refresh_catalog(&CancelToken::default()).await?;
         remove_dropped(node).await?;
         let (catalog, settings) = (node.catalog(), cluster_settings(node));
         self.last_scans.retain(|table, _| catalog.get(*table).is_some());
@@ -125,7 +125,7 @@ impl Worker {
             }
             // The scan will see the rows of pending deltas, which must not be added again.
             self.flush(node).await?;
-            let began = nanos(node);
+            let started = nanos(node);
             let outcome = analyze(node, &table, &policy).await;
             match &outcome {
                 Err(error) if error.fields().retryable => continue,
@@ -136,7 +136,7 @@ impl Worker {
             let scan = LastScan {
                 table_version: table.version,
                 ended_nanos,
-                duration_nanos: ended_nanos.saturating_sub(began),
+                duration_nanos: ended_nanos.saturating_sub(started),
                 has_failed: outcome.is_err(),
             };
             self.last_scans.insert(table.id, scan);
@@ -183,7 +183,8 @@ impl Worker {
     }
 }
 
-/// Moves the pending deltas into the cached counters, so that readers see no change, and returns them.
+/// Moves the pending deltas into the cached counters, so that readers see no change, and returns
+/// them.
 fn take_pending(node: &ExecEnv) -> ActivityDeltas {
     let mut pending = node.statistics.pending.lock();
     let (mut stored, catalog) = (node.statistics.stored.lock(), node.catalog());
@@ -200,7 +201,7 @@ async fn write_deltas(node: &ExecEnv, deltas: &ActivityDeltas) -> Result<()> {
         return Ok(());
     }
     // With a descriptor from before a TRUNCATE, the row count of the new storage would be reset.
-    node.catch_up(&CancelToken::default()).await?;
+    node.refresh_catalog(&CancelToken::default()).await?;
     let catalog = node.catalog();
     let mut txn = begin_write(node).await?;
     // All nodes lock in OID order, so they cannot deadlock.
@@ -251,7 +252,7 @@ async fn remove_dropped(node: &ExecEnv) -> Result<()> {
 async fn analyze(node: &ExecEnv, table: &Arc<TableDesc>, policy: &Policy) -> Result<()> {
     let (env, storage) = (node.db().store().env(), TableKey::of(table).storage);
     let before = node.statistics.activity(table);
-    let began = env.clock.wall_micros();
+    let started = env.clock.wall_micros();
     let mut sample = Sample::new(policy.statistics_target);
     let mut reader = begin_read(node).await?;
     sample.scan(&mut reader, &*env.rng, table, table).await?;
@@ -262,7 +263,7 @@ async fn analyze(node: &ExecEnv, table: &Arc<TableDesc>, policy: &Policy) -> Res
         let analyzed = table.clone();
         // Sorting the sample would delay the other tasks of this thread.
         let computed =
-            blocking(&*env.runtime, "automatic ANALYZE", move || Ok(sample.into_stats(&analyzed, began)));
+            blocking(&*env.runtime, "automatic ANALYZE", move || Ok(sample.into_stats(&analyzed, started)));
         let computed = computed.await.map_err(TxnError::Storage)?;
         stats = Some(AutoStats::new(table, TableStats { is_automatic: true, ..computed }));
     } else if rows == before.live {
@@ -271,23 +272,23 @@ async fn analyze(node: &ExecEnv, table: &Arc<TableDesc>, policy: &Policy) -> Res
 
     let mut txn = begin_write(node).await?;
     let mut activity = store::lock_activity(&mut txn, table.id).await?.for_storage(storage);
-    if activity.counted_at > began {
+    if activity.counted_at > started {
         // A manual ANALYZE, or the next leaseholder, has a newer result.
         txn.rollback().await;
         return Ok(());
     }
-    if activity.changed_at > began && activity.counted_at == before.counted_at {
+    if activity.changed_at > started && activity.counted_at == before.counted_at {
         // Other nodes have stored changes that the scan did not see.
         activity.live += rows - before.live;
     } else {
         activity.live = rows;
     }
-    activity.counted_at = began;
+    activity.counted_at = started;
     if let Some(stats) = &stats {
         activity.modified =
-            if activity.changed_at > began { (activity.modified - before.modified).max(0) } else { 0 };
+            if activity.changed_at > started { (activity.modified - before.modified).max(0) } else { 0 };
         activity.autoanalyze_count += 1;
-        activity.last_autoanalyze = began;
+        activity.last_autoanalyze = started;
         store::write_stats(&mut txn, table.id, stats).await?;
     }
     store::write_activity(&mut txn, table.id, &activity).await?;
@@ -314,7 +315,7 @@ async fn begin_write(node: &ExecEnv) -> Result<Txn> {
 }
 
 fn cluster_settings(node: &ExecEnv) -> Settings {
-    Settings::of_cluster("postgres", &node.catalog().roles)
+    Settings::with_cluster_defaults("postgres", &node.catalog().roles)
 }
 
 fn nanos(node: &ExecEnv) -> u64 {

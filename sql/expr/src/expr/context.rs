@@ -1,20 +1,24 @@
-//! What the evaluation of an expression may ask of its surroundings.
+//! The context of expression evaluation: parameters, outer rows, formatting settings and access to
+//! the session.
+//!
+//! Builtins reach the session only through the [`SessionView`] trait, so that expressions can also
+//! be evaluated without one, for constant folding and in tests.
 
 use std::any::Any;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use cairn_kv::seam::BoxFuture;
+use cairn_kv::env::BoxFuture;
 use cairn_txn_types::TxnError;
 
-use super::course::Course;
-use crate::func::{Told, Wait};
+use super::memo::EvalMemo;
+use crate::func::{AsyncOp, EventTriggerData};
 use crate::interrupt;
 use crate::types::network::Inet;
 use crate::types::{Datum, Oid, TextContext};
 use crate::{Result, SqlError};
 
-/// What functions ask of the session. Methods with a default are features that a caller may lack.
+/// The session services that builtins use. Methods with a default implementation are optional.
 pub trait SessionView: Send + Sync {
     /// Returns this session with the privileges of `role`, or `None` if that changes nothing.
     fn with_role(&self, _role: Oid) -> Option<Arc<dyn SessionView>> {
@@ -22,78 +26,82 @@ pub trait SessionView: Send + Sync {
     }
     /// Answers a request for a service whose type a higher crate defines, such as the catalog.
     fn provide(&self, _request: &mut ServiceRequest<'_>) {}
-    /// Wall clock, microseconds since the Unix epoch (through the node's `Clock`).
+    /// Returns the wall-clock time in microseconds since the Unix epoch, from the node's `Clock`.
     fn clock_micros(&self) -> u64;
-    /// 64 random bits (through the node's `Rng`).
+    /// Returns 64 random bits from the node's `Rng`.
     fn random(&self) -> u64;
-    /// The same for `random()`, which after [`SessionView::set_seed`] are no secret.
+    /// Returns 64 random bits for SQL's `random()`. They are predictable after
+    /// [`SessionView::set_seed`], so they must not be used for secrets.
     fn seeded_random(&self) -> u64 {
         self.random()
     }
     /// `setseed`
     fn set_seed(&self, seed: f64) -> Result<()> {
         let _ = seed;
-        Err(SqlError::unsupported("setseed here"))
+        Err(SqlError::unsupported("setseed in this context"))
     }
-    /// Fails once the statement is to end.
+    /// Returns an error if the statement has been canceled.
     fn check_cancel(&self) -> Result<()> {
         Ok(())
     }
-    /// Has the client warned when the statement has run.
+    /// Queues a warning, which is sent to the client after the statement.
     fn warn(&self, message: String) {
         let _ = message;
     }
-    /// Effective role.
+    /// Returns the effective role.
     fn current_user(&self) -> String;
-    /// Role the session began with.
+    /// Returns the session user.
     fn session_user(&self) -> String {
         self.current_user()
     }
-    /// Database.
+    /// Returns the name of the current database.
     fn database(&self) -> String;
-    /// Backend process id shown to clients.
+    /// Returns the backend process ID shown to clients.
     fn backend_pid(&self) -> i32;
-    /// `pg_reload_conf`: the node reads its configuration again.
+    /// `pg_reload_conf`: makes the node reload its configuration.
     fn reload(&self) -> Result<()> {
-        Err(SqlError::unsupported("pg_reload_conf here"))
+        Err(SqlError::unsupported("pg_reload_conf in this context"))
     }
-    /// Forgets what statements have taken, those of a role, of a database or of one number where that is not zero.
-    fn forget_figures(&self, role: Oid, database: Oid, statement: i64) -> Result<()> {
+    /// `pg_stat_statements_reset`: discards the statistics that match a role, a database and a
+    /// query ID. 0 matches any.
+    fn reset_statement_stats(&self, role: Oid, database: Oid, statement: i64) -> Result<()> {
         let _ = (role, database, statement);
-        Err(SqlError::unsupported("pg_stat_statements_reset here"))
+        Err(SqlError::unsupported("pg_stat_statements_reset in this context"))
     }
-    /// What the event trigger is told that runs.
-    fn told_by_event(&self) -> Option<Arc<Told>> {
+    /// Returns the data of the running event trigger, if any.
+    fn event_trigger_data(&self) -> Option<Arc<EventTriggerData>> {
         None
     }
-    /// How the client is connected.
+    /// Returns information about the client connection, if there is one.
     fn connection(&self) -> Option<Arc<ConnectionInfo>> {
         None
     }
-    /// Schemas of the search path that exist, without the implicit `pg_catalog`.
+    /// Returns the existing schemas of the search path, without the implicit `pg_catalog`.
     fn search_path(&self) -> Vec<String>;
-    /// A setting's value as SHOW prints it; `None`: there is no such setting.
+    /// Returns the value of a setting as `SHOW` prints it, or `None` if there is no such setting.
     fn setting(&self, name: &str) -> Option<String>;
-    /// `set_config`: SET, or SET LOCAL (`None`: to the default); returns the new value.
+    /// `set_config`: performs `GROUPING_SET_COLUMN` or `SET LOCAL` and returns the new value. A
+    /// `value` of `None` restores the default.
     fn set_setting(&self, name: &str, value: Option<&str>, local: bool) -> Result<String> {
         let _ = (name, value, local);
         Err(SqlError::unsupported("set_config"))
     }
-    /// `pg_notify`: the transaction announces something to those who listen to a channel.
-    fn announce(&self, channel: &str, payload: &str) -> Result<()> {
+    /// `pg_notify`: queues a notification on `channel` in the current transaction.
+    fn notify(&self, channel: &str, payload: &str) -> Result<()> {
         let _ = (channel, payload);
-        Err(SqlError::unsupported("pg_notify here"))
+        Err(SqlError::unsupported("pg_notify in this context"))
     }
-    /// The channels that the session listens to.
-    fn listened_channels(&self) -> Vec<String> {
+    /// Returns the channels on which the session listens.
+    fn listening_channels(&self) -> Vec<String> {
         Vec::new()
     }
-    /// How much of the room for notifications is taken, of one.
+    /// Returns the fraction of the notification queue that is in use, from 0 to 1.
     fn notification_queue_usage(&self) -> f64 {
         0.0
     }
 
-    /// Whether `count` calls of `nextval` can return, or fail for good, without waiting.
+    /// Returns whether `count` calls of `nextval` can complete without waiting, either with a value
+    /// or with a permanent error.
     fn has_sequence_values(&self, _sequence: Oid, _count: u64) -> bool {
         true
     }
@@ -101,7 +109,7 @@ pub trait SessionView: Send + Sync {
     fn reserve_sequence(&self, _sequence: Oid, _count: u64) -> BoxFuture<'_, Result<()>> {
         Box::pin(async { Err(SqlError::unsupported("nextval")) })
     }
-    /// Gives back the reserved values that were not used.
+    /// Releases the reserved values that were not used.
     fn release_sequences(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {})
     }
@@ -109,7 +117,7 @@ pub trait SessionView: Send + Sync {
     fn read_sequences(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async { Ok(()) })
     }
-    /// A sequence's `last_value` and `is_called` columns as of [`SessionView::read_sequences`].
+    /// Returns a sequence's `last_value` and `is_called` as of [`SessionView::read_sequences`].
     /// Checks no privileges: the statement that reads the sequence does.
     fn sequence_position(&self, _sequence: Oid) -> Option<(i64, bool)> {
         None
@@ -118,8 +126,8 @@ pub trait SessionView: Send + Sync {
     fn check_nextval_privilege(&self, _sequence: Oid) -> Result<()> {
         Err(SqlError::unsupported("nextval"))
     }
-    /// `nextval` without its privilege check.
-    /// Evaluation does not wait: the session has reserved a block of values before.
+    /// `nextval` without its privilege check. It does not wait, but takes a value from a block that
+    /// the session has reserved.
     fn nextval(&self, sequence: Oid) -> Result<i64> {
         let _ = sequence;
         Err(SqlError::unsupported("nextval"))
@@ -138,31 +146,32 @@ pub trait SessionView: Send + Sync {
         let _ = (sequence, value, is_called);
         Err(SqlError::unsupported("setval"))
     }
-    /// Does what a function that waits is for, with its arguments.
-    fn wait<'a>(&'a self, wait: Wait, args: &'a [Datum]) -> BoxFuture<'a, Result<Datum>> {
+    /// Performs the operation of an asynchronous builtin.
+    fn wait<'a>(&'a self, wait: AsyncOp, args: &'a [Datum]) -> BoxFuture<'a, Result<Datum>> {
         let _ = (wait, args);
-        Box::pin(async { Err(SqlError::unsupported("waiting")) })
+        Box::pin(async { Err(SqlError::unsupported("calling a blocking function in this context")) })
     }
-    /// Whether a DEFERRABLE constraint waits for the end of the transaction now; `initially`: it does unless something
-    /// else was said.
-    fn defers(&self, constraint: Oid, initially: bool) -> Result<bool> {
+    /// Returns whether a `FLAG_DEFERRABLE` constraint is currently deferred. `initially` is its
+    /// mode unless `SET CONSTRAINTS` has changed it.
+    fn is_deferred(&self, constraint: Oid, initially: bool) -> Result<bool> {
         let _ = constraint;
         Ok(initially)
     }
-    /// Fails within a security-restricted operation, which cannot do `what`: it would outlast the operation.
+    /// Fails inside a security-restricted operation. `what` names the action, whose effects would
+    /// outlast that operation.
     fn check_unrestricted(&self, what: &str) -> Result<()> {
         let _ = what;
         Ok(())
     }
-    /// How many triggers run inside of others.
+    /// Returns the current nesting depth of triggers.
     fn trigger_depth(&self) -> i32 {
         0
     }
-    /// When the node started, microseconds since the Unix epoch.
+    /// Returns the node's start time, in microseconds since the Unix epoch.
     fn node_start_micros(&self) -> u64 {
         self.clock_micros()
     }
-    /// Where the node's log ends, in bytes.
+    /// Returns the end position of the node's log, in bytes.
     fn log_end(&self) -> u64 {
         0
     }
@@ -193,75 +202,81 @@ impl dyn SessionView {
     }
 }
 
-/// One statement's execution, as its expressions see it.
+/// The state of one statement execution that expressions can access.
 #[derive(Clone)]
 pub struct EvalContext {
     /// Bind parameters.
     pub params: Arc<[Datum]>,
-    /// Slots of enclosing queries' current rows (`Scalar::Outer`), set by `Apply`.
+    /// Values of correlated references (`Scalar::Outer`), set by `Apply`.
     pub outer: Vec<Datum>,
-    /// Start of the statement, microseconds since 2000 in UTC.
+    /// Start time of the statement, in microseconds since 2000-01-01 UTC.
     pub statement_time: i64,
-    /// Formats; holds the transaction's start too.
+    /// Settings for text input and output. Also holds the transaction's start time.
     pub text: Arc<TextContext>,
-    /// The session.
     pub session: Arc<dyn SessionView>,
-    /// Where an expression that waits has come to, while one is evaluated.
-    pub course: Option<Arc<Course>>,
+    /// The memo of the current evaluation, if the expression may suspend for a subquery or routine.
+    pub memo: Option<Arc<EvalMemo>>,
 }
 
 impl EvalContext {
-    /// A context for constants while a statement is planned. What takes long fails there, and is left to its execution.
+    /// Returns a context for constant folding. Long computations fail in it, which defers them to
+    /// execution.
     pub fn planning() -> EvalContext {
-        let session = NoSession { looks_left: Some(AtomicU32::new(PATIENCE)) };
+        let session = NoSession { checks_left: Some(AtomicU32::new(MAX_FOLDING_CHECKS)) };
         EvalContext { session: Arc::new(session), ..EvalContext::constant() }
     }
 
-    /// Fails once the statement is canceled: functions that compute for long look now and then.
+    /// Fails if the statement has been canceled. Long-running functions call this periodically.
     pub fn check_cancel(&self) -> Result<()> {
         interrupt::checkpoint();
         self.session.check_cancel()
     }
 
-    /// A context for expressions that depend on nothing: tests, values of the catalog.
+    /// Returns a context without a session, for tests and for constant expressions from the
+    /// catalog.
     pub fn constant() -> EvalContext {
         EvalContext {
             params: Arc::new([]),
             outer: Vec::new(),
             statement_time: 0,
             text: Arc::default(),
-            session: Arc::new(NoSession { looks_left: None }),
-            course: None,
+            session: Arc::new(NoSession { checks_left: None }),
+            memo: None,
         }
     }
 
-    /// Start of the transaction, microseconds since 2000 in UTC.
+    /// Returns the transaction's start time, in microseconds since 2000-01-01 UTC.
     pub fn transaction_time(&self) -> i64 {
         self.text.transaction_time
     }
 
-    /// A number of the transaction, which the rows that it writes keep (`xmin`): two transactions have the same one once in
-    /// four billion times.
+    /// Returns the 32-bit transaction ID, which is stored as `xmin` in the rows that the
+    /// transaction writes. It is a hash, so two transactions collide with a probability of about
+    /// 2^-32.
     pub fn xid(&self) -> u32 {
-        // When it began, and whose it is, tells it from all others. The lowest numbers have meanings of their own.
-        let whose = u64::from(self.session.backend_pid().cast_unsigned()).rotate_left(40);
-        let mixed = (self.transaction_time().cast_unsigned() ^ whose).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        // The start time and the backend PID identify the transaction. IDs 0 to 2 are reserved, as
+        // in PostgreSQL.
+        let pid_bits = u64::from(self.session.backend_pid().cast_unsigned()).rotate_left(40);
+        let mixed = (self.transaction_time().cast_unsigned() ^ pid_bits).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         ((mixed >> 32) as u32).max(3)
     }
 
-    /// The same with 64 bits, the lower of which are that one: it tells transactions from one another, and later ones have greater
-    /// ones, by the second.
+    /// Returns the 64-bit transaction ID: the start time in seconds in the upper half, and
+    /// [`EvalContext::xid`] in the lower. A transaction that starts in a later second has a greater
+    /// ID.
     pub fn full_xid(&self) -> u64 {
         let seconds = self.transaction_time().max(0).cast_unsigned() / 1_000_000;
         seconds << 32 | u64::from(self.xid())
     }
 
-    /// The course of the expression that is evaluated, which waits.
-    pub(super) fn course(&self) -> Result<&Course> {
-        self.course.as_deref().ok_or_else(|| SqlError::unsupported("a call of a user's function here"))
+    /// Returns the memo, or an error if the caller does not support suspending the evaluation.
+    pub(super) fn memo(&self) -> Result<&EvalMemo> {
+        self.memo
+            .as_deref()
+            .ok_or_else(|| SqlError::unsupported("calling a user-defined function in this context"))
     }
 
-    /// The clock, microseconds since 2000 in UTC.
+    /// Returns the current time, in microseconds since 2000-01-01 UTC.
     pub fn clock(&self) -> i64 {
         self.session.clock_micros() as i64 - crate::types::datetime::EPOCH_UNIX_MICROS
     }
@@ -284,14 +299,15 @@ impl std::fmt::Debug for EvalContext {
     }
 }
 
-/// The session of [`EvalContext::constant`]: a clock that stands still.
+/// A stub session with a fixed clock, for [`EvalContext::constant`] and [`EvalContext::planning`].
 struct NoSession {
-    /// How often it may be asked whether to go on.
-    looks_left: Option<AtomicU32>,
+    /// Number of cancellation checks that still succeed. `None` means unlimited.
+    checks_left: Option<AtomicU32>,
 }
 
-/// Looks of functions that take long for which planning waits: some hundredths of a second.
-const PATIENCE: u32 = 200;
+/// Number of cancellation checks after which constant folding gives up. This amounts to some tens
+/// of milliseconds.
+const MAX_FOLDING_CHECKS: u32 = 200;
 
 impl SessionView for NoSession {
     fn clock_micros(&self) -> u64 {
@@ -303,9 +319,9 @@ impl SessionView for NoSession {
     }
 
     fn check_cancel(&self) -> Result<()> {
-        let Some(left) = &self.looks_left else { return Ok(()) };
-        let looked = left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
-        looked.map(|_| ()).map_err(|_| TxnError::Canceled.into())
+        let Some(left) = &self.checks_left else { return Ok(()) };
+        let decremented = left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
+        decremented.map(|_| ()).map_err(|_| TxnError::Canceled.into())
     }
 
     fn current_user(&self) -> String {
@@ -329,24 +345,24 @@ impl SessionView for NoSession {
     }
 }
 
-/// A client's connection, for those who ask.
+/// Network details of a client connection, for system views and functions.
 #[derive(Clone, Debug)]
 pub struct ConnectionInfo {
-    /// Its address and port.
+    /// Address and port of the client.
     pub client: (Inet, u16),
-    /// Those of the node that it has come to.
+    /// Local address and port that the client connected to.
     pub server: (Inet, u16),
-    /// How it is encrypted; `None`: not.
-    pub encryption: Option<Encryption>,
+    /// `None` if the connection does not use TLS.
+    pub encryption: Option<TlsInfo>,
 }
 
-/// How a connection is encrypted.
+/// TLS details of a connection.
 #[derive(Clone, Debug)]
-pub struct Encryption {
-    /// `TLSv1.3`
+pub struct TlsInfo {
+    /// Protocol version, such as `TLSv1.3`.
     pub version: String,
-    /// Name of the algorithms.
+    /// Name of the cipher suite.
     pub cipher: String,
-    /// Whom the client's certificate names.
+    /// The name in the client certificate, if there is one.
     pub client: Option<String>,
 }

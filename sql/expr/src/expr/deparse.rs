@@ -1,42 +1,42 @@
-//! Expressions as SQL text, as PostgreSQL's `pg_get_expr` and EXPLAIN print them.
+//! Formats bound expressions as SQL text, in the style of PostgreSQL's `pg_get_expr` and EXPLAIN.
 //!
-//! The text of an expression without columns reads back as the same expression.
+//! The text of an expression without columns parses back to the same expression.
 
 use crate::expr::Scalar;
 use crate::func::{
-    BELONGS, Builtin, CastMethod, FIELD, NAMED_ROW, PLACE, ROW, ROW_IS_NOT_NULL, ROW_IS_NULL, cast,
-    length_coercion,
+    Builtin, CastMethod, DOMAIN_CHECK, FIELD_SELECT, KEY_TO_TID, NAMED_ROW, ROW, ROW_IS_NOT_NULL,
+    ROW_IS_NULL, cast, length_coercion,
 };
 use crate::types::keyword::quote_identifier;
-use crate::types::name::{by_oid, routine_by_oid};
+use crate::types::name::{routine_by_oid, type_by_oid};
 use crate::types::{Category, Datum, TextContext, Type, TypeKind, text_of};
 
-/// The text of an expression; `column` names columns.
+/// Formats an expression. `column` returns the name of a column by position.
 pub fn deparse(scalar: &Scalar, column: &dyn Fn(usize) -> String) -> String {
     deparse_typed(scalar, &|position, _| column(position))
 }
 
-/// The same; `column` is also told as what type the column is taken.
+/// Like [`deparse`], but `column` also receives the type with which the column is referenced.
 pub fn deparse_typed(scalar: &Scalar, column: &dyn Fn(usize, Type) -> String) -> String {
-    Printer { column, locals: &[] }.text(scalar)
+    ScalarPrinter { column, locals: &[] }.text(scalar)
 }
 
 #[derive(Clone, Copy)]
-struct Printer<'a> {
+struct ScalarPrinter<'a> {
     column: &'a dyn Fn(usize, Type) -> String,
     /// Texts of the values of the innermost `Let`.
     locals: &'a [String],
 }
 
-impl Printer<'_> {
+impl ScalarPrinter<'_> {
     fn text(self, scalar: &Scalar) -> String {
         let text = self.plain(scalar);
-        // Another type of the same representation is given without a call, yet it may decide what the
-        // functions above are.
+        // A binary-compatible cast leaves no call in the tree, but it must be printed, because it
+        // can affect overload resolution above it.
         let natural = match scalar {
             Scalar::Call { function, ty, .. } if !is_cast(scalar) => Some((function.result, *ty)),
             Scalar::Case { whens, ty, .. } => whens.first().map(|(_, result)| (result.ty().kind, *ty)),
-            Scalar::Coalesce { args, ty } | Scalar::Extreme { args, ty, .. } => {
+            Scalar::Coalesce { args, ty } | Scalar::MinMax { args, ty, .. } => {
                 args.first().map(|arg| (arg.ty().kind, *ty))
             }
             _ => None,
@@ -70,7 +70,7 @@ impl Printer<'_> {
             Scalar::Routine { called, args, .. } => {
                 let cast = |arg: &Scalar| {
                     let text = self.text(arg);
-                    // So that it is this function that is found again.
+                    // Cast the arguments, so that the text resolves to the same function.
                     match arg {
                         Scalar::Const { .. } | Scalar::Column { .. } => text,
                         _ => format!("({text})::{}", arg.ty()),
@@ -94,11 +94,11 @@ impl Printer<'_> {
                 self.case("CASE".into(), whens, otherwise.as_deref())
             }
             Scalar::Coalesce { args, .. } => format!("COALESCE({})", self.list(args)),
-            Scalar::Extreme { greatest, args, .. } => {
+            Scalar::MinMax { greatest, args, .. } => {
                 format!("{}({})", if *greatest { "GREATEST" } else { "LEAST" }, self.list(args))
             }
             Scalar::InList { left, items, .. } => {
-                format!("({} = ANY ({}))", self.text(left), list_of(items, &|i| self.text(i)))
+                format!("({} = ANY ({}))", self.text(left), format_in_list(items, &|i| self.text(i)))
             }
             Scalar::AnyArray { left, operator, array, all } => format!(
                 "({} {} {} ({}))",
@@ -116,8 +116,9 @@ impl Printer<'_> {
             }
             Scalar::Let { values, body } => {
                 let locals: Vec<String> = values.iter().map(|v| self.text(v)).collect();
-                let inner = Printer { column: self.column, locals: &locals };
-                // PostgreSQL repeats what a construct has once, where that makes no difference.
+                let inner = ScalarPrinter { column: self.column, locals: &locals };
+                // PostgreSQL prints a shared operand at each use. Do the same unless it is
+                // volatile.
                 inner.construct(body, values.iter().any(Scalar::is_volatile))
             }
         }
@@ -138,9 +139,10 @@ impl Printer<'_> {
         out + " END"
     }
 
-    /// The body of a `Let` as the construct that it was made from.
+    /// Formats the body of a `Let` as the construct that produced it: NULLIF, simple CASE or
+    /// BETWEEN.
     fn construct(self, body: &Scalar, volatile: bool) -> String {
-        // The other side of a comparison with the value.
+        // Returns the right operand of a comparison with the shared value.
         let compared = |s: &Scalar, symbol: &str| match s {
             Scalar::Call { function, args, .. } if function.symbol == symbol => match args.as_slice() {
                 [left, right] if is_local(left) => Some(self.text(right)),
@@ -187,16 +189,16 @@ impl Printer<'_> {
                 return format!("({} {})", function.symbol, self.text(operand));
             }
             [operand, _, Scalar::Const { value: Datum::Text(name), .. }]
-                if std::ptr::eq(function, &FIELD) =>
+                if std::ptr::eq(function, &FIELD_SELECT) =>
             {
                 return format!("({}).{}", self.text(operand), quote_identifier(name));
             }
             [value, Scalar::Const { value: Datum::Oid(domain), .. }, ..]
-                if std::ptr::eq(function, &BELONGS) =>
+                if std::ptr::eq(function, &DOMAIN_CHECK) =>
             {
-                return format!("{}::{}", parenthesized(value, self.text(value)), by_oid(*domain));
+                return format!("{}::{}", parenthesized(value, self.text(value)), type_by_oid(*domain));
             }
-            _ if std::ptr::eq(function, &PLACE) => return PLACE.name.to_owned(),
+            _ if std::ptr::eq(function, &KEY_TO_TID) => return KEY_TO_TID.name.to_owned(),
             [value] if std::ptr::eq(function, &ROW_IS_NULL) => {
                 return format!("({} IS NULL)", self.text(value));
             }
@@ -208,7 +210,7 @@ impl Printer<'_> {
                 let cast = if ty.kind == TypeKind::Record { String::new() } else { format!("::{ty}") };
                 return format!("ROW({}){cast}", self.list(values));
             }
-            [operand, ..] if casts(function, args, ty) => {
+            [operand, ..] if is_cast_call(function, args, ty) => {
                 return format!("{}::{ty}", parenthesized(operand, self.text(operand)));
             }
             [field, from] if function.name == "extract" => {
@@ -222,8 +224,8 @@ impl Printer<'_> {
                 };
                 return format!("EXTRACT({field} FROM {})", self.text(from));
             }
-            [] if VALUES.contains(&function.name) => return function.name.to_ascii_uppercase(),
-            [precision] if VALUES.contains(&function.name) => {
+            [] if SQL_VALUE_FUNCTIONS.contains(&function.name) => return function.name.to_ascii_uppercase(),
+            [precision] if SQL_VALUE_FUNCTIONS.contains(&function.name) => {
                 return format!("{}({})", function.name.to_ascii_uppercase(), self.text(precision));
             }
             _ => {}
@@ -232,8 +234,8 @@ impl Printer<'_> {
     }
 }
 
-/// Functions that are written without parentheses.
-pub const VALUES: &[&str] = &[
+/// SQL value functions, which are written without parentheses.
+pub const SQL_VALUE_FUNCTIONS: &[&str] = &[
     "current_catalog",
     "current_date",
     "current_role",
@@ -246,8 +248,8 @@ pub const VALUES: &[&str] = &[
     "user",
 ];
 
-/// Whether a call is what `::type` means.
-fn casts(function: &'static Builtin, args: &[Scalar], ty: Type) -> bool {
+/// Returns true if a call implements a cast to `ty`.
+fn is_cast_call(function: &'static Builtin, args: &[Scalar], ty: Type) -> bool {
     match args {
         [operand] => {
             let method = cast(operand.ty().kind, ty.kind).map(|c| c.method);
@@ -261,10 +263,10 @@ fn casts(function: &'static Builtin, args: &[Scalar], ty: Type) -> bool {
 }
 
 fn is_cast(scalar: &Scalar) -> bool {
-    matches!(scalar, Scalar::Call { function, args, ty, .. } if casts(function, args, *ty))
+    matches!(scalar, Scalar::Call { function, args, ty, .. } if is_cast_call(function, args, *ty))
 }
 
-/// The first value of the `Let` around, perhaps converted.
+/// Returns true if `scalar` is the first value of the enclosing `Let`, possibly cast.
 fn is_local(scalar: &Scalar) -> bool {
     match scalar {
         Scalar::Local { index, .. } => *index == 0,
@@ -273,7 +275,7 @@ fn is_local(scalar: &Scalar) -> bool {
     }
 }
 
-/// A constant text as a literal without a type.
+/// Formats a text constant as a literal without a cast.
 fn constant_text(scalar: &Scalar) -> Option<String> {
     match scalar {
         Scalar::Const { value: Datum::Text(text), .. } => Some(crate::func::quote_literal(text)),
@@ -281,8 +283,8 @@ fn constant_text(scalar: &Scalar) -> Option<String> {
     }
 }
 
-/// The items of an IN as an array: a constant where all are constants.
-pub fn list_of(items: &[Scalar], text: &dyn Fn(&Scalar) -> String) -> String {
+/// Formats the items of an IN list as an array, which is a constant if all items are.
+pub fn format_in_list(items: &[Scalar], text: &dyn Fn(&Scalar) -> String) -> String {
     let value = |item: &Scalar| match item {
         Scalar::Const { value, .. } => Some(value.clone()),
         _ => None,

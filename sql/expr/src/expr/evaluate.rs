@@ -1,4 +1,5 @@
-//! Evaluation of a program over one row.
+//! The row-at-a-time interpreter for compiled expressions. Constants, parameters and columns are
+//! borrowed instead of copied.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -6,10 +7,10 @@ use std::sync::Arc;
 use smallvec::SmallVec;
 
 use super::context::EvalContext;
-use super::course::Wanted;
-use super::program::{AnyArray, Call, Computed, Node};
+use super::memo::EvalRequest;
+use super::program::{AnyArray, Call, Node, PureRoutineCall};
 use super::vector::check_value;
-use super::{Called, integer};
+use super::{ResolvedRoutine, integer};
 use crate::func::{Builtin, Comparison, Kernel};
 use crate::interrupt;
 use crate::types::{Array, Datum, TextContext, Type, TypeKind, compare};
@@ -26,7 +27,7 @@ fn boolean<'a>(value: bool) -> Result<Cow<'a, Datum>> {
     owned(if value { TRUE } else { FALSE })
 }
 
-/// A boolean's value; NULL is `None`.
+/// Converts a boolean datum to three-valued logic, with NULL as `None`.
 pub fn truth(value: &Datum) -> Option<bool> {
     match value {
         Datum::Bool(v) => Some(*v),
@@ -45,7 +46,8 @@ pub(super) fn outer(context: &EvalContext, slot: usize) -> &Datum {
     context.outer.get(slot).expect("Apply sets the slots of its subplan")
 }
 
-/// Evaluates a node. What needs room on the stack stands in functions of its own: this one recurses.
+/// Evaluates a node. This function recurses, so cases that need much stack space are in separate
+/// functions.
 pub(super) fn eval<'a>(node: &'a Node, context: &'a EvalContext, row: &'a [Datum]) -> Result<Cow<'a, Datum>> {
     match node {
         Node::Const(value, _) => Ok(Cow::Borrowed(value)),
@@ -54,37 +56,38 @@ pub(super) fn eval<'a>(node: &'a Node, context: &'a EvalContext, row: &'a [Datum
         Node::Param(index, _) => param(context, *index).map(Cow::Borrowed),
         Node::Outer(slot, _) => Ok(Cow::Borrowed(outer(context, *slot))),
         Node::Call(call) => call_row(call, context, row),
-        Node::And(items) => junction(items, false, context, row),
-        Node::Or(items) => junction(items, true, context, row),
-        Node::Not(a) => owned(datum(truth(&*eval(a, context, row)?).map(|v| !v))),
+        Node::And(items) => and_or(items, false, context, row),
+        Node::Or(items) => and_or(items, true, context, row),
+        Node::Not(a) => owned(truth_datum(truth(&*eval(a, context, row)?).map(|v| !v))),
         Node::IsNull(a) => boolean(eval(a, context, row)?.is_null()),
         Node::Case { whens, otherwise, .. } => case(whens, otherwise.as_deref(), context, row),
         Node::Coalesce { args, .. } => coalesce(args, context, row),
-        Node::Extreme { greatest, args, kind } => extreme(*greatest, args, *kind, context, row),
+        Node::MinMax { greatest, args, kind } => min_max(*greatest, args, *kind, context, row),
         Node::InSet { left, items, has_null, kind } => {
             owned(in_set(&*eval(left, context, row)?, items, *has_null, *kind))
         }
         Node::AnyArray(any) => quantified(any, context, row),
         Node::Array { items, element } => array(items, *element, context, row),
-        Node::Let { values, body } => bound(values, body, context, row),
-        Node::Kept(call) => kept(call, context, row),
+        Node::Let { values, body } => eval_let(values, body, context, row),
+        Node::MemoizedCall(call) => memoized_call(call, context, row),
         Node::Subquery { index, left, .. } => subquery(*index, left.as_deref(), context, row),
         Node::Routine(called, args) => routine(called, args, context, row),
-        Node::Computed(call) => computed_here(call, context, row),
+        Node::PureCall(call) => eval_pure_call(call, context, row),
     }
 }
 
-fn computed_here<'a>(
-    call: &'a Computed,
+fn eval_pure_call<'a>(
+    call: &'a PureRoutineCall,
     context: &'a EvalContext,
     row: &'a [Datum],
 ) -> Result<Cow<'a, Datum>> {
     let args = call.args.iter().map(|arg| eval(arg, context, row).map(Cow::into_owned));
-    owned(computed(call, args.collect::<Result<_>>()?, context)?)
+    owned(call_pure(call, args.collect::<Result<_>>()?, context)?)
 }
 
-/// The value of a user's function that is kept: it depends on nobody's settings.
-pub(super) fn computed(call: &Computed, args: Vec<Datum>, context: &EvalContext) -> Result<Datum> {
+/// Calls a user-defined function that indexes or generated columns use. It runs with default
+/// settings, so that the stored result does not depend on the session.
+pub(super) fn call_pure(call: &PureRoutineCall, args: Vec<Datum>, context: &EvalContext) -> Result<Datum> {
     if call.strict && args.iter().any(Datum::is_null) {
         return Ok(Datum::Null);
     }
@@ -123,7 +126,7 @@ fn coalesce<'a>(args: &'a [Node], context: &'a EvalContext, row: &'a [Datum]) ->
     owned(Datum::Null)
 }
 
-fn extreme<'a>(
+fn min_max<'a>(
     greatest: bool,
     args: &'a [Node],
     kind: TypeKind,
@@ -133,7 +136,7 @@ fn extreme<'a>(
     let mut best = Cow::Owned(Datum::Null);
     for arg in args {
         let value = eval(arg, context, row)?;
-        if better(&value, &best, greatest, kind) {
+        if is_better(&value, &best, greatest, kind) {
             best = value;
         }
     }
@@ -153,33 +156,34 @@ fn array<'a>(
     row: &'a [Datum],
 ) -> Result<Cow<'a, Datum>> {
     let items = items.iter().map(|i| eval(i, context, row).map(Cow::into_owned));
-    owned(Array::of_items(element, items.collect::<Result<Vec<_>>>()?)?)
+    owned(Array::construct(element, items.collect::<Result<Vec<_>>>()?)?)
 }
 
-/// The body of a `Let`, over the row and the values.
-fn bound<'a>(
+/// Evaluates the body of a `Let` over the row extended with its values.
+fn eval_let<'a>(
     values: &'a [Node],
     body: &'a Node,
     context: &'a EvalContext,
     row: &'a [Datum],
 ) -> Result<Cow<'a, Datum>> {
-    let mut longer = Vec::with_capacity(row.len() + values.len());
-    longer.extend_from_slice(row);
+    let mut extended = Vec::with_capacity(row.len() + values.len());
+    extended.extend_from_slice(row);
     for value in values {
-        longer.push(eval(value, context, row)?.into_owned());
+        extended.push(eval(value, context, row)?.into_owned());
     }
-    owned(eval(body, context, &longer)?.into_owned())
+    owned(eval(body, context, &extended)?.into_owned())
 }
 
-/// A volatile call beside subqueries.
-fn kept<'a>(call: &'a Call, context: &'a EvalContext, row: &'a [Datum]) -> Result<Cow<'a, Datum>> {
+/// Evaluates a volatile call in an expression that may be restarted. The memo ensures that it runs
+/// only once.
+fn memoized_call<'a>(call: &'a Call, context: &'a EvalContext, row: &'a [Datum]) -> Result<Cow<'a, Datum>> {
     let args = arguments(call, context, row)?;
-    let course = context.course()?;
-    if let Some(value) = course.again() {
+    let memo = context.memo()?;
+    if let Some(value) = memo.next_saved() {
         return owned(value);
     }
     let value = call.function.call(context, &call.types, &args)?;
-    course.meet(value.clone());
+    memo.save(value.clone());
     owned(value)
 }
 
@@ -190,11 +194,11 @@ fn subquery<'a>(
     row: &'a [Datum],
 ) -> Result<Cow<'a, Datum>> {
     let left = left.map(|l| eval(l, context, row).map(Cow::into_owned)).transpose()?;
-    wait(Wanted::Subquery { number: index, left }, context)
+    saved_or_suspend(EvalRequest::Subquery { number: index, left }, context)
 }
 
 fn routine<'a>(
-    called: &'a Arc<Called>,
+    called: &'a Arc<ResolvedRoutine>,
     args: &'a [Node],
     context: &'a EvalContext,
     row: &'a [Datum],
@@ -204,23 +208,27 @@ fn routine<'a>(
     if called.desc.is_strict() && args.iter().any(Datum::is_null) {
         return owned(Datum::Null);
     }
-    wait(Wanted::Routine(called.clone(), args), context)
+    saved_or_suspend(EvalRequest::Routine(called.clone(), args), context)
 }
 
-/// The value of something that evaluation does not wait for: it stops there the first time.
-fn wait<'a>(wanted: Wanted, context: &'a EvalContext) -> Result<Cow<'a, Datum>> {
-    let course = context.course()?;
-    if let Some(value) = course.again() {
+/// Returns the saved result of a subquery or routine. If there is none yet, records the request and
+/// suspends the evaluation by returning an error, which the caller discards.
+fn saved_or_suspend<'a>(request: EvalRequest, context: &'a EvalContext) -> Result<Cow<'a, Datum>> {
+    let memo = context.memo()?;
+    if let Some(value) = memo.next_saved() {
         return owned(value);
     }
-    course.want(wanted);
-    Err(SqlError::new(SqlState::INTERNAL, "a value is wanted that takes time"))
+    memo.set_request(request);
+    Err(SqlError::new(SqlState::INTERNAL, "evaluation was suspended for a subquery or routine"))
 }
 
-/// What AND, OR, IN, ANY and ALL make of truth values that come one after the other: `stop` (false for AND
-/// and ALL) decides at once, and an unknown one leaves the result unknown. Returns whether it is decided.
+/// Folds one operand into the result of `AND`, `OR`, `IN`, `ANY` or `ALL`, and returns whether the
+/// result is final.
+///
+/// An operand equal to `stop` (false for `AND` and `ALL`) decides the result. A NULL operand makes
+/// it NULL unless a later one decides it.
 #[inline]
-pub fn decides(result: &mut Option<bool>, value: Option<bool>, stop: bool) -> bool {
+pub fn fold_truth(result: &mut Option<bool>, value: Option<bool>, stop: bool) -> bool {
     match value {
         Some(value) if value == stop => *result = Some(value),
         Some(_) => {}
@@ -229,13 +237,13 @@ pub fn decides(result: &mut Option<bool>, value: Option<bool>, stop: bool) -> bo
     value == Some(stop)
 }
 
-/// A truth value as a datum.
-pub fn datum(truth: Option<bool>) -> Datum {
+/// Converts a three-valued boolean to a datum.
+pub fn truth_datum(truth: Option<bool>) -> Datum {
     truth.map_or(Datum::Null, Datum::Bool)
 }
 
-/// AND (`stop` false) and OR (`stop` true).
-fn junction<'a>(
+/// Evaluates `AND` (`stop` is false) or `OR` (`stop` is true).
+fn and_or<'a>(
     items: &'a [Node],
     stop: bool,
     context: &'a EvalContext,
@@ -243,14 +251,15 @@ fn junction<'a>(
 ) -> Result<Cow<'a, Datum>> {
     let mut result = Some(!stop);
     for item in items {
-        if decides(&mut result, truth(&*eval(item, context, row)?), stop) {
+        if fold_truth(&mut result, truth(&*eval(item, context, row)?), stop) {
             break;
         }
     }
-    owned(datum(result))
+    owned(truth_datum(result))
 }
 
-/// Whether a predicate is true. Of a conjunction, nothing behind the first part that is not.
+/// Returns whether a predicate is true. A conjunction stops at the first operand that is false or
+/// NULL.
 pub(super) fn is_true(node: &Node, context: &EvalContext, row: &[Datum]) -> Result<bool> {
     match node {
         Node::And(items) => {
@@ -261,7 +270,7 @@ pub(super) fn is_true(node: &Node, context: &EvalContext, row: &[Datum]) -> Resu
             }
             Ok(true)
         }
-        Node::Call(call) => match integer::holds(call, &context.params, row) {
+        Node::Call(call) => match integer::try_is_true(call, &context.params, row) {
             Some(holds) => Ok(holds),
             None => Ok(truth(&*call_row(call, context, row)?) == Some(true)),
         },
@@ -269,8 +278,8 @@ pub(super) fn is_true(node: &Node, context: &EvalContext, row: &[Datum]) -> Resu
     }
 }
 
-/// Whether a value beats the best so far of GREATEST or LEAST.
-pub(super) fn better(value: &Datum, best: &Datum, greatest: bool, kind: TypeKind) -> bool {
+/// Returns whether `value` replaces `best` as the result of `GREATEST` or `MIN_BASE_LOAD`.
+pub(super) fn is_better(value: &Datum, best: &Datum, greatest: bool, kind: TypeKind) -> bool {
     if value.is_null() || best.is_null() {
         return !value.is_null();
     }
@@ -290,7 +299,7 @@ pub(super) fn in_set(value: &Datum, items: &[Datum], has_null: bool, kind: TypeK
     }
 }
 
-/// Applies an operator to a value and each of an array's items.
+/// Evaluates `left operator ANY (array)` or `ALL`.
 pub(super) fn any_array(any: &AnyArray, context: &EvalContext, left: &Datum, array: &Datum) -> Result<Datum> {
     let array = match array {
         Datum::Null => return Ok(Datum::Null),
@@ -301,11 +310,11 @@ pub(super) fn any_array(any: &AnyArray, context: &EvalContext, left: &Datum, arr
     for item in &array.items {
         interrupt::checkpoint();
         let value = truth(&binary(any.operator, context, &any.types, left, item)?);
-        if decides(&mut result, value, !any.all) {
+        if fold_truth(&mut result, value, !any.all) {
             break;
         }
     }
-    Ok(datum(result))
+    Ok(truth_datum(result))
 }
 
 /// Applies a binary operator.
@@ -332,7 +341,7 @@ fn compare_values(function: &Builtin, comparison: Comparison, left: &Datum, righ
 
 fn call_row<'a>(call: &'a Call, context: &'a EvalContext, row: &'a [Datum]) -> Result<Cow<'a, Datum>> {
     let function = call.function;
-    if let Some(value) = integer::value(call, &context.params, row) {
+    if let Some(value) = integer::try_eval(call, &context.params, row) {
         return owned(value);
     }
     if let (Kernel::Compare(comparison), [left, right]) = (function.kernel, call.args.as_slice()) {

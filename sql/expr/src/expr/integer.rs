@@ -1,15 +1,16 @@
-//! Operations over integers, row by row, without a datum for each of their parts: what loops in PL/pgSQL consist of.
+//! Fast path for row-at-a-time integer arithmetic and comparisons, which dominate PL/pgSQL loops.
 //!
-//! Only numbers go from part to part, which stay in registers. Where an operand is NULL, or a result does not fit, there is
-//! none: nothing has happened then, and the functions themselves say what is the matter.
+//! Intermediate results are plain `i64` values instead of datums. If an operand is NULL, or on
+//! overflow or division by zero, the fast path returns `None`. It has no side effects, so the
+//! caller then falls back to the builtin, which returns NULL or raises the error.
 
 use super::program::{Call, Node};
 use crate::func::{Builtin, Comparison, Kernel};
 use crate::types::{Datum, TypeKind};
 
-/// What is done with two integers.
+/// A binary integer operation.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Operation {
+pub(super) enum IntegerOp {
     Add,
     Sub,
     Mul,
@@ -18,30 +19,30 @@ pub(super) enum Operation {
     Compare(Comparison),
 }
 
-impl Operation {
-    /// What a builtin does, if that is all.
-    pub fn of(function: &Builtin) -> Option<Operation> {
+impl IntegerOp {
+    /// Returns the operation that `function` performs, if the fast path supports it.
+    pub fn from_builtin(function: &Builtin) -> Option<IntegerOp> {
         let is_integer = |kind: &TypeKind| matches!(*kind, TypeKind::Int2 | TypeKind::Int4 | TypeKind::Int8);
         if function.args.len() != 2 || !function.args.iter().all(is_integer) {
             return None;
         }
         match function.kernel {
-            Kernel::Compare(comparison) => Some(Operation::Compare(comparison)),
-            Kernel::Add => Some(Operation::Add),
-            Kernel::Sub => Some(Operation::Sub),
-            Kernel::Mul => Some(Operation::Mul),
-            Kernel::Rem => Some(Operation::Rem),
-            _ if function.symbol == "/" => Some(Operation::Div),
+            Kernel::Compare(comparison) => Some(IntegerOp::Compare(comparison)),
+            Kernel::Add => Some(IntegerOp::Add),
+            Kernel::Sub => Some(IntegerOp::Sub),
+            Kernel::Mul => Some(IntegerOp::Mul),
+            Kernel::Rem => Some(IntegerOp::Rem),
+            _ if function.symbol == "/" => Some(IntegerOp::Div),
             _ => None,
         }
     }
 }
 
-/// Whether a node can be an operand: getting its value does nothing else, and takes next to no time.
+/// Returns whether a node can be an operand: it must be cheap to evaluate and free of side effects.
 pub(super) fn is_operand(node: &Node) -> bool {
     match node {
         Node::Const(..) | Node::Param(..) | Node::Column(..) => true,
-        Node::Call(call) => call.integers.is_some(),
+        Node::Call(call) => call.integer_op.is_some(),
         _ => false,
     }
 }
@@ -57,17 +58,17 @@ fn operand(node: &Node, params: &[Datum], row: &[Datum]) -> Option<i64> {
     }
 }
 
-/// What an operation comes to, a comparison to 1 or 0.
+/// Computes an operation. A comparison yields 1 or 0.
 fn compute(call: &Call, params: &[Datum], row: &[Datum]) -> Option<i64> {
-    let (Some(operation), [left, right]) = (call.integers, call.args.as_slice()) else { return None };
+    let (Some(operation), [left, right]) = (call.integer_op, call.args.as_slice()) else { return None };
     let (left, right) = (operand(left, params, row)?, operand(right, params, row)?);
     let value = match operation {
-        Operation::Add => left.checked_add(right)?,
-        Operation::Sub => left.checked_sub(right)?,
-        Operation::Mul => left.checked_mul(right)?,
-        Operation::Div => left.checked_div(right)?,
-        Operation::Rem => left.checked_rem(right)?,
-        Operation::Compare(comparison) => return Some(comparison.holds(left.cmp(&right)).into()),
+        IntegerOp::Add => left.checked_add(right)?,
+        IntegerOp::Sub => left.checked_sub(right)?,
+        IntegerOp::Mul => left.checked_mul(right)?,
+        IntegerOp::Div => left.checked_div(right)?,
+        IntegerOp::Rem => left.checked_rem(right)?,
+        IntegerOp::Compare(comparison) => return Some(comparison.holds(left.cmp(&right)).into()),
     };
     let fits = match call.kind {
         TypeKind::Int2 => i16::try_from(value).is_ok(),
@@ -77,9 +78,9 @@ fn compute(call: &Call, params: &[Datum], row: &[Datum]) -> Option<i64> {
     fits.then_some(value)
 }
 
-/// A number as a value of its type, in which it fits.
+/// Wraps a value in a datum of type `kind`. The value must fit.
 #[inline(always)]
-fn datum(value: i64, kind: TypeKind) -> Datum {
+fn to_datum(value: i64, kind: TypeKind) -> Datum {
     match kind {
         TypeKind::Bool => Datum::Bool(value != 0),
         TypeKind::Int2 => Datum::Int2(value as i16),
@@ -88,17 +89,17 @@ fn datum(value: i64, kind: TypeKind) -> Datum {
     }
 }
 
-/// The value of a call; `None`: it is no operation over integers, or the function has to be asked.
+/// Evaluates a call. Returns `None` if the caller must fall back to the builtin.
 #[inline(always)]
-pub(super) fn value(call: &Call, params: &[Datum], row: &[Datum]) -> Option<Datum> {
-    call.integers?;
-    Some(datum(compute(call, params, row)?, call.kind))
+pub(super) fn try_eval(call: &Call, params: &[Datum], row: &[Datum]) -> Option<Datum> {
+    call.integer_op?;
+    Some(to_datum(compute(call, params, row)?, call.kind))
 }
 
-/// Whether a condition is true; `None`: likewise.
+/// Evaluates a comparison. Returns `None` if the caller must fall back to the builtin.
 #[inline(always)]
-pub(super) fn holds(call: &Call, params: &[Datum], row: &[Datum]) -> Option<bool> {
-    call.integers?;
+pub(super) fn try_is_true(call: &Call, params: &[Datum], row: &[Datum]) -> Option<bool> {
+    call.integer_op?;
     Some(compute(call, params, row)? != 0)
 }
 
@@ -112,7 +113,7 @@ mod tests {
     use crate::func::lookup_operator;
 
     proptest! {
-        /// Whatever the operation says itself, errors too.
+        /// The fast path must give the same results and errors as the builtins.
         #[test]
         fn answers_as_the_functions_do(
             symbol in prop::sample::select(vec!["+", "-", "*", "/", "%", "=", "<>", "<", "<=", ">", ">="]),
@@ -120,14 +121,14 @@ mod tests {
             values in prop::array::uniform2(prop_oneof![Just(i64::MIN), Just(-1), Just(0), Just(i64::MAX), any::<i64>()]),
             null in 0_usize..12,
         ) {
-            let mut found = lookup_operator(symbol).iter().filter(|function| Operation::of(function).is_some());
+            let mut found = lookup_operator(symbol).iter().filter(|function| IntegerOp::from_builtin(function).is_some());
             let count = found.clone().count();
-            let function = *found.nth(choice % count).expect("integers have it");
-            // The same bits at each width: its ends are met in all of them.
+            let function = *found.nth(choice % count).expect("the operator exists for integers");
+            // Take the upper bits, so that each width gets its own minimum and maximum.
             let narrow = |value: i64, kind| match kind {
-                TypeKind::Int2 => datum(value >> 48, kind),
-                TypeKind::Int4 => datum(value >> 32, kind),
-                _ => datum(value, kind),
+                TypeKind::Int2 => to_datum(value >> 48, kind),
+                TypeKind::Int4 => to_datum(value >> 32, kind),
+                _ => to_datum(value, kind),
             };
             let mut args: Vec<Datum> =
                 values.iter().zip(function.args).map(|(value, kind)| narrow(*value, *kind)).collect();
@@ -139,9 +140,9 @@ mod tests {
             let ty = function.result.into();
             let call = Scalar::Call { function, args: columns.collect(), ty, position: usize::MAX };
             let (context, program) = (EvalContext::constant(), Program::compile(&call).expect("compiles"));
-            let shown = |value: Result<Datum>| value.map_or_else(|error| error.to_string(), |value| format!("{value:?}"));
+            let describe = |value: Result<Datum>| value.map_or_else(|error| error.to_string(), |value| format!("{value:?}"));
             let types = [function.args[0].into(), function.args[1].into(), ty];
-            prop_assert_eq!(shown(program.eval_row(&context, &args)), shown(function.call(&context, &types, &args)));
+            prop_assert_eq!(describe(program.eval_row(&context, &args)), describe(function.call(&context, &types, &args)));
         }
     }
 }

@@ -1,13 +1,13 @@
-//! Expressions: the binder's typed tree, and the program compiled from it.
+//! Scalar expressions: the typed expression tree, and its compilation and evaluation.
 //!
-//! [`Scalar`] is what the binder produces and the optimizer rewrites. [`program`] compiles it once
-//! per plan; the direct path and the batch executor run the same program (DESIGN §5).
+//! The binder produces a [`Scalar`], and the optimizer rewrites it. [`program`] compiles it once
+//! per plan. The point fast path and the batch executor run the same compiled program.
 
 pub mod context;
-pub mod course;
 pub mod deparse;
 mod evaluate;
 mod integer;
+pub mod memo;
 pub mod program;
 pub mod readable;
 mod rewrite;
@@ -19,151 +19,133 @@ use std::sync::Arc;
 
 use crate::types::{Datum, Type, TypeKind};
 
-pub use context::{ConnectionInfo, Encryption, EvalContext, ServiceRequest, SessionView};
-pub use evaluate::{datum, decides, truth};
+pub use context::{ConnectionInfo, EvalContext, ServiceRequest, SessionView, TlsInfo};
+pub use evaluate::{fold_truth, truth, truth_datum};
 pub use program::Program;
-pub use routine::Called;
+pub use routine::ResolvedRoutine;
 pub use sequence::{SequenceRef, collect_sequences};
 
-/// A typed scalar expression over the columns of an input row. Trees may be thousands deep only
-/// where they are n-ary here (`And`, `Or`, and chains of one operator are flattened by `parse`).
+/// A typed scalar expression over the columns of an input row.
+///
+/// Code that walks the tree recurses, so long chains must not make it deep: `And` and `Or` are
+/// n-ary, and `parse` flattens chains of one operator.
 #[derive(Clone, Debug)]
 pub enum Scalar {
-    /// A constant.
     Const {
-        /// Value.
         value: Datum,
-        /// Type.
         ty: Type,
     },
-    /// A column of the input, by position.
+    /// A column of the input row.
     Column {
         /// Position in the input's schema.
         index: usize,
-        /// Type.
         ty: Type,
     },
-    /// A bind parameter, from 0 (`$1` is 0).
+    /// A bind parameter.
     Param {
-        /// Number.
+        /// 0-based: `$1` has index 0.
         index: usize,
-        /// Type.
         ty: Type,
     },
-    /// A column of the enclosing query's current row (set by `Apply`).
+    /// A correlated reference to the current row of an enclosing query, which `Apply` sets.
     Outer {
-        /// Slot in the execution context.
+        /// Index into [`EvalContext::outer`].
         slot: usize,
-        /// Type.
         ty: Type,
     },
     /// A function, operator or cast, resolved to one builtin.
     Call {
-        /// Which.
         function: &'static crate::func::Builtin,
-        /// Arguments, coerced to what the builtin takes.
+        /// Arguments, coerced to the builtin's argument types.
         args: Vec<Scalar>,
-        /// Result type (with modifier where the function fixes one).
+        /// Result type, including the type modifier if the function determines one.
         ty: Type,
-        /// Byte position in the statement, for errors; `usize::MAX`: none.
+        /// Byte offset in the statement, for error reports. `usize::MAX` if unknown.
         position: usize,
     },
-    /// A user's routine. In plans, only `Conditional` and what changes rows have it.
+    /// A call of a user-defined routine. In a plan, a call that suspends evaluation appears only in
+    /// `Conditional` and in nodes that modify rows.
     Routine {
-        /// Which.
-        called: Arc<Called>,
-        /// Arguments, of the types that it takes.
+        called: Arc<ResolvedRoutine>,
+        /// Arguments, coerced to the routine's parameter types.
         args: Vec<Scalar>,
-        /// Result type.
         ty: Type,
     },
-    /// Conjunction of two or more.
+    /// Conjunction of two or more operands.
     And(Vec<Scalar>),
-    /// Disjunction of two or more.
+    /// Disjunction of two or more operands.
     Or(Vec<Scalar>),
-    /// Negation.
     Not(Box<Scalar>),
     /// `IS NULL`.
     IsNull(Box<Scalar>),
-    /// `CASE WHEN … THEN … ELSE … END`: conditions are boolean.
+    /// A searched `CASE WHEN ... THEN ... ELSE ... END`.
     Case {
-        /// Condition and result.
+        /// Pairs of a boolean condition and its result.
         whens: Vec<(Scalar, Scalar)>,
-        /// ELSE; absent: NULL.
+        /// The `ELSE` result. `None` means NULL.
         otherwise: Option<Box<Scalar>>,
-        /// Result type.
         ty: Type,
     },
     /// `COALESCE`.
     Coalesce {
-        /// Arguments.
         args: Vec<Scalar>,
-        /// Result type.
         ty: Type,
     },
-    /// `left = ANY (items)` over a list, with NULL semantics of IN.
+    /// `left IN (items)`, with SQL's NULL semantics.
     InList {
-        /// Left side.
         left: Box<Scalar>,
-        /// Candidates of the same type.
+        /// The list items, of the same type as `left`.
         items: Vec<Scalar>,
-        /// `=` of that type.
+        /// The `=` operator of that type.
         equals: &'static crate::func::Builtin,
     },
-    /// `left operator ANY (array)`, or `ALL`, over an array value.
+    /// `left operator ANY (array)` or `left operator ALL (array)`.
     AnyArray {
-        /// Left side.
         left: Box<Scalar>,
-        /// A boolean operator over the left side and the array's elements.
+        /// A boolean operator between `left` and an array element.
         operator: &'static crate::func::Builtin,
-        /// The array.
         array: Box<Scalar>,
-        /// ALL rather than ANY.
+        /// `ALL` instead of `ANY`.
         all: bool,
     },
-    /// `GREATEST` and `LEAST`: NULL arguments do not count.
-    Extreme {
-        /// GREATEST.
+    /// `GREATEST` or `MIN_BASE_LOAD`. NULL arguments are ignored.
+    MinMax {
+        /// `GREATEST` instead of `MIN_BASE_LOAD`.
         greatest: bool,
-        /// Arguments of one type.
+        /// Arguments, all of the same type.
         args: Vec<Scalar>,
-        /// Result type.
         ty: Type,
     },
-    /// An array constructor.
+    /// `ARRAY[...]`
     Array {
-        /// Elements.
         items: Vec<Scalar>,
-        /// The array's type.
+        /// The array type.
         ty: Type,
     },
-    /// An expression that uses some values more than once, each of which is evaluated once.
+    /// Evaluates `values` once each, so that `body` can use them several times.
     Let {
-        /// Values.
         values: Vec<Scalar>,
-        /// The expression; [`Scalar::Local`] stands for them.
+        /// Refers to the values through [`Scalar::Local`].
         body: Box<Scalar>,
     },
-    /// A value of the innermost `Let` whose body this is in.
+    /// A reference to a value of the innermost `Let` whose body contains it.
     Local {
-        /// Position in `values`.
+        /// Index into the `values` of that `Let`.
         index: usize,
-        /// Type.
         ty: Type,
     },
-    /// A subquery of the plan's `Conditional`, which runs when evaluation comes to it.
+    /// A subquery of a `Conditional` plan node. It runs only if evaluation reaches it.
     Subquery {
-        /// Which.
+        /// Index among the subqueries of that node.
         index: usize,
-        /// Left side of IN, ANY and ALL.
+        /// The left operand of `IN`, `ANY` or `ALL`.
         left: Option<Box<Scalar>>,
-        /// Type.
         ty: Type,
     },
 }
 
 impl Scalar {
-    /// The expression's type.
+    /// Returns the result type.
     pub fn ty(&self) -> Type {
         match self {
             Scalar::Const { ty, .. }
@@ -174,7 +156,7 @@ impl Scalar {
             | Scalar::Routine { ty, .. }
             | Scalar::Case { ty, .. }
             | Scalar::Coalesce { ty, .. }
-            | Scalar::Extreme { ty, .. }
+            | Scalar::MinMax { ty, .. }
             | Scalar::Local { ty, .. }
             | Scalar::Subquery { ty, .. }
             | Scalar::Array { ty, .. } => *ty,
@@ -188,7 +170,7 @@ impl Scalar {
         }
     }
 
-    /// The expressions directly below.
+    /// Returns the direct subexpressions.
     pub fn children(&self) -> Vec<&Scalar> {
         match self {
             Scalar::Const { .. }
@@ -201,7 +183,7 @@ impl Scalar {
             | Scalar::And(args)
             | Scalar::Or(args)
             | Scalar::Coalesce { args, .. }
-            | Scalar::Extreme { args, .. }
+            | Scalar::MinMax { args, .. }
             | Scalar::Array { items: args, .. } => args.iter().collect(),
             Scalar::Not(a) | Scalar::IsNull(a) => vec![a],
             Scalar::Case { whens, otherwise, .. } => {

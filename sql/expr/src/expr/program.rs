@@ -1,25 +1,26 @@
 //! Compiled expressions.
 //!
-//! [`Program::compile`] checks the depth once, folds constants and prepares lists for searching; the
-//! result is immutable and shared by all executions of a plan. It evaluates one row
-//! ([`Program::eval_row`], the direct path) or a batch ([`Program::eval`]); both call the same
-//! builtins, and both evaluate only what SQL's CASE, COALESCE, AND and OR let them.
+//! [`Program::compile`] checks the nesting depth, folds constants and sorts constant `IN` lists.
+//! The result is immutable and shared by all executions of a plan.
+//!
+//! A program is evaluated for one row ([`Program::eval_row`]) or for a batch ([`Program::eval`]).
+//! Both call the same builtins, and both short-circuit `CASE`, `COALESCE`, `AND` and `OR`.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::context::EvalContext;
-use super::integer::{self, Operation};
+use super::integer::{self, IntegerOp};
 use super::routine::ComputedBody;
-use super::{Called, Scalar, evaluate, vector};
+use super::{ResolvedRoutine, Scalar, evaluate, vector};
 use crate::batch::{Batch, Column};
 use crate::func::{Builtin, Kernel, Volatility};
 use crate::interrupt;
 use crate::types::{Datum, Type, TypeKind, compare};
 use crate::{Result, SqlError, SqlState};
 
-/// Deepest nesting that is compiled: evaluation recurses, and stacks are finite.
+/// Maximum nesting depth of an expression. It bounds the stack use of evaluation, which recurses.
 pub const MAX_DEPTH: usize = 400;
 
 /// A compiled expression.
@@ -27,7 +28,7 @@ pub const MAX_DEPTH: usize = 400;
 pub struct Program {
     root: Node,
     ty: Type,
-    /// Calls of volatile functions in it.
+    /// Number of calls of volatile functions.
     volatile_calls: usize,
     calls_routines: bool,
     sequences: Box<[super::SequenceRef]>,
@@ -54,12 +55,12 @@ pub(super) enum Node {
         args: Vec<Node>,
         kind: TypeKind,
     },
-    Extreme {
+    MinMax {
         greatest: bool,
         args: Vec<Node>,
         kind: TypeKind,
     },
-    /// IN over constants: sorted and without NULLs.
+    /// `IN` over constants. `items` is sorted and contains no NULLs.
     InSet {
         left: Box<Node>,
         items: Vec<Datum>,
@@ -71,32 +72,33 @@ pub(super) enum Node {
         items: Vec<Node>,
         element: TypeKind,
     },
-    /// The body's row goes on with the values.
+    /// The body is evaluated over the input row extended with `values`.
     Let {
         values: Vec<Node>,
         body: Box<Node>,
     },
-    /// The value that stands so many places before the row's end.
+    /// A `Let` value, identified by its distance from the end of the extended row.
     Local(usize, TypeKind),
-    /// A volatile call in an expression with subqueries: it keeps its value when evaluation begins anew.
-    Kept(Box<Call>),
+    /// A volatile call in an expression that may be restarted. Its result is saved in the memo.
+    MemoizedCall(Box<Call>),
     Subquery {
         index: usize,
         left: Option<Box<Node>>,
         kind: TypeKind,
     },
-    Routine(Arc<Called>, Vec<Node>),
-    Computed(Box<Computed>),
+    Routine(Arc<ResolvedRoutine>, Vec<Node>),
+    PureCall(Box<PureRoutineCall>),
 }
 
-/// A call of a user's function for which evaluation does not wait.
+/// A call of a user-defined function that only computes a value, and so runs without suspending the
+/// evaluation.
 #[derive(Debug)]
-pub(super) struct Computed {
+pub(super) struct PureRoutineCall {
     pub args: Vec<Node>,
     pub body: Arc<dyn ComputedBody>,
-    /// Its expressions.
+    /// The compiled expressions of the body, by fragment number.
     pub values: BTreeMap<usize, Node>,
-    /// It is NULL where an argument is.
+    /// The result is NULL if any argument is NULL.
     pub strict: bool,
     pub kind: TypeKind,
 }
@@ -105,12 +107,11 @@ pub(super) struct Computed {
 pub(super) struct Call {
     pub function: &'static Builtin,
     pub args: Vec<Node>,
-    /// Types of the arguments and, behind them, of the result.
+    /// The argument types, followed by the result type.
     pub types: Vec<Type>,
-    /// Type of the result.
     pub kind: TypeKind,
-    /// What it does, if that is an operation over integers whose operands are at hand, or such operations.
-    pub integers: Option<Operation>,
+    /// Set if the call qualifies for the integer fast path, which also requires suitable operands.
+    pub integer_op: Option<IntegerOp>,
 }
 
 #[derive(Debug)]
@@ -125,9 +126,10 @@ pub(super) struct AnyArray {
 impl Program {
     /// Compiles an expression.
     pub fn compile(scalar: &Scalar) -> Result<Program> {
-        let waits = scalar.calls_routines() || scalar.any(&mut |s| matches!(s, Scalar::Subquery { .. }));
-        let around = Around { context: &EvalContext::planning(), locals: 0, waits };
-        let root = interrupt::catch(|| compile(scalar, 0, around))?;
+        let may_suspend =
+            scalar.calls_routines() || scalar.any(&mut |s| matches!(s, Scalar::Subquery { .. }));
+        let scope = CompileScope { context: &EvalContext::planning(), locals: 0, may_suspend };
+        let root = interrupt::catch(|| compile(scalar, 0, scope))?;
         let calls_routines = scalar.calls_routines();
         let (volatile_calls, mut sequences) = (scalar.volatile_calls(), Vec::new());
         if volatile_calls > 0 {
@@ -136,17 +138,16 @@ impl Program {
         Ok(Program { volatile_calls, calls_routines, sequences: sequences.into(), root, ty: scalar.ty() })
     }
 
-    /// Compiles several.
     pub fn compile_all<'a>(scalars: impl IntoIterator<Item = &'a Scalar>) -> Result<Vec<Program>> {
         scalars.into_iter().map(Program::compile).collect()
     }
 
-    /// Type of the result.
+    /// Returns the result type.
     pub fn ty(&self) -> Type {
         self.ty
     }
 
-    /// The value, where the expression is a constant.
+    /// Returns the value if the expression is a constant.
     pub fn as_const(&self) -> Option<&Datum> {
         match &self.root {
             Node::Const(value, _) => Some(value),
@@ -154,7 +155,7 @@ impl Program {
         }
     }
 
-    /// The input column, where the expression is nothing else.
+    /// Returns the column index if the expression is a plain column reference.
     pub fn as_column(&self) -> Option<usize> {
         match self.root {
             Node::Column(index, _) => Some(index),
@@ -162,57 +163,61 @@ impl Program {
         }
     }
 
-    /// Evaluates over one row.
+    /// Evaluates the expression for one row.
     #[inline]
     pub fn eval_row(&self, context: &EvalContext, row: &[Datum]) -> Result<Datum> {
         interruptibly(|| evaluate::eval(&self.root, context, row).map(Cow::into_owned))
     }
 
-    /// The value, where the expression only computes with integers and parameters, and meets neither NULL nor an error.
+    /// Evaluates an expression over integer constants and parameters on the fast path. Returns
+    /// `None` if it does not qualify, or meets a NULL or an error.
     #[inline(always)]
-    pub fn of_integers(&self, params: &[Datum]) -> Option<Datum> {
+    pub fn try_eval_integer(&self, params: &[Datum]) -> Option<Datum> {
         match &self.root {
-            Node::Call(call) => integer::value(call, params, &[]),
+            Node::Call(call) => integer::try_eval(call, params, &[]),
             _ => None,
         }
     }
 
-    /// Evaluates over one row without copying a value that is there already.
+    /// Like `eval_row`, but borrows the result if it is a constant, a parameter or a column.
     #[inline]
     pub fn eval_row_ref<'a>(&'a self, context: &'a EvalContext, row: &'a [Datum]) -> Result<Cow<'a, Datum>> {
         interruptibly(|| evaluate::eval(&self.root, context, row))
     }
 
-    /// Whether a predicate is true for a row (neither false nor NULL).
+    /// Returns whether a predicate is true for a row, as opposed to false or NULL.
     #[inline]
     pub fn is_true(&self, context: &EvalContext, row: &[Datum]) -> Result<bool> {
         interruptibly(|| evaluate::is_true(&self.root, context, row))
     }
 
-    /// Evaluates over the selected rows of a batch: one value for each, in order.
+    /// Evaluates the expression for the selected rows of a batch. The result has one value per
+    /// selected row, in order.
     pub fn eval(&self, context: &EvalContext, batch: &Batch) -> Result<Arc<Column>> {
         interruptibly(|| vector::eval(&self.root, context, batch))
     }
 
-    /// Whether it may come to something else for the same row.
+    /// Returns whether repeated evaluation for the same row may give different results.
     pub fn is_volatile(&self) -> bool {
         self.volatile_calls > 0
     }
 
-    /// Whether it calls users' routines, for which its evaluation stops ([`super::course`]).
+    /// Returns whether the expression calls user-defined routines that suspend its evaluation (see
+    /// [`super::course`]).
     #[inline]
     pub fn calls_routines(&self) -> bool {
         self.calls_routines
     }
 
-    /// Its `nextval` calls, for [`EvalContext::reserve_sequences`].
+    /// Returns the expression's `nextval` calls, for [`EvalContext::reserve_sequences`].
     #[inline]
     pub fn sequences(&self) -> &[super::SequenceRef] {
         &self.sequences
     }
 
-    /// Evaluates several over the selected rows of a batch. The calls of volatile functions go row by
-    /// row: `nextval` is told from `nextval` by which comes first.
+    /// Evaluates several programs for the selected rows of a batch. If there are two or more
+    /// volatile calls, evaluation goes row by row, because their order is observable (for example
+    /// with two `nextval` calls).
     pub fn eval_all(programs: &[Program], context: &EvalContext, batch: &Batch) -> Result<Vec<Arc<Column>>> {
         if programs.iter().map(|p| p.volatile_calls).sum::<usize>() < 2 {
             return interrupt::catch(|| {
@@ -236,7 +241,7 @@ impl Program {
         Ok(columns.into_iter().map(Arc::new).collect())
     }
 
-    /// The selected rows (physical numbers) for which a predicate is true.
+    /// Returns the physical indexes of the selected rows for which a predicate is true.
     pub fn select(&self, context: &EvalContext, batch: &Batch) -> Result<Vec<u32>> {
         interruptibly(|| vector::select(&self.root, context, batch))
     }
@@ -257,7 +262,8 @@ fn interruptibly<T>(evaluate: impl FnOnce() -> Result<T>) -> Result<T> {
     })
 }
 
-/// Evaluates a constant expression (no columns): LIMIT, VALUES, index bounds.
+/// Evaluates an expression that references no columns, such as a `LIMIT`, a `SQL_VALUE_FUNCTIONS`
+/// item or an index bound.
 pub fn evaluate_constant(scalar: &Scalar, context: &EvalContext) -> Result<Datum> {
     match scalar {
         Scalar::Const { value, .. } => Ok(value.clone()),
@@ -266,19 +272,21 @@ pub fn evaluate_constant(scalar: &Scalar, context: &EvalContext) -> Result<Datum
     }
 }
 
-/// What stands around an expression that is compiled.
+/// The context in which a subexpression is compiled.
 #[derive(Clone, Copy)]
-struct Around<'a> {
-    /// For constants.
+struct CompileScope<'a> {
+    /// Used for constant folding.
     context: &'a EvalContext,
-    /// Values of the innermost `Let`.
+    /// Number of values of the innermost `Let`.
     locals: usize,
-    /// There are subqueries, or calls of users' routines, in the whole expression.
-    waits: bool,
+    /// The whole expression contains a subquery or routine call, so its evaluation may be
+    /// restarted.
+    may_suspend: bool,
 }
 
-/// Compiles an expression. What needs room on the stack stands in functions of its own: this one recurses.
-fn compile(scalar: &Scalar, depth: usize, around: Around<'_>) -> Result<Node> {
+/// Compiles a subexpression. This function recurses, so cases that need much stack space are in
+/// separate functions.
+fn compile(scalar: &Scalar, depth: usize, scope: CompileScope<'_>) -> Result<Node> {
     if depth > MAX_DEPTH {
         return Err(too_deep());
     }
@@ -287,26 +295,34 @@ fn compile(scalar: &Scalar, depth: usize, around: Around<'_>) -> Result<Node> {
         Scalar::Column { index, ty } => Ok(Node::Column(*index, ty.kind)),
         Scalar::Param { index, ty } => Ok(Node::Param(*index, ty.kind)),
         Scalar::Outer { slot, ty } => Ok(Node::Outer(*slot, ty.kind)),
-        Scalar::Local { index, ty } => Ok(Node::Local(around.locals - index, ty.kind)),
-        Scalar::Call { function, args, ty, .. } => call(function, args, *ty, depth, around),
-        Scalar::Routine { called, args, .. } => routine(called, args, depth, around),
-        Scalar::And(items) => Ok(Node::And(list(items, depth, around)?)),
-        Scalar::Or(items) => Ok(Node::Or(list(items, depth, around)?)),
-        Scalar::Not(a) => Ok(Node::Not(boxed(a, depth, around)?)),
-        Scalar::IsNull(a) => Ok(Node::IsNull(boxed(a, depth, around)?)),
-        other => construct(other, depth, around),
+        Scalar::Local { index, ty } => Ok(Node::Local(scope.locals - index, ty.kind)),
+        Scalar::Call { function, args, ty, .. } => compile_call(function, args, *ty, depth, scope),
+        Scalar::Routine { called, args, .. } => compile_routine(called, args, depth, scope),
+        Scalar::And(items) => Ok(Node::And(compile_list(items, depth, scope)?)),
+        Scalar::Or(items) => Ok(Node::Or(compile_list(items, depth, scope)?)),
+        Scalar::Not(a) => Ok(Node::Not(compile_boxed(a, depth, scope)?)),
+        Scalar::IsNull(a) => Ok(Node::IsNull(compile_boxed(a, depth, scope)?)),
+        other => compile_construct(other, depth, scope),
     }
 }
 
-fn routine(called: &Arc<Called>, args: &[Scalar], depth: usize, around: Around<'_>) -> Result<Node> {
-    let args = list(args, depth, around)?;
+fn compile_routine(
+    called: &Arc<ResolvedRoutine>,
+    args: &[Scalar],
+    depth: usize,
+    scope: CompileScope<'_>,
+) -> Result<Node> {
+    let args = compile_list(args, depth, scope)?;
     let Some(body) = &called.body else { return Ok(Node::Routine(called.clone(), args)) };
     let mut values = BTreeMap::new();
     for (fragment, value) in body.expressions() {
-        values.insert(*fragment, compile(value, depth + 1, Around { locals: 0, waits: false, ..around })?);
+        values.insert(
+            *fragment,
+            compile(value, depth + 1, CompileScope { locals: 0, may_suspend: false, ..scope })?,
+        );
     }
     let (strict, kind) = (called.desc.is_strict(), called.result.kind);
-    Ok(Node::Computed(Box::new(Computed { args, body: body.clone(), values, strict, kind })))
+    Ok(Node::PureCall(Box::new(PureRoutineCall { args, body: body.clone(), values, strict, kind })))
 }
 
 #[cold]
@@ -315,59 +331,59 @@ fn too_deep() -> SqlError {
         .hint(format!("Expressions nested deeper than {MAX_DEPTH} levels are not evaluated."))
 }
 
-fn list(items: &[Scalar], depth: usize, around: Around<'_>) -> Result<Vec<Node>> {
+fn compile_list(items: &[Scalar], depth: usize, scope: CompileScope<'_>) -> Result<Vec<Node>> {
     let mut nodes = Vec::with_capacity(items.len());
     for item in items {
-        nodes.push(compile(item, depth + 1, around)?);
+        nodes.push(compile(item, depth + 1, scope)?);
     }
     Ok(nodes)
 }
 
-fn boxed(scalar: &Scalar, depth: usize, around: Around<'_>) -> Result<Box<Node>> {
-    compile(scalar, depth + 1, around).map(Box::new)
+fn compile_boxed(scalar: &Scalar, depth: usize, scope: CompileScope<'_>) -> Result<Box<Node>> {
+    compile(scalar, depth + 1, scope).map(Box::new)
 }
 
-fn call(
+fn compile_call(
     function: &'static Builtin,
     args: &[Scalar],
     ty: Type,
     depth: usize,
-    around: Around<'_>,
+    scope: CompileScope<'_>,
 ) -> Result<Node> {
     let types = args.iter().map(Scalar::ty).chain([ty]).collect();
-    let args = list(args, depth, around)?;
-    let integers = Operation::of(function).filter(|_| args.iter().all(integer::is_operand));
-    let call = Call { function, args, types, kind: ty.kind, integers };
-    if around.waits && function.volatility == Volatility::Volatile {
-        return Ok(Node::Kept(Box::new(call)));
+    let args = compile_list(args, depth, scope)?;
+    let integer_op = IntegerOp::from_builtin(function).filter(|_| args.iter().all(integer::is_operand));
+    let call = Call { function, args, types, kind: ty.kind, integer_op };
+    if scope.may_suspend && function.volatility == Volatility::Volatile {
+        return Ok(Node::MemoizedCall(Box::new(call)));
     }
-    Ok(fold_call(call, around.context))
+    Ok(fold_call(call, scope.context))
 }
 
-/// Constructs of several parts.
-fn construct(scalar: &Scalar, depth: usize, around: Around<'_>) -> Result<Node> {
-    let list = |items: &[Scalar]| list(items, depth, around);
-    let one = |s: &Scalar| compile(s, depth + 1, around);
-    let optional = |s: &Option<Box<Scalar>>| s.as_deref().map(|s| boxed(s, depth, around)).transpose();
+/// Compiles the variants that `compile` does not handle itself.
+fn compile_construct(scalar: &Scalar, depth: usize, scope: CompileScope<'_>) -> Result<Node> {
+    let list = |items: &[Scalar]| compile_list(items, depth, scope);
+    let child = |s: &Scalar| compile(s, depth + 1, scope);
+    let optional = |s: &Option<Box<Scalar>>| s.as_deref().map(|s| compile_boxed(s, depth, scope)).transpose();
     Ok(match scalar {
         Scalar::Case { whens, otherwise, ty } => Node::Case {
-            whens: whens.iter().map(|(c, r)| Ok((one(c)?, one(r)?))).collect::<Result<_>>()?,
+            whens: whens.iter().map(|(c, r)| Ok((child(c)?, child(r)?))).collect::<Result<_>>()?,
             otherwise: optional(otherwise)?,
             kind: ty.kind,
         },
         Scalar::Coalesce { args, ty } => Node::Coalesce { args: list(args)?, kind: ty.kind },
-        Scalar::Extreme { greatest, args, ty } => {
-            Node::Extreme { greatest: *greatest, args: list(args)?, kind: ty.kind }
+        Scalar::MinMax { greatest, args, ty } => {
+            Node::MinMax { greatest: *greatest, args: list(args)?, kind: ty.kind }
         }
-        Scalar::InList { left, items, equals } => match constants(items, equals, depth, around)? {
-            Some(values) => in_set(one(left)?, values, equals.args[0]),
-            None => compile(&alternatives(left, items, equals), depth, around)?,
+        Scalar::InList { left, items, equals } => match constant_items(items, equals, depth, scope)? {
+            Some(values) => in_set(child(left)?, values, equals.args[0]),
+            None => compile(&in_list_to_or(left, items, equals), depth, scope)?,
         },
         Scalar::AnyArray { left, operator, array, all } => {
             let element = array.ty().kind.element().unwrap_or(left.ty().kind);
             Node::AnyArray(Box::new(AnyArray {
-                left: one(left)?,
-                array: one(array)?,
+                left: child(left)?,
+                array: child(array)?,
                 operator,
                 types: [left.ty(), Type::new(element)],
                 all: *all,
@@ -381,12 +397,12 @@ fn construct(scalar: &Scalar, depth: usize, around: Around<'_>) -> Result<Node> 
         },
         Scalar::Let { values, body } => Node::Let {
             values: list(values)?,
-            body: boxed(body, depth, Around { locals: values.len(), ..around })?,
+            body: compile_boxed(body, depth, CompileScope { locals: values.len(), ..scope })?,
         },
         Scalar::Subquery { index, left, ty } => {
             Node::Subquery { index: *index, left: optional(left)?, kind: ty.kind }
         }
-        _ => unreachable!("compiled where it is met"),
+        _ => unreachable!("handled by `compile`"),
     })
 }
 
@@ -410,14 +426,16 @@ fn fold_call(call: Call, context: &EvalContext) -> Node {
     Node::Call(Box::new(call))
 }
 
-/// The items of an IN list, where they are constants that can be searched.
-fn constants(
+/// Returns the values of an `IN` list if all fold to constants and the operator allows a binary
+/// search.
+fn constant_items(
     items: &[Scalar],
     equals: &Builtin,
     depth: usize,
-    around: Around<'_>,
+    scope: CompileScope<'_>,
 ) -> Result<Option<Vec<Datum>>> {
-    // What cannot be one is not compiled twice: nested lists would double that with each level.
+    // Reject non-constant items before compiling them. The fallback compiles them again, which
+    // would take exponential time for nested lists.
     let varies = |s: &Scalar| match s {
         Scalar::Call { function, .. } => function.volatility != Volatility::Immutable,
         Scalar::Column { .. }
@@ -434,7 +452,7 @@ fn constants(
     }
     let mut values = Vec::with_capacity(items.len());
     for item in items {
-        match compile(item, depth + 1, around)? {
+        match compile(item, depth + 1, scope)? {
             Node::Const(value, _) => values.push(value),
             _ => return Ok(None),
         }
@@ -451,13 +469,13 @@ fn in_set(left: Node, mut items: Vec<Datum>, kind: TypeKind) -> Node {
     Node::InSet { left: Box::new(left), items, has_null, kind }
 }
 
-/// IN as what it means: `left = item OR …`.
-fn alternatives(left: &Scalar, items: &[Scalar], equals: &'static Builtin) -> Scalar {
+/// Rewrites `IN` as `left = item1 OR left = item2 ...`, evaluating `left` only once.
+fn in_list_to_or(left: &Scalar, items: &[Scalar], equals: &'static Builtin) -> Scalar {
     let plain = matches!(left, Scalar::Column { .. } | Scalar::Param { .. } | Scalar::Outer { .. });
-    let left_again = if plain { left.clone() } else { Scalar::Local { index: 0, ty: left.ty() } };
+    let left_ref = if plain { left.clone() } else { Scalar::Local { index: 0, ty: left.ty() } };
     let equal = |item: &Scalar| Scalar::Call {
         function: equals,
-        args: vec![left_again.clone(), item.clone()],
+        args: vec![left_ref.clone(), item.clone()],
         ty: TypeKind::Bool.into(),
         position: usize::MAX,
     };

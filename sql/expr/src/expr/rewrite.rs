@@ -1,17 +1,17 @@
-//! Walking and rewriting of expressions.
+//! Helpers on [`Scalar`] for the binder and the optimizer: traversal, column remapping,
+//! substitution, volatility checks and structural equality.
 
 use super::Scalar;
-use crate::func::{Volatility, is_fixed};
+use crate::func::{Volatility, is_immutable_io_cast};
 use crate::interrupt;
 use crate::types::{Datum, Type, TypeKind};
 
 impl Scalar {
-    /// A constant.
     pub fn constant(value: Datum, kind: TypeKind) -> Scalar {
         Scalar::Const { value, ty: Type::new(kind) }
     }
 
-    /// The expressions directly below, to change.
+    /// Returns the direct subexpressions, mutably.
     pub fn children_mut(&mut self) -> Vec<&mut Scalar> {
         interrupt::checkpoint();
         match self {
@@ -25,7 +25,7 @@ impl Scalar {
             | Scalar::And(args)
             | Scalar::Or(args)
             | Scalar::Coalesce { args, .. }
-            | Scalar::Extreme { args, .. }
+            | Scalar::MinMax { args, .. }
             | Scalar::Array { items: args, .. } => args.iter_mut().collect(),
             Scalar::Not(a) | Scalar::IsNull(a) => vec![a],
             Scalar::Case { whens, otherwise, .. } => {
@@ -38,13 +38,13 @@ impl Scalar {
         }
     }
 
-    /// Whether `test` holds for this expression or one below it.
+    /// Returns whether `test` holds for this expression or any subexpression.
     pub fn any(&self, test: &mut impl FnMut(&Scalar) -> bool) -> bool {
         interrupt::checkpoint();
         test(self) || self.children().into_iter().any(|child| child.any(test))
     }
 
-    /// Calls `visit` for each column.
+    /// Calls `visit` with the index of each column reference.
     pub fn for_each_column(&self, visit: &mut impl FnMut(usize)) {
         if let Scalar::Column { index, .. } = self {
             visit(*index);
@@ -54,7 +54,7 @@ impl Scalar {
         }
     }
 
-    /// Gives each column another position.
+    /// Replaces each column index with the result of `map`.
     pub fn map_columns(&mut self, map: &mut impl FnMut(usize) -> usize) {
         if let Scalar::Column { index, .. } = self {
             *index = map(*index);
@@ -64,14 +64,14 @@ impl Scalar {
         }
     }
 
-    /// The expression with its columns moved by `offset`.
+    /// Adds `offset` to every column index.
     #[must_use]
     pub fn shifted(mut self, offset: usize) -> Scalar {
         self.map_columns(&mut |index| index + offset);
         self
     }
 
-    /// Replaces each column by an expression.
+    /// Replaces each reference to column `i` with `exprs[i]`.
     pub fn substitute(&mut self, exprs: &[Scalar]) {
         if let Scalar::Column { index, ty } = self {
             let ty = *ty;
@@ -83,7 +83,7 @@ impl Scalar {
         }
     }
 
-    /// The same value under another type of the same representation.
+    /// Relabels the expression with a type that has the same representation.
     #[must_use]
     pub fn retyped(mut self, to: Type) -> Scalar {
         match &mut self {
@@ -95,7 +95,7 @@ impl Scalar {
             | Scalar::Routine { ty, .. }
             | Scalar::Case { ty, .. }
             | Scalar::Coalesce { ty, .. }
-            | Scalar::Extreme { ty, .. }
+            | Scalar::MinMax { ty, .. }
             | Scalar::Local { ty, .. }
             | Scalar::Subquery { ty, .. }
             | Scalar::Array { ty, .. } => *ty = to,
@@ -113,29 +113,32 @@ impl Scalar {
         self
     }
 
-    /// An expression that uses values more than once, with them in all their places; `None`: it is none, or they may vary.
-    pub fn spread(&self) -> Option<Scalar> {
+    /// Returns the body of a `Let` with its values substituted. Returns `None` if this is not a
+    /// `Let`, or if a value is volatile and so must not be evaluated twice.
+    pub fn inline_let(&self) -> Option<Scalar> {
         let Scalar::Let { values, body } = self else { return None };
-        let mut spread = (**body).clone();
-        spread.put_locals(values);
-        (!values.iter().any(Scalar::is_volatile)).then_some(spread)
+        let mut inlined = (**body).clone();
+        inlined.substitute_locals(values);
+        (!values.iter().any(Scalar::is_volatile)).then_some(inlined)
     }
 
-    fn put_locals(&mut self, values: &[Scalar]) {
+    fn substitute_locals(&mut self, values: &[Scalar]) {
         match self {
             Scalar::Local { index, ty } => *self = values[*index].clone().retyped(*ty),
-            // The body has locals of its own.
-            Scalar::Let { values: own, .. } => own.iter_mut().for_each(|value| value.put_locals(values)),
-            other => other.children_mut().into_iter().for_each(|child| child.put_locals(values)),
+            // Skip the body of a nested `Let`: its locals refer to its own values.
+            Scalar::Let { values: inner, .. } => {
+                inner.iter_mut().for_each(|value| value.substitute_locals(values))
+            }
+            other => other.children_mut().into_iter().for_each(|child| child.substitute_locals(values)),
         }
     }
 
-    /// Whether the expression reads no column of its row.
+    /// Returns whether the expression contains no column reference and no subquery.
     pub fn is_row_independent(&self) -> bool {
         !self.any(&mut |s| matches!(s, Scalar::Column { .. } | Scalar::Subquery { .. }))
     }
 
-    /// Whether two evaluations may differ within a statement.
+    /// Returns whether two evaluations within a statement may give different results.
     pub fn is_volatile(&self) -> bool {
         self.any(&mut Scalar::is_volatile_call)
     }
@@ -150,17 +153,18 @@ impl Scalar {
         }
     }
 
-    /// Whether it calls users' routines for which evaluation waits.
+    /// Returns whether the expression calls user-defined routines that suspend its evaluation.
     pub fn calls_routines(&self) -> bool {
         self.any(&mut |s| matches!(s, Scalar::Routine { called, .. } if called.body.is_none()))
     }
 
-    /// Whether it comes to the same for the same row, always.
+    /// Returns whether the result depends only on the input row.
     pub fn is_immutable(&self) -> bool {
         !self.any(&mut |s| match s {
             Scalar::Call { function, args, ty, .. } => {
                 let types = args.iter().map(|arg| arg.ty().kind);
-                function.volatility != Volatility::Immutable && !is_fixed(function, types, ty.kind)
+                function.volatility != Volatility::Immutable
+                    && !is_immutable_io_cast(function, types, ty.kind)
             }
             Scalar::InList { equals: function, .. } | Scalar::AnyArray { operator: function, .. } => {
                 function.volatility != Volatility::Immutable
@@ -173,12 +177,12 @@ impl Scalar {
         })
     }
 
-    /// Whether it draws from a sequence.
-    pub fn draws(&self) -> bool {
+    /// Returns whether the expression calls `nextval`.
+    pub fn calls_nextval(&self) -> bool {
         self.any(&mut |s| matches!(s, Scalar::Call { function, .. } if function.name == "nextval"))
     }
 
-    /// How often it calls volatile functions.
+    /// Returns the number of calls of volatile functions.
     pub fn volatile_calls(&self) -> usize {
         let mut calls = 0;
         self.any(&mut |s| {
@@ -188,9 +192,10 @@ impl Scalar {
         calls
     }
 
-    /// Whether two expressions are the same, positions aside.
-    pub fn same(&self, other: &Scalar) -> bool {
-        let shapes = match (self, other) {
+    /// Returns whether two expressions are structurally equal, ignoring source positions.
+    /// Subqueries never compare equal.
+    pub fn is_same(&self, other: &Scalar) -> bool {
+        let same_node = match (self, other) {
             (Scalar::Const { value: a, ty: s }, Scalar::Const { value: b, ty: t }) => {
                 return s == t && format!("{a:?}") == format!("{b:?}");
             }
@@ -212,13 +217,13 @@ impl Scalar {
             (Scalar::AnyArray { operator: f, all: a, .. }, Scalar::AnyArray { operator: g, all: b, .. }) => {
                 std::ptr::eq(*f, *g) && a == b
             }
-            (Scalar::Extreme { greatest: a, .. }, Scalar::Extreme { greatest: b, .. }) => a == b,
+            (Scalar::MinMax { greatest: a, .. }, Scalar::MinMax { greatest: b, .. }) => a == b,
             (Scalar::Case { whens: a, otherwise: s, .. }, Scalar::Case { whens: b, otherwise: t, .. }) => {
                 a.len() == b.len() && s.is_some() == t.is_some()
             }
             (a, b) => std::mem::discriminant(a) == std::mem::discriminant(b),
         };
         let (left, right) = (self.children(), other.children());
-        shapes && left.len() == right.len() && left.iter().zip(right).all(|(a, b)| a.same(b))
+        same_node && left.len() == right.len() && left.iter().zip(right).all(|(a, b)| a.is_same(b))
     }
 }

@@ -1,7 +1,8 @@
-//! Calls of users' routines in expressions.
+//! Calls of user-defined routines in expressions.
 //!
-//! Such a call has statements of its own, and so it waits. Where evaluation comes to one it stops, like at a subquery
-//! ([`super::course`]): whoever evaluates has the session run the routine, and begins anew.
+//! A routine runs statements of its own, so a call may have to wait. Evaluation suspends at the
+//! call, as it does at a subquery ([`super::course`]). The caller has the session run the routine,
+//! and then restarts the evaluation.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -26,38 +27,37 @@ pub trait RoutineDescriptor: Any + Debug + Send + Sync {
 }
 
 /// Evaluates a fragment.
-pub type Evaluate<'a> = &'a dyn Fn(usize, &EvalContext) -> Result<Datum>;
+pub type EvaluateFn<'a> = &'a dyn Fn(usize, &EvalContext) -> Result<Datum>;
 
 /// A routine body that runs synchronously, without a session or a transaction.
 pub trait ComputedBody: Debug + Send + Sync {
     /// Returns the body's expressions by fragment number. Their parameters are its variables.
     fn expressions(&self) -> &BTreeMap<usize, Scalar>;
     /// Runs the body. `evaluate` computes the expression with a given fragment number.
-    fn execute(&self, args: Vec<Datum>, eval: EvalContext, evaluate: Evaluate<'_>) -> Result<Datum>;
+    fn execute(&self, args: Vec<Datum>, eval: EvalContext, evaluate: EvaluateFn<'_>) -> Result<Datum>;
 }
 
-/// A routine as it is called: where its types are polymorphic, with those that they stand for.
+/// A routine as resolved for one call, with its polymorphic types replaced by the actual ones.
 #[derive(Clone, Debug)]
-pub struct Called {
-    /// Its descriptor.
+pub struct ResolvedRoutine {
     pub desc: Arc<dyn RoutineDescriptor>,
-    /// Types of the arguments that go in.
+    /// Types of the input arguments.
     pub args: Vec<Type>,
-    /// Type of the value, or of each where there are several.
+    /// Result type. For a set-returning function, the type of each value.
     pub result: Type,
-    /// The columns of its rows, in FROM: one where it returns plain values.
+    /// Output columns when called in `FROM`. A scalar result is a single column.
     pub columns: Arc<[Field]>,
-    /// What computes its value, where indexes and generated columns need it: evaluation does not wait for that.
+    /// The bound body, if the call is part of an index or a generated column. Such a call is
+    /// evaluated without suspending.
     pub body: Option<Arc<dyn ComputedBody>>,
 }
 
-impl Called {
-    /// How the result may vary.
+impl ResolvedRoutine {
     pub fn volatility(&self) -> Volatility {
         self.desc.volatility()
     }
 
-    /// Whether its value is a row of several columns.
+    /// Returns whether the result has a composite type.
     pub fn returns_row(&self) -> bool {
         self.result.kind.repr() == crate::types::Repr::Record
     }

@@ -11,11 +11,11 @@ use crate::types::{Datum, Oid};
 /// The argument of a `nextval` call that does not depend on the row.
 #[derive(Clone, Debug)]
 pub enum SequenceRef {
-    /// Known when the statement is planned.
+    /// Known at planning time.
     Constant(Oid),
     /// The sequence of an identity column, in the default of that column.
     Identity(Oid),
-    /// Known when it runs, such as a parameter or `pg_get_serial_sequence(…)`.
+    /// Known only at execution time, such as a parameter or `pg_get_serial_sequence(...)`.
     Computed(Arc<Program>),
 }
 

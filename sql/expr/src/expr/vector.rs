@@ -1,7 +1,8 @@
-//! Evaluation of a program over a batch.
+//! The vectorized interpreter, which evaluates a compiled expression for a batch.
 //!
-//! Every node yields one value for each row asked for (a dense vector); CASE, COALESCE, AND and OR
-//! ask their parts only for the rows that need them.
+//! Each node yields a dense vector with one value per requested row. `CASE`, `COALESCE`, `AND` and
+//! `OR` evaluate an operand only for the rows that still need it. Comparisons, arithmetic and
+//! widening casts have specialized loops. Other builtins are called row by row.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -9,9 +10,11 @@ use std::sync::Arc;
 use smallvec::SmallVec;
 
 use super::context::EvalContext;
-use super::evaluate::{any_array, better, computed, datum, decides, in_set, outer, param, truth};
-use super::program::{AnyArray, Call, Computed, Node};
-use crate::batch::{Batch, Bitmap, Column, Decimals, Strings, Values};
+use super::evaluate::{
+    any_array, call_pure, fold_truth, in_set, is_better, outer, param, truth, truth_datum,
+};
+use super::program::{AnyArray, Call, Node, PureRoutineCall};
+use crate::batch::{Batch, Bitmap, Column, ColumnValues, Decimals, Strings};
 use crate::func::{Comparison, Kernel};
 use crate::interrupt;
 use crate::types::datetime::MICROS_PER_DAY;
@@ -21,35 +24,35 @@ use crate::{Result, SqlError, SqlState};
 
 mod decimal;
 
-use decimal::Scaled;
+use decimal::DecimalOperand;
 
-/// The rows that are evaluated.
+/// The rows of a batch for which a node is evaluated.
 #[derive(Clone, Copy)]
-enum Rows<'a> {
-    /// The first so many, all of a batch.
+enum RowSelection<'a> {
+    /// All rows of a batch of this size.
     All(usize),
-    /// Physical rows.
-    Some(&'a [u32]),
+    /// The rows with these physical indexes.
+    Selected(&'a [u32]),
 }
 
-impl Rows<'_> {
+impl RowSelection<'_> {
     fn len(self) -> usize {
         match self {
-            Rows::All(n) => n,
-            Rows::Some(rows) => rows.len(),
+            RowSelection::All(n) => n,
+            RowSelection::Selected(rows) => rows.len(),
         }
     }
 
-    /// Physical row of the `i`th one.
+    /// Returns the physical index of the `i`th selected row.
     fn at(self, i: usize) -> u32 {
         match self {
-            Rows::All(_) => i as u32,
-            Rows::Some(rows) => rows[i],
+            RowSelection::All(_) => i as u32,
+            RowSelection::Selected(rows) => rows[i],
         }
     }
 }
 
-/// A node's values: one each, or the same for all rows.
+/// The result of a node: one value per selected row, or a constant.
 enum Vector {
     Column(Arc<Column>),
     Const(Datum),
@@ -74,7 +77,7 @@ impl Vector {
         match self {
             Vector::Const(value) => truth(value),
             Vector::Column(c) => match c.values() {
-                Values::Bool(v) => (!c.is_null(i)).then(|| v[i]),
+                ColumnValues::Bool(v) => (!c.is_null(i)).then(|| v[i]),
                 _ => truth(&c.get(i)),
             },
         }
@@ -97,8 +100,8 @@ impl Vector {
 
 pub(super) fn eval(node: &Node, context: &EvalContext, batch: &Batch) -> Result<Arc<Column>> {
     let rows = match &batch.selection {
-        Some(rows) => Rows::Some(rows),
-        None => Rows::All(batch.rows),
+        Some(rows) => RowSelection::Selected(rows),
+        None => RowSelection::All(batch.rows),
     };
     Ok(evaluate(node, context, batch, rows)?.into_column(kind_of(node), rows.len()))
 }
@@ -108,14 +111,14 @@ pub(super) fn select(node: &Node, context: &EvalContext, batch: &Batch) -> Resul
         Some(rows) => Cow::Borrowed(rows.as_slice()),
         None => Cow::Owned((0..batch.rows as u32).collect()),
     };
-    let whole = batch.selection.is_none();
+    let is_unfiltered = batch.selection.is_none();
     if let Node::And(items) = node {
         let mut left: Option<Vec<u32>> = None;
         for item in items {
             let next = match &left {
-                None if whole => select_one(item, context, batch, Rows::All(batch.rows))?,
-                None => select_one(item, context, batch, Rows::Some(&rows))?,
-                Some(rows) => select_one(item, context, batch, Rows::Some(rows))?,
+                None if is_unfiltered => select_one(item, context, batch, RowSelection::All(batch.rows))?,
+                None => select_one(item, context, batch, RowSelection::Selected(&rows))?,
+                Some(rows) => select_one(item, context, batch, RowSelection::Selected(rows))?,
             };
             if next.is_empty() {
                 return Ok(next);
@@ -124,15 +127,15 @@ pub(super) fn select(node: &Node, context: &EvalContext, batch: &Batch) -> Resul
         }
         return Ok(left.unwrap_or_else(|| rows.into_owned()));
     }
-    let rows = if whole { Rows::All(batch.rows) } else { Rows::Some(&rows) };
+    let rows = if is_unfiltered { RowSelection::All(batch.rows) } else { RowSelection::Selected(&rows) };
     select_one(node, context, batch, rows)
 }
 
-fn select_one(node: &Node, context: &EvalContext, batch: &Batch, rows: Rows<'_>) -> Result<Vec<u32>> {
+fn select_one(node: &Node, context: &EvalContext, batch: &Batch, rows: RowSelection<'_>) -> Result<Vec<u32>> {
     if let Node::And(items) = node {
         let mut left: Vec<u32> = (0..rows.len()).map(|i| rows.at(i)).collect();
         for item in items {
-            left = select_one(item, context, batch, Rows::Some(&left))?;
+            left = select_one(item, context, batch, RowSelection::Selected(&left))?;
         }
         return Ok(left);
     }
@@ -142,22 +145,22 @@ fn select_one(node: &Node, context: &EvalContext, batch: &Batch, rows: Rows<'_>)
         Vector::Const(value) if truth(value) == Some(true) => (0..len).map(|i| rows.at(i)).collect(),
         Vector::Const(_) => Vec::new(),
         Vector::Column(c) => match (c.values(), c.nulls()) {
-            (Values::Bool(v), None) => (0..len).filter(|i| v[*i]).map(|i| rows.at(i)).collect(),
+            (ColumnValues::Bool(v), None) => (0..len).filter(|i| v[*i]).map(|i| rows.at(i)).collect(),
             _ => (0..len).filter(|i| values.truth(*i) == Some(true)).map(|i| rows.at(i)).collect(),
         },
     })
 }
 
-/// The type of a node's values.
+/// Returns the result type of a node.
 fn kind_of(node: &Node) -> TypeKind {
     match node {
         Node::Const(_, kind) | Node::Column(_, kind) | Node::Param(_, kind) | Node::Outer(_, kind) => *kind,
         Node::Local(_, kind) | Node::Subquery { kind, .. } => *kind,
         Node::Routine(called, _) => called.result.kind,
-        Node::Computed(call) => call.kind,
+        Node::PureCall(call) => call.kind,
         Node::Let { body, .. } => kind_of(body),
-        Node::Call(call) | Node::Kept(call) => call.kind,
-        Node::Case { kind, .. } | Node::Coalesce { kind, .. } | Node::Extreme { kind, .. } => *kind,
+        Node::Call(call) | Node::MemoizedCall(call) => call.kind,
+        Node::Case { kind, .. } | Node::Coalesce { kind, .. } | Node::MinMax { kind, .. } => *kind,
         Node::Array { element, .. } => element.array().unwrap_or(TypeKind::TextArray),
         Node::And(_)
         | Node::Or(_)
@@ -168,10 +171,11 @@ fn kind_of(node: &Node) -> TypeKind {
     }
 }
 
-/// Evaluates a node. What needs room on the stack stands in functions of its own: this one recurses.
-fn evaluate(node: &Node, context: &EvalContext, batch: &Batch, rows: Rows<'_>) -> Result<Vector> {
+/// Evaluates a node. This function recurses, so cases that need much stack space are in separate
+/// functions.
+fn evaluate(node: &Node, context: &EvalContext, batch: &Batch, rows: RowSelection<'_>) -> Result<Vector> {
     interrupt::checkpoint();
-    let at = Place { context, batch, rows };
+    let evaluator = BatchEvaluator { context, batch, rows };
     match node {
         Node::Const(value, _) => Ok(Vector::Const(value.clone())),
         Node::Param(index, _) => param(context, *index).cloned().map(Vector::Const),
@@ -179,95 +183,99 @@ fn evaluate(node: &Node, context: &EvalContext, batch: &Batch, rows: Rows<'_>) -
         Node::Column(index, _) => Ok(column(&batch.columns[*index], rows)),
         Node::Local(back, _) => Ok(column(&batch.columns[batch.columns.len() - back], rows)),
         Node::Call(call) => call_rows(call, context, batch, rows),
-        Node::And(items) => junction(items, false, context, batch, rows),
-        Node::Or(items) => junction(items, true, context, batch, rows),
-        Node::Not(a) => at.not(a),
-        Node::IsNull(a) => at.is_null(a),
-        Node::Case { whens, otherwise, kind } => at.case(whens, otherwise.as_deref(), *kind),
-        Node::Coalesce { args, kind } => at.coalesce(args, *kind),
-        Node::Extreme { greatest, args, kind } => at.extreme(*greatest, args, *kind),
-        Node::InSet { left, items, has_null, kind } => at.in_set(left, items, *has_null, *kind),
-        Node::AnyArray(any) => at.quantified(any),
-        Node::Array { items, element } => at.array(items, *element),
-        Node::Let { values, body } => at.bound(values, body),
-        Node::Subquery { .. } => unreachable!("expressions with subqueries go row by row"),
-        Node::Computed(call) => at.computed(call),
-        // Where nobody waits it says so.
-        Node::Kept(_) | Node::Routine(..) => Err(SqlError::unsupported("a call of a user's function here")),
+        Node::And(items) => and_or(items, false, context, batch, rows),
+        Node::Or(items) => and_or(items, true, context, batch, rows),
+        Node::Not(a) => evaluator.not(a),
+        Node::IsNull(a) => evaluator.is_null(a),
+        Node::Case { whens, otherwise, kind } => evaluator.case(whens, otherwise.as_deref(), *kind),
+        Node::Coalesce { args, kind } => evaluator.coalesce(args, *kind),
+        Node::MinMax { greatest, args, kind } => evaluator.min_max(*greatest, args, *kind),
+        Node::InSet { left, items, has_null, kind } => evaluator.in_set(left, items, *has_null, *kind),
+        Node::AnyArray(any) => evaluator.quantified(any),
+        Node::Array { items, element } => evaluator.array(items, *element),
+        Node::Let { values, body } => evaluator.eval_let(values, body),
+        Node::Subquery { .. } => unreachable!("expressions with subqueries are evaluated row by row"),
+        Node::PureCall(call) => evaluator.pure_call(call),
+        // Batch evaluation cannot be suspended.
+        Node::MemoizedCall(_) | Node::Routine(..) => {
+            Err(SqlError::unsupported("calling a user-defined function in this context"))
+        }
     }
 }
 
-/// Where nodes are evaluated.
+/// The context, batch and rows for which nodes are evaluated.
 #[derive(Clone, Copy)]
-struct Place<'a> {
+struct BatchEvaluator<'a> {
     context: &'a EvalContext,
     batch: &'a Batch,
-    rows: Rows<'a>,
+    rows: RowSelection<'a>,
 }
 
-impl Place<'_> {
-    fn one(self, node: &Node) -> Result<Vector> {
+impl BatchEvaluator<'_> {
+    fn eval(self, node: &Node) -> Result<Vector> {
         evaluate(node, self.context, self.batch, self.rows)
     }
 
-    fn all(self, nodes: &[Node]) -> Result<Vec<Vector>> {
+    fn eval_all(self, nodes: &[Node]) -> Result<Vec<Vector>> {
         let mut vectors = Vec::with_capacity(nodes.len());
         for node in nodes {
-            vectors.push(self.one(node)?);
+            vectors.push(self.eval(node)?);
         }
         Ok(vectors)
     }
 
     fn not(self, a: &Node) -> Result<Vector> {
-        Ok(match self.one(a)? {
-            Vector::Const(value) => Vector::Const(datum(truth(&value).map(|v| !v))),
+        Ok(match self.eval(a)? {
+            Vector::Const(value) => Vector::Const(truth_datum(truth(&value).map(|v| !v))),
             vector => booleans(self.rows.len(), |i| vector.truth(i).map(|v| !v)),
         })
     }
 
     fn is_null(self, a: &Node) -> Result<Vector> {
-        let vector = self.one(a)?;
+        let vector = self.eval(a)?;
         Ok(booleans(self.rows.len(), |i| Some(vector.is_null(i))))
     }
 
     fn case(self, whens: &[(Node, Node)], otherwise: Option<&Node>, kind: TypeKind) -> Result<Vector> {
-        let Place { context, batch, rows } = self;
-        let mut parts = Parts::new(rows.len(), rows);
+        let BatchEvaluator { context, batch, rows } = self;
+        let mut branches = BranchResults::new(rows.len(), rows);
         for (condition, result) in whens {
-            if parts.open.is_empty() {
+            if branches.pending.is_empty() {
                 break;
             }
-            let condition = evaluate(condition, context, batch, Rows::Some(&parts.open_rows()))?;
-            let matched = parts.take(|i| condition.truth(i) == Some(true));
-            parts.fill(matched, |rows| evaluate(result, context, batch, rows))?;
+            let condition =
+                evaluate(condition, context, batch, RowSelection::Selected(&branches.pending_rows()))?;
+            let matched = branches.take(|i| condition.truth(i) == Some(true));
+            branches.fill(matched, |rows| evaluate(result, context, batch, rows))?;
         }
         if let Some(result) = otherwise {
-            let rest = parts.take(|_| true);
-            parts.fill(rest, |rows| evaluate(result, context, batch, rows))?;
+            let rest = branches.take(|_| true);
+            branches.fill(rest, |rows| evaluate(result, context, batch, rows))?;
         }
-        Ok(parts.assemble(kind))
+        Ok(branches.assemble(kind))
     }
 
     fn coalesce(self, args: &[Node], kind: TypeKind) -> Result<Vector> {
-        let mut parts = Parts::new(self.rows.len(), self.rows);
+        let mut branches = BranchResults::new(self.rows.len(), self.rows);
         for arg in args {
-            if parts.open.is_empty() {
+            if branches.pending.is_empty() {
                 break;
             }
-            let vector = evaluate(arg, self.context, self.batch, Rows::Some(&parts.open_rows()))?;
-            parts.fill_from(vector, |v, i| !v.is_null(i));
+            let vector =
+                evaluate(arg, self.context, self.batch, RowSelection::Selected(&branches.pending_rows()))?;
+            branches.fill_from(vector, |v, i| !v.is_null(i));
         }
-        Ok(parts.assemble(kind))
+        Ok(branches.assemble(kind))
     }
 
-    fn extreme(self, greatest: bool, args: &[Node], kind: TypeKind) -> Result<Vector> {
-        let vectors = self.all(args)?;
+    fn min_max(self, greatest: bool, args: &[Node], kind: TypeKind) -> Result<Vector> {
+        let vectors = self.eval_all(args)?;
         let mut column = Column::new(kind, self.rows.len());
         for i in 0..self.rows.len() {
             let mut best = Datum::Null;
             for vector in &vectors {
                 let value = vector.get(i);
-                if better(&value, &best, greatest, kind) {
+                if is_better(&value, &best, greatest, kind) {
                     best = value;
                 }
             }
@@ -277,13 +285,13 @@ impl Place<'_> {
     }
 
     fn in_set(self, left: &Node, items: &[Datum], has_null: bool, kind: TypeKind) -> Result<Vector> {
-        let left = self.one(left)?;
+        let left = self.eval(left)?;
         Ok(booleans(self.rows.len(), |i| truth(&in_set(&left.get(i), items, has_null, kind))))
     }
 
     fn quantified(self, any: &AnyArray) -> Result<Vector> {
-        let left = self.one(&any.left)?;
-        let array = self.one(&any.array)?;
+        let left = self.eval(&any.left)?;
+        let array = self.eval(&any.array)?;
         let mut column = Column::new(TypeKind::Bool, self.rows.len());
         for i in 0..self.rows.len() {
             column.push(&any_array(any, self.context, &left.get(i), &array.get(i))?);
@@ -292,116 +300,127 @@ impl Place<'_> {
     }
 
     fn array(self, items: &[Node], element: TypeKind) -> Result<Vector> {
-        let vectors = self.all(items)?;
+        let vectors = self.eval_all(items)?;
         let data = (0..self.rows.len())
-            .map(|i| Array::of_items(element, vectors.iter().map(|v| v.get(i)).collect()))
+            .map(|i| Array::construct(element, vectors.iter().map(|v| v.get(i)).collect()))
             .collect::<Result<_>>()?;
         let kind = element.array().unwrap_or(TypeKind::TextArray);
-        Ok(Vector::Column(Arc::new(Column::from_values(kind, Values::Any(data), None))))
+        Ok(Vector::Column(Arc::new(Column::from_values(kind, ColumnValues::Any(data), None))))
     }
 
-    fn computed(self, call: &Computed) -> Result<Vector> {
-        let args = self.all(&call.args)?;
+    fn pure_call(self, call: &PureRoutineCall) -> Result<Vector> {
+        let args = self.eval_all(&call.args)?;
         let mut column = Column::new(call.kind, self.rows.len());
         for i in 0..self.rows.len() {
             let args = args.iter().map(|arg| arg.get(i)).collect();
-            column.push(&computed(call, args, self.context)?);
+            column.push(&call_pure(call, args, self.context)?);
         }
         Ok(Vector::Column(Arc::new(column)))
     }
 
-    /// The body of a `Let`, over the batch with the values as further columns.
-    fn bound(self, values: &[Node], body: &Node) -> Result<Vector> {
-        let Place { context, batch, rows } = self;
+    /// Evaluates the body of a `Let` over the batch extended with one column per value.
+    fn eval_let(self, values: &[Node], body: &Node) -> Result<Vector> {
+        let BatchEvaluator { context, batch, rows } = self;
         if rows.len() == 0 {
             return Ok(Vector::Column(Arc::new(Column::new(kind_of(body), 0))));
         }
-        // Some columns may be missing that are not asked for.
-        let mut longer = Batch { columns: batch.columns.clone(), rows: batch.rows, selection: None };
+        // Copy the row count explicitly, because columns that are not referenced may be absent.
+        let mut extended = Batch { columns: batch.columns.clone(), rows: batch.rows, selection: None };
         for value in values {
-            let computed = self.one(value)?.into_column(kind_of(value), rows.len());
-            longer.columns.push(match rows {
-                Rows::All(_) => computed,
-                Rows::Some(rows) => Arc::new(computed.gather(&places(rows, batch.rows))),
+            let computed = self.eval(value)?.into_column(kind_of(value), rows.len());
+            extended.columns.push(match rows {
+                RowSelection::All(_) => computed,
+                RowSelection::Selected(rows) => {
+                    Arc::new(computed.gather(&invert_selection(rows, batch.rows)))
+                }
             });
         }
-        evaluate(body, context, &longer, rows)
+        evaluate(body, context, &extended, rows)
     }
 }
 
-fn column(column: &Arc<Column>, rows: Rows<'_>) -> Vector {
+fn column(column: &Arc<Column>, rows: RowSelection<'_>) -> Vector {
     Vector::Column(match rows {
-        Rows::All(_) => column.clone(),
-        Rows::Some(rows) => Arc::new(column.gather(rows)),
+        RowSelection::All(_) => column.clone(),
+        RowSelection::Selected(rows) => Arc::new(column.gather(rows)),
     })
 }
 
-/// Where each physical row is among some of them; those that are not have any place.
-fn places(rows: &[u32], count: usize) -> Vec<u32> {
-    let mut places = vec![0; count];
-    for (place, row) in rows.iter().enumerate() {
-        places[*row as usize] = place as u32;
+/// Inverts a selection: maps each of `count` physical rows to its index in `rows`. Unselected rows
+/// map to 0.
+fn invert_selection(rows: &[u32], count: usize) -> Vec<u32> {
+    let mut indexes = vec![0; count];
+    for (index, row) in rows.iter().enumerate() {
+        indexes[*row as usize] = index as u32;
     }
-    places
+    indexes
 }
 
-/// AND (`stop` false) and OR (`stop` true): a part is evaluated for the rows that no earlier part
-/// has decided.
-fn junction(
+/// Evaluates `AND` (`stop` is false) or `OR` (`stop` is true). Each operand is evaluated only for
+/// the rows that earlier operands have not decided.
+fn and_or(
     items: &[Node],
     stop: bool,
     context: &EvalContext,
     batch: &Batch,
-    rows: Rows<'_>,
+    rows: RowSelection<'_>,
 ) -> Result<Vector> {
     let len = rows.len();
     let mut state = vec![Some(!stop); len];
-    let mut open: Option<Vec<u32>> = None;
+    let mut pending: Option<Vec<u32>> = None;
     for item in items {
         let physical: Option<Vec<u32>> =
-            open.as_ref().map(|open| open.iter().map(|i| rows.at(*i as usize)).collect());
-        let asked = physical.as_deref().map_or(rows, Rows::Some);
-        if asked.len() == 0 {
+            pending.as_ref().map(|pending| pending.iter().map(|i| rows.at(*i as usize)).collect());
+        let selection = physical.as_deref().map_or(rows, RowSelection::Selected);
+        if selection.len() == 0 {
             break;
         }
-        let vector = evaluate(item, context, batch, asked)?;
-        let mut still = Vec::with_capacity(asked.len());
-        for k in 0..asked.len() {
-            let at = open.as_ref().map_or(k, |open| open[k] as usize);
-            if !decides(&mut state[at], vector.truth(k), stop) {
-                still.push(at as u32);
+        let vector = evaluate(item, context, batch, selection)?;
+        let mut undecided = Vec::with_capacity(selection.len());
+        for k in 0..selection.len() {
+            let evaluator = pending.as_ref().map_or(k, |pending| pending[k] as usize);
+            if !fold_truth(&mut state[evaluator], vector.truth(k), stop) {
+                undecided.push(evaluator as u32);
             }
         }
-        open = Some(still);
+        pending = Some(undecided);
     }
     Ok(booleans(len, |i| state[i]))
 }
 
-/// Values of rows that come from several parts.
-struct Parts<'a> {
-    rows: Rows<'a>,
+/// Assembles the result of `CASE` or `COALESCE`, in which each row takes its value from one of
+/// several branches.
+struct BranchResults<'a> {
+    rows: RowSelection<'a>,
     /// Positions that have no value yet.
-    open: Vec<u32>,
-    /// For each position the part and the index in it; `u32::MAX`: NULL.
+    pending: Vec<u32>,
+    /// For each position, the branch and the index within its vector. A branch of `u32::MAX` means
+    /// NULL.
     origin: Vec<(u32, u32)>,
-    parts: Vec<Vector>,
+    branches: Vec<Vector>,
 }
 
-impl<'a> Parts<'a> {
-    fn new(len: usize, rows: Rows<'a>) -> Parts<'a> {
-        Parts { rows, open: (0..len as u32).collect(), origin: vec![(u32::MAX, 0); len], parts: Vec::new() }
+impl<'a> BranchResults<'a> {
+    fn new(len: usize, rows: RowSelection<'a>) -> BranchResults<'a> {
+        BranchResults {
+            rows,
+            pending: (0..len as u32).collect(),
+            origin: vec![(u32::MAX, 0); len],
+            branches: Vec::new(),
+        }
     }
 
-    /// Physical rows of the open positions.
-    fn open_rows(&self) -> Vec<u32> {
-        self.open.iter().map(|i| self.rows.at(*i as usize)).collect()
+    /// Returns the physical rows of the pending positions.
+    fn pending_rows(&self) -> Vec<u32> {
+        self.pending.iter().map(|i| self.rows.at(*i as usize)).collect()
     }
 
-    /// Takes the open positions that satisfy a predicate over their index among them.
+    /// Removes and returns the pending positions that satisfy `predicate`, which receives an index
+    /// into the pending list.
     fn take(&mut self, mut predicate: impl FnMut(usize) -> bool) -> Vec<u32> {
         let mut index = 0;
         let mut taken = Vec::new();
-        self.open.retain(|i| {
+        self.pending.retain(|i| {
             let take = predicate(index);
             index += 1;
             if take {
@@ -412,40 +431,44 @@ impl<'a> Parts<'a> {
         taken
     }
 
-    /// Evaluates a part for positions that were taken.
-    fn fill(&mut self, positions: Vec<u32>, part: impl FnOnce(Rows<'_>) -> Result<Vector>) -> Result<()> {
+    /// Evaluates a branch for positions returned by `take`.
+    fn fill(
+        &mut self,
+        positions: Vec<u32>,
+        branch: impl FnOnce(RowSelection<'_>) -> Result<Vector>,
+    ) -> Result<()> {
         if positions.is_empty() {
             return Ok(());
         }
         let physical: Vec<u32> = positions.iter().map(|i| self.rows.at(*i as usize)).collect();
-        let vector = part(Rows::Some(&physical))?;
+        let vector = branch(RowSelection::Selected(&physical))?;
         for (k, i) in positions.iter().enumerate() {
-            self.origin[*i as usize] = (self.parts.len() as u32, k as u32);
+            self.origin[*i as usize] = (self.branches.len() as u32, k as u32);
         }
-        self.parts.push(vector);
+        self.branches.push(vector);
         Ok(())
     }
 
-    /// Takes from a vector over the open positions those that satisfy a predicate.
+    /// Takes the values that satisfy `predicate` from a vector with one value per pending position.
     fn fill_from(&mut self, vector: Vector, predicate: impl Fn(&Vector, usize) -> bool) {
-        let part = self.parts.len() as u32;
+        let branch = self.branches.len() as u32;
         let mut index = 0;
         let origin = &mut self.origin;
-        self.open.retain(|i| {
+        self.pending.retain(|i| {
             let take = predicate(&vector, index);
             if take {
-                origin[*i as usize] = (part, index as u32);
+                origin[*i as usize] = (branch, index as u32);
             }
             index += 1;
             !take
         });
-        self.parts.push(vector);
+        self.branches.push(vector);
     }
 
     fn assemble(self, kind: TypeKind) -> Vector {
         let mut column = Column::new(kind, self.origin.len());
-        for (part, index) in self.origin {
-            match self.parts.get(part as usize) {
+        for (branch, index) in self.origin {
+            match self.branches.get(branch as usize) {
                 None => column.push_null(),
                 Some(Vector::Column(c)) => column.push_from(c, index as usize),
                 Some(Vector::Const(value)) => column.push(value),
@@ -466,19 +489,21 @@ fn booleans(len: usize, mut value: impl FnMut(usize) -> Option<bool>) -> Vector 
     Vector::Column(Arc::new(column))
 }
 
-/// What a function may return for all rows of a batch together: as much as PostgreSQL allows one value.
-const MOST_BYTES: usize = 1 << 30;
+/// Maximum total size of a function's results for one batch: 1 GiB, PostgreSQL's limit for a single
+/// value.
+const MAX_RESULT_BYTES: usize = 1 << 30;
 
-/// Fails where the values of so many rows are too large together.
+/// Fails if `bytes`, the total size of the values of `rows` rows, exceeds the limit.
 pub(super) fn check_size(bytes: usize, rows: usize) -> Result<()> {
-    if bytes <= MOST_BYTES {
+    if bytes <= MAX_RESULT_BYTES {
         return Ok(());
     }
     Err(SqlError::new(SqlState::OUT_OF_MEMORY, "out of memory")
         .detail(format!("The values of {rows} rows together are larger than 1 GiB.")))
 }
 
-/// Fails where a value that a function has made is as large: what doubles in a loop must not take all memory.
+/// Applies the same limit to a single result, so that a loop that doubles a value cannot exhaust
+/// memory.
 #[inline]
 pub(super) fn check_value(value: &Datum) -> Result<()> {
     let bytes = match value {
@@ -486,20 +511,20 @@ pub(super) fn check_value(value: &Datum) -> Result<()> {
         Datum::Bytea(bytes) => bytes.len(),
         Datum::Jsonb(document) => document.as_bytes().len(),
         Datum::Bits(bits) => bits.bytes.len(),
-        // What the items have may be shared.
+        // The elements' own allocations may be shared, so they are not counted.
         Datum::Array(list) => list.items.len() * size_of::<Datum>(),
         _ => return Ok(()),
     };
     check_size(bytes, 1)
 }
 
-fn call_rows(call: &Call, context: &EvalContext, batch: &Batch, rows: Rows<'_>) -> Result<Vector> {
+fn call_rows(call: &Call, context: &EvalContext, batch: &Batch, rows: RowSelection<'_>) -> Result<Vector> {
     let len = rows.len();
-    let args = Place { context, batch, rows }.all(&call.args)?;
+    let args = BatchEvaluator { context, batch, rows }.eval_all(&call.args)?;
     apply(call, &args, context, len)
 }
 
-/// A function over its arguments.
+/// Applies a function to its evaluated arguments, with a kernel if there is one.
 fn apply(call: &Call, args: &[Vector], context: &EvalContext, len: usize) -> Result<Vector> {
     if call.function.strict && args.iter().any(|a| matches!(a, Vector::Const(Datum::Null))) {
         return Ok(Vector::Const(Datum::Null));
@@ -518,7 +543,7 @@ fn apply(call: &Call, args: &[Vector], context: &EvalContext, len: usize) -> Res
         return Ok(Vector::Column(Arc::new(column)));
     }
     let mut column = Column::new(call.kind, len);
-    let varies = column.varies();
+    let varies = column.is_variable_width();
     let mut bytes = 0;
     for i in 0..len {
         if call.function.strict && args.iter().any(|a| a.is_null(i)) {
@@ -536,83 +561,88 @@ fn apply(call: &Call, args: &[Vector], context: &EvalContext, len: usize) -> Res
     Ok(Vector::Column(Arc::new(column)))
 }
 
-/// One side of a loop: values for each row, or one for all.
+/// An operand of a kernel: one value per row, or a constant.
 #[derive(Clone, Copy)]
-enum Side<'a, T> {
-    Each(&'a [T]),
-    Same(T),
+enum KernelOperand<'a, T> {
+    Column(&'a [T]),
+    Const(T),
 }
 
 fn zip<A: Copy, B: Copy, R>(
     len: usize,
-    a: Side<'_, A>,
-    b: Side<'_, B>,
+    a: KernelOperand<'_, A>,
+    b: KernelOperand<'_, B>,
     mut f: impl FnMut(A, B) -> R,
 ) -> Vec<R> {
     match (a, b) {
-        (Side::Each(x), Side::Each(y)) => x.iter().zip(y).map(|(p, q)| f(*p, *q)).collect(),
-        (Side::Each(x), Side::Same(q)) => x.iter().map(|p| f(*p, q)).collect(),
-        (Side::Same(p), Side::Each(y)) => y.iter().map(|q| f(p, *q)).collect(),
-        (Side::Same(p), Side::Same(q)) => (0..len).map(|_| f(p, q)).collect(),
+        (KernelOperand::Column(x), KernelOperand::Column(y)) => {
+            x.iter().zip(y).map(|(p, q)| f(*p, *q)).collect()
+        }
+        (KernelOperand::Column(x), KernelOperand::Const(q)) => x.iter().map(|p| f(*p, q)).collect(),
+        (KernelOperand::Const(p), KernelOperand::Column(y)) => y.iter().map(|q| f(p, *q)).collect(),
+        (KernelOperand::Const(p), KernelOperand::Const(q)) => (0..len).map(|_| f(p, q)).collect(),
     }
 }
 
-/// Sides by representation.
-enum Typed<'a> {
-    I32(Side<'a, i32>),
-    I64(Side<'a, i64>),
-    F64(Side<'a, f64>),
-    Decimal(Scaled<'a>),
-    Text(TextSide<'a>),
+/// An operand, by physical representation.
+enum TypedOperand<'a> {
+    I32(KernelOperand<'a, i32>),
+    I64(KernelOperand<'a, i64>),
+    F64(KernelOperand<'a, f64>),
+    Decimal(DecimalOperand<'a>),
+    Text(TextOperand<'a>),
     Other,
 }
 
 #[derive(Clone, Copy)]
-enum TextSide<'a> {
-    Each(&'a Strings),
-    Same(&'a [u8]),
+enum TextOperand<'a> {
+    Column(&'a Strings),
+    Const(&'a [u8]),
 }
 
-impl<'a> TextSide<'a> {
+impl<'a> TextOperand<'a> {
     fn get(self, i: usize) -> &'a [u8] {
         match self {
-            TextSide::Each(s) => s.get(i),
-            TextSide::Same(s) => s,
+            TextOperand::Column(s) => s.get(i),
+            TextOperand::Const(s) => s,
         }
     }
 }
 
-fn typed(vector: &Vector) -> Typed<'_> {
+fn to_typed(vector: &Vector) -> TypedOperand<'_> {
     match vector {
         Vector::Column(c) => match c.values() {
-            Values::I32(v) => Typed::I32(Side::Each(v)),
-            Values::I64(v) => Typed::I64(Side::Each(v)),
-            Values::F64(v) => Typed::F64(Side::Each(v)),
-            Values::Decimal(v) => Typed::Decimal(Scaled { digits: Side::Each(v.digits()), scale: v.scale() }),
-            Values::Text(v) => Typed::Text(TextSide::Each(v)),
-            _ => Typed::Other,
+            ColumnValues::I32(v) => TypedOperand::I32(KernelOperand::Column(v)),
+            ColumnValues::I64(v) => TypedOperand::I64(KernelOperand::Column(v)),
+            ColumnValues::F64(v) => TypedOperand::F64(KernelOperand::Column(v)),
+            ColumnValues::Decimal(v) => TypedOperand::Decimal(DecimalOperand {
+                digits: KernelOperand::Column(v.digits()),
+                scale: v.scale(),
+            }),
+            ColumnValues::Text(v) => TypedOperand::Text(TextOperand::Column(v)),
+            _ => TypedOperand::Other,
         },
         Vector::Const(value) => match value {
-            Datum::Int4(v) | Datum::Date(v) => Typed::I32(Side::Same(*v)),
+            Datum::Int4(v) | Datum::Date(v) => TypedOperand::I32(KernelOperand::Const(*v)),
             Datum::Int8(v) | Datum::Time(v) | Datum::Timestamp(v) | Datum::Enum(v) => {
-                Typed::I64(Side::Same(*v))
+                TypedOperand::I64(KernelOperand::Const(*v))
             }
-            Datum::Float8(v) => Typed::F64(Side::Same(*v)),
-            Datum::Numeric(v) => v.to_scaled().map_or(Typed::Other, |(digits, scale)| {
-                Typed::Decimal(Scaled { digits: Side::Same(digits), scale })
+            Datum::Float8(v) => TypedOperand::F64(KernelOperand::Const(*v)),
+            Datum::Numeric(v) => v.to_scaled().map_or(TypedOperand::Other, |(digits, scale)| {
+                TypedOperand::Decimal(DecimalOperand { digits: KernelOperand::Const(digits), scale })
             }),
-            Datum::Text(v) => Typed::Text(TextSide::Same(v.as_bytes())),
-            _ => Typed::Other,
+            Datum::Text(v) => TypedOperand::Text(TextOperand::Const(v.as_bytes())),
+            _ => TypedOperand::Other,
         },
     }
 }
 
-/// One loop for each comparison, so that the compiler can vectorize it.
+/// Compares integers. Each comparison has its own loop, so that the compiler can vectorize it.
 fn compare_ints<A: Copy, B: Copy>(
     comparison: Comparison,
     len: usize,
-    a: Side<'_, A>,
-    b: Side<'_, B>,
+    a: KernelOperand<'_, A>,
+    b: KernelOperand<'_, B>,
 ) -> Vec<bool>
 where
     i64: From<A> + From<B>,
@@ -628,17 +658,19 @@ where
 }
 
 fn compare_rows(comparison: Comparison, left: &Vector, right: &Vector, kind: TypeKind, len: usize) -> Column {
-    let result = match (typed(left), typed(right)) {
-        (Typed::I32(a), Typed::I32(b)) => compare_ints(comparison, len, a, b),
-        (Typed::I64(a), Typed::I64(b)) => compare_ints(comparison, len, a, b),
-        (Typed::I32(a), Typed::I64(b)) => compare_ints(comparison, len, a, b),
-        (Typed::I64(a), Typed::I32(b)) => compare_ints(comparison, len, a, b),
-        (Typed::F64(a), Typed::F64(b)) => zip(len, a, b, |x, y| comparison.holds(compare_f64(x, y))),
-        (Typed::Decimal(a), Typed::Decimal(b)) => decimal::compare(comparison, a, b, len),
-        (Typed::Text(a), Typed::Text(b)) if kind == TypeKind::Bpchar => (0..len)
+    let result = match (to_typed(left), to_typed(right)) {
+        (TypedOperand::I32(a), TypedOperand::I32(b)) => compare_ints(comparison, len, a, b),
+        (TypedOperand::I64(a), TypedOperand::I64(b)) => compare_ints(comparison, len, a, b),
+        (TypedOperand::I32(a), TypedOperand::I64(b)) => compare_ints(comparison, len, a, b),
+        (TypedOperand::I64(a), TypedOperand::I32(b)) => compare_ints(comparison, len, a, b),
+        (TypedOperand::F64(a), TypedOperand::F64(b)) => {
+            zip(len, a, b, |x, y| comparison.holds(compare_f64(x, y)))
+        }
+        (TypedOperand::Decimal(a), TypedOperand::Decimal(b)) => decimal::compare(comparison, a, b, len),
+        (TypedOperand::Text(a), TypedOperand::Text(b)) if kind == TypeKind::Bpchar => (0..len)
             .map(|i| comparison.holds(trim_blank_bytes(a.get(i)).cmp(trim_blank_bytes(b.get(i)))))
             .collect(),
-        (Typed::Text(a), Typed::Text(b)) if kind != TypeKind::Citext => {
+        (TypedOperand::Text(a), TypedOperand::Text(b)) if kind != TypeKind::Citext => {
             (0..len).map(|i| comparison.holds(a.get(i).cmp(b.get(i)))).collect()
         }
         _ => (0..len)
@@ -648,14 +680,20 @@ fn compare_rows(comparison: Comparison, left: &Vector, right: &Vector, kind: Typ
             })
             .collect(),
     };
-    Column::from_values(TypeKind::Bool, Values::Bool(result), Bitmap::union(left.nulls(), right.nulls()))
+    Column::from_values(
+        TypeKind::Bool,
+        ColumnValues::Bool(result),
+        Bitmap::union(left.nulls(), right.nulls()),
+    )
 }
 
-/// Addition, subtraction, multiplication, remainder; `None`: no loop for these types.
+/// Runs the kernel for addition, subtraction, multiplication or remainder. Returns `None` if the
+/// caller must call the builtin row by row instead.
 fn arithmetic(call: &Call, left: &Vector, right: &Vector, len: usize) -> Option<Result<Column>> {
     let kernel = call.function.kernel;
     let nulls = Bitmap::union(left.nulls(), right.nulls());
-    // An overflow counts only where neither side is NULL: the body raises the error.
+    // An overflow matters only if neither operand is NULL. Call the builtin for that row to raise
+    // the error.
     let check = |failed: Vec<bool>| -> Result<(), SqlError> {
         let null = |i: usize| nulls.as_ref().is_some_and(|n| n.get(i));
         match (0..len).find(|i| failed[*i] && !null(*i)) {
@@ -682,21 +720,22 @@ fn arithmetic(call: &Call, left: &Vector, right: &Vector, len: usize) -> Option<
             {
                 return Some(Err(error));
             }
-            Values::$values(pairs.into_iter().map(|p| p.0).collect())
+            ColumnValues::$values(pairs.into_iter().map(|p| p.0).collect())
         }};
     }
-    let values = match (typed(left), typed(right), call.kind) {
-        (Typed::I32(a), Typed::I32(b), TypeKind::Int4) => integers!(a, b, i32, I32),
-        (Typed::I64(a), Typed::I64(b), TypeKind::Int8) => integers!(a, b, i64, I64),
-        (Typed::I32(a), Typed::I64(b), TypeKind::Int8) => integers!(a, b, i64, I64),
-        (Typed::I64(a), Typed::I32(b), TypeKind::Int8) => integers!(a, b, i64, I64),
-        (Typed::F64(a), Typed::F64(b), TypeKind::Float8) => {
+    let values = match (to_typed(left), to_typed(right), call.kind) {
+        (TypedOperand::I32(a), TypedOperand::I32(b), TypeKind::Int4) => integers!(a, b, i32, I32),
+        (TypedOperand::I64(a), TypedOperand::I64(b), TypeKind::Int8) => integers!(a, b, i64, I64),
+        (TypedOperand::I32(a), TypedOperand::I64(b), TypeKind::Int8) => integers!(a, b, i64, I64),
+        (TypedOperand::I64(a), TypedOperand::I32(b), TypeKind::Int8) => integers!(a, b, i64, I64),
+        (TypedOperand::F64(a), TypedOperand::F64(b), TypeKind::Float8) => {
             let v = match kernel {
                 Kernel::Add => zip(len, a, b, |x, y| x + y),
                 Kernel::Sub => zip(len, a, b, |x, y| x - y),
                 _ => zip(len, a, b, |x, y| x * y),
             };
-            // Infinity and zero may be errors: the body decides.
+            // Infinity or zero may mean overflow or underflow. The builtin decides whether it is an
+            // error.
             let suspicious = |v: &f64| v.is_infinite() || (kernel == Kernel::Mul && *v == 0.0);
             if v.iter().any(suspicious) {
                 for (i, value) in v.iter().enumerate() {
@@ -707,10 +746,10 @@ fn arithmetic(call: &Call, left: &Vector, right: &Vector, len: usize) -> Option<
                     }
                 }
             }
-            Values::F64(v)
+            ColumnValues::F64(v)
         }
-        (Typed::Decimal(a), Typed::Decimal(b), TypeKind::Numeric) => {
-            Values::Decimal(decimal::arithmetic(kernel, a, b, len)?)
+        (TypedOperand::Decimal(a), TypedOperand::Decimal(b), TypeKind::Numeric) => {
+            ColumnValues::Decimal(decimal::arithmetic(kernel, a, b, len)?)
         }
         _ => return None,
     };
@@ -718,23 +757,29 @@ fn arithmetic(call: &Call, left: &Vector, right: &Vector, len: usize) -> Option<
 }
 
 fn widen(kind: TypeKind, a: &Vector) -> Option<Column> {
-    fn whole<T: Copy + Into<i64>>(v: &[T]) -> Values {
-        Values::Decimal(Decimals::new(v.iter().map(|x| (*x).into()).collect(), 0))
+    fn int_to_decimal<T: Copy + Into<i64>>(v: &[T]) -> ColumnValues {
+        ColumnValues::Decimal(Decimals::new(v.iter().map(|x| (*x).into()).collect(), 0))
     }
     let Vector::Column(c) = a else { return None };
     let values = match (c.values(), kind) {
-        (Values::I16(v), TypeKind::Int4) => Values::I32(v.iter().map(|x| (*x).into()).collect()),
-        (Values::I16(v), TypeKind::Int8) => Values::I64(v.iter().map(|x| (*x).into()).collect()),
-        (Values::I32(v), TypeKind::Int8) => Values::I64(v.iter().map(|x| (*x).into()).collect()),
-        (Values::I16(v), TypeKind::Float8) => Values::F64(v.iter().map(|x| (*x).into()).collect()),
-        (Values::I32(v), TypeKind::Float8) => Values::F64(v.iter().map(|x| (*x).into()).collect()),
-        (Values::I64(v), TypeKind::Float8) => Values::F64(v.iter().map(|x| *x as f64).collect()),
-        (Values::I16(v), TypeKind::Numeric) => whole(v),
-        (Values::I32(v), TypeKind::Numeric) => whole(v),
-        (Values::I64(v), TypeKind::Numeric) => whole(v),
-        // Infinities, and what is out of range, go the long way.
-        (Values::I32(v), TypeKind::Timestamp) if v.iter().all(|days| days.unsigned_abs() < 1_000_000) => {
-            Values::I64(v.iter().map(|days| i64::from(*days) * MICROS_PER_DAY).collect())
+        (ColumnValues::I16(v), TypeKind::Int4) => ColumnValues::I32(v.iter().map(|x| (*x).into()).collect()),
+        (ColumnValues::I16(v), TypeKind::Int8) => ColumnValues::I64(v.iter().map(|x| (*x).into()).collect()),
+        (ColumnValues::I32(v), TypeKind::Int8) => ColumnValues::I64(v.iter().map(|x| (*x).into()).collect()),
+        (ColumnValues::I16(v), TypeKind::Float8) => {
+            ColumnValues::F64(v.iter().map(|x| (*x).into()).collect())
+        }
+        (ColumnValues::I32(v), TypeKind::Float8) => {
+            ColumnValues::F64(v.iter().map(|x| (*x).into()).collect())
+        }
+        (ColumnValues::I64(v), TypeKind::Float8) => ColumnValues::F64(v.iter().map(|x| *x as f64).collect()),
+        (ColumnValues::I16(v), TypeKind::Numeric) => int_to_decimal(v),
+        (ColumnValues::I32(v), TypeKind::Numeric) => int_to_decimal(v),
+        (ColumnValues::I64(v), TypeKind::Numeric) => int_to_decimal(v),
+        // Infinite dates and those that may be out of range are left to the builtin.
+        (ColumnValues::I32(v), TypeKind::Timestamp)
+            if v.iter().all(|days| days.unsigned_abs() < 1_000_000) =>
+        {
+            ColumnValues::I64(v.iter().map(|days| i64::from(*days) * MICROS_PER_DAY).collect())
         }
         _ => return None,
     };

@@ -1,5 +1,7 @@
-//! Access to arguments by their representation. The binder coerces arguments to the declared types,
-//! so another representation is a broken invariant.
+//! Typed accessors for the arguments of builtins.
+//!
+//! The binder coerces arguments to the declared types, so any other representation is a bug and
+//! causes a panic.
 
 use std::sync::Arc;
 
@@ -7,8 +9,8 @@ use crate::types::numeric::Numeric;
 use crate::types::{Array, Datum, Interval};
 
 #[cold]
-fn mismatch(wanted: &str, found: &Datum) -> ! {
-    panic!("argument of {wanted} has another representation: {found:?}")
+fn mismatch(expected: &str, found: &Datum) -> ! {
+    panic!("expected a {expected} argument, found: {found:?}")
 }
 
 macro_rules! accessors {

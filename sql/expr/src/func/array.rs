@@ -1,4 +1,7 @@
-//! Functions over arrays.
+//! Array functions and operators, including subscripting and slicing (PostgreSQL manual, "Array
+//! Functions and Operators").
+//!
+//! An array is a flat vector of elements in row-major order, plus its dimensions.
 
 use hashbrown::HashTable;
 
@@ -10,21 +13,20 @@ use crate::types::array::{Dimension, check_dimensions};
 use crate::types::builtin::{
     AnyArray, AnyCompatible, AnyCompatibleArray, AnyElement, Bool, Int4, Int4Array, Text, TextArray,
 };
-use crate::types::text::{MAX_TEXT, check_length};
+use crate::types::text::{MAX_TEXT_BYTES, check_length};
 use crate::types::{Array, Datum, Type, TypeKind, hash, is_equal, text_of};
 use crate::{Result, SqlError, SqlState};
 
-/// PostgreSQL's data_exception.
 const DATA_EXCEPTION: SqlState = SqlState(*b"22000");
 
-/// Most elements of an array.
-pub(super) const MAX_ITEMS: usize = MAX_TEXT / size_of::<Datum>();
+/// Maximum number of elements in an array.
+pub(super) const MAX_ITEMS: usize = MAX_TEXT_BYTES / size_of::<Datum>();
 
-pub(super) fn shaped(element: TypeKind, items: Vec<Datum>, shape: &[Dimension]) -> Datum {
-    Datum::Array(Array::shaped(element, items, shape).into()).within_budget()
+pub(super) fn make_array(element: TypeKind, items: Vec<Datum>, shape: &[Dimension]) -> Datum {
+    Datum::Array(Array::with_shape(element, items, shape).into()).within_budget()
 }
 
-fn optional(value: Option<i32>) -> Result<Datum> {
+fn int4_or_null(value: Option<i32>) -> Result<Datum> {
     Ok(value.map_or(Datum::Null, Datum::Int4))
 }
 
@@ -32,7 +34,8 @@ pub(super) fn is_vector(kind: TypeKind) -> bool {
     matches!(kind, TypeKind::Int2Vector | TypeKind::OidVector)
 }
 
-/// The dimensions of a value of a type: vectors begin with 0.
+/// Returns the dimensions of an array of type `kind`. `int2vector` and `oidvector` have a lower
+/// bound of 0.
 pub(super) fn dimensions(value: &Datum, kind: TypeKind) -> Vec<Dimension> {
     let mut dimensions = array(value).dimensions();
     if is_vector(kind) {
@@ -41,24 +44,29 @@ pub(super) fn dimensions(value: &Datum, kind: TypeKind) -> Vec<Dimension> {
     dimensions
 }
 
-/// A dimension by its number, from 1 on.
-fn dimension(types: &[Type], args: &[Datum]) -> Option<Dimension> {
+/// Returns the dimension of `args[0]` whose 1-based number is `args[1]`, if it exists.
+fn nth_dimension(types: &[Type], args: &[Datum]) -> Option<Dimension> {
     let number = usize::try_from(int4(&args[1])).ok()?.checked_sub(1)?;
     dimensions(&args[0], types[0].kind).get(number).copied()
 }
 
-fn joined(context: &EvalContext, list: &Array, separator: &str, null: Option<&str>) -> Result<Datum> {
+fn array_to_string(
+    context: &EvalContext,
+    list: &Array,
+    separator: &str,
+    null: Option<&str>,
+) -> Result<Datum> {
     let mut out = String::new();
     let mut first = true;
     for item in &list.items {
         interrupt::checkpoint();
-        let shown = text_of(item, Type::new(list.element), &context.text);
-        let Some(shown) = shown.as_deref().or(null) else { continue };
+        let formatted = text_of(item, Type::new(list.element), &context.text);
+        let Some(formatted) = formatted.as_deref().or(null) else { continue };
         if !first {
             out.push_str(separator);
         }
         first = false;
-        out.push_str(shown);
+        out.push_str(formatted);
         check_length(out.len())?;
     }
     Ok(Datum::text(out))
@@ -77,8 +85,8 @@ pub(super) fn string_to_array(args: &[Datum]) -> Result<Datum> {
     Ok(Datum::array(Text, items))
 }
 
-/// `array[…]`, with as many subscripts as it has dimensions.
-fn element(value: &Datum, kind: TypeKind, subscripts: &[Datum]) -> Datum {
+/// Evaluates `array[i][j]...`. Returns NULL unless there is one in-range subscript per dimension.
+fn get_element(value: &Datum, kind: TypeKind, subscripts: &[Datum]) -> Datum {
     let list = array(value);
     if list.shape.is_none()
         && let [Datum::Int4(at)] = subscripts
@@ -87,58 +95,60 @@ fn element(value: &Datum, kind: TypeKind, subscripts: &[Datum]) -> Datum {
         let found = usize::try_from(at).ok().and_then(|at| list.items.get(at));
         return found.cloned().unwrap_or(Datum::Null);
     }
-    let place = place(&dimensions(value, kind), subscripts);
-    place.map_or(Datum::Null, |place| list.items[place].clone())
+    let offset = element_offset(&dimensions(value, kind), subscripts);
+    offset.map_or(Datum::Null, |offset| list.items[offset].clone())
 }
 
-/// Where subscripts lead to.
-pub(super) fn place(shape: &[Dimension], subscripts: &[Datum]) -> Option<usize> {
+/// Converts subscripts to an offset into the flat element vector. Returns `None` if their number is
+/// wrong, or if one is NULL or out of range.
+pub(super) fn element_offset(shape: &[Dimension], subscripts: &[Datum]) -> Option<usize> {
     if shape.is_empty() || shape.len() != subscripts.len() {
         return None;
     }
-    shape.iter().zip(subscripts).try_fold(0, |place, (dimension, subscript)| {
+    shape.iter().zip(subscripts).try_fold(0, |offset, (dimension, subscript)| {
         let Datum::Int4(at) = subscript else { return None };
         let at = usize::try_from(i64::from(*at) - i64::from(dimension.lower)).ok()?;
-        (at < dimension.length as usize).then_some(place * dimension.length as usize + at)
+        (at < dimension.length as usize).then_some(offset * dimension.length as usize + at)
     })
 }
 
-/// `array[lower:upper]…`, clipped to what there is; the rest of its dimensions is whole.
-fn slice(kind: TypeKind, args: &[Datum]) -> Datum {
+/// Evaluates `array[lower:upper]...`. Bounds are clamped to those of the array, and dimensions
+/// without bounds are taken in full.
+fn get_slice(kind: TypeKind, args: &[Datum]) -> Datum {
     let (list, lower, upper) = (array(&args[0]), array(&args[1]), array(&args[2]));
     if lower.items.iter().chain(&upper.items).any(Datum::is_null) {
         return Datum::Null;
     }
     let shape = dimensions(&args[0], kind);
-    let nothing = || Datum::array(list.element, Vec::new());
+    let empty = || Datum::array(list.element, Vec::new());
     if shape.len() < lower.items.len() {
-        return nothing();
+        return empty();
     }
-    // By dimension, where it begins and how much is taken.
-    let mut taken = Vec::with_capacity(shape.len());
+    // Start offset and length of the slice in each dimension.
+    let mut extents = Vec::with_capacity(shape.len());
     for (n, dimension) in shape.iter().enumerate() {
         let bound = |bounds: &Array, other: i32| bounds.items.get(n).map_or(other, int4);
         let first = bound(lower, dimension.lower).max(dimension.lower);
         let last = bound(upper, dimension.upper()).min(dimension.upper());
         if first > last {
-            return nothing();
+            return empty();
         }
-        taken.push(((first - dimension.lower) as usize, (last - first) as usize + 1));
+        extents.push(((first - dimension.lower) as usize, (last - first) as usize + 1));
     }
-    let mut places = vec![0];
-    for (dimension, (from, count)) in shape.iter().zip(&taken) {
-        let inside = |place: &usize| {
-            let start = place * dimension.length as usize + from;
+    let mut offsets = vec![0];
+    for (dimension, (from, count)) in shape.iter().zip(&extents) {
+        let inside = |offset: &usize| {
+            let start = offset * dimension.length as usize + from;
             start..start + count
         };
-        places = places.iter().flat_map(inside).collect();
+        offsets = offsets.iter().flat_map(inside).collect();
     }
-    let items = places.into_iter().map(|place| list.items[place].clone()).collect();
-    let shape: Vec<Dimension> = taken.iter().map(|(_, count)| Dimension::new(*count)).collect();
-    shaped(list.element, items, &shape)
+    let items = offsets.into_iter().map(|offset| list.items[offset].clone()).collect();
+    let shape: Vec<Dimension> = extents.iter().map(|(_, count)| Dimension::new(*count)).collect();
+    make_array(list.element, items, &shape)
 }
 
-fn trimmed(list: &Array, count: i32) -> Result<Datum> {
+fn trim_array(list: &Array, count: i32) -> Result<Datum> {
     let shape = list.dimensions();
     let length = shape.first().map_or(0, |dimension| dimension.length);
     if !(0..=length).contains(&count) {
@@ -146,15 +156,15 @@ fn trimmed(list: &Array, count: i32) -> Result<Datum> {
         return Err(SqlError::new(SqlState::ARRAY_SUBSCRIPT, message));
     }
     let Some((first, inner)) = shape.split_first() else { return Ok(Datum::array(list.element, Vec::new())) };
-    let kept = (first.length - count) as usize;
-    let each = list.items.len() / first.length as usize;
-    let mut shape = vec![Dimension::new(kept)];
+    let remaining = (first.length - count) as usize;
+    let stride = list.items.len() / first.length as usize;
+    let mut shape = vec![Dimension::new(remaining)];
     shape.extend(inner.iter().map(|dimension| Dimension::new(dimension.length as usize)));
-    Ok(shaped(list.element, list.items[..kept * each].to_vec(), &shape))
+    Ok(make_array(list.element, list.items[..remaining * stride].to_vec(), &shape))
 }
 
-/// An array that an element is put to, before or behind the others.
-fn with_element(list: &Datum, ty: Type, item: &Datum, is_first: bool) -> Result<Datum> {
+/// Prepends (`is_first`) or appends an element. A NULL array is treated as empty.
+fn push_element(list: &Datum, ty: Type, item: &Datum, is_first: bool) -> Result<Datum> {
     let Datum::Array(list) = list else { return Ok(Datum::array(ty.kind, vec![item.clone()])) };
     let lower = match list.dimensions()[..] {
         [] => 1,
@@ -167,10 +177,10 @@ fn with_element(list: &Datum, ty: Type, item: &Datum, is_first: bool) -> Result<
     let mut items = list.items.clone();
     items.insert(if is_first { 0 } else { items.len() }, item.clone());
     let dimension = Dimension { length: items.len() as i32, lower };
-    Ok(shaped(list.element, items, &[dimension]))
+    Ok(make_array(list.element, items, &[dimension]))
 }
 
-fn concatenated(a: &Datum, b: &Datum) -> Result<Datum> {
+fn array_cat(a: &Datum, b: &Datum) -> Result<Datum> {
     let (x, y) = match (a, b) {
         (Datum::Null, other) | (other, Datum::Null) => return Ok(other.clone()),
         (x, y) => (array(x), array(y)),
@@ -198,7 +208,7 @@ fn concatenated(a: &Datum, b: &Datum) -> Result<Datum> {
         shape = left;
         shape[0].length += right[0].length;
     } else if left.len() + 1 == right.len() || right.len() + 1 == left.len() {
-        // One of them is an element of the other.
+        // The array with fewer dimensions becomes one element of the other.
         let (whole, part) = if left.len() < right.len() { (right, left) } else { (left, right) };
         if whole[1..] != part {
             return differ("");
@@ -212,11 +222,11 @@ fn concatenated(a: &Datum, b: &Datum) -> Result<Datum> {
         ));
     }
     interrupt::reserve((x.items.len() + y.items.len()) * size_of::<Datum>());
-    Ok(shaped(x.element, x.items.iter().chain(&y.items).cloned().collect(), &shape))
+    Ok(make_array(x.element, x.items.iter().chain(&y.items).cloned().collect(), &shape))
 }
 
-/// Subscripts of the elements that are equal to one.
-fn positions(args: &[Datum]) -> Result<impl Iterator<Item = i32>> {
+/// Returns the subscripts of the elements of `args[0]` that equal `args[1]`.
+fn array_positions(args: &[Datum]) -> Result<impl Iterator<Item = i32>> {
     let list = array(&args[0]);
     let shape = list.dimensions();
     if shape.len() > 1 {
@@ -228,7 +238,7 @@ fn positions(args: &[Datum]) -> Result<impl Iterator<Item = i32>> {
     Ok(numbered.filter(|(_, item)| is_equal(item, &args[1], list.element)).map(|(at, _)| at))
 }
 
-fn position(args: &[Datum]) -> Result<Datum> {
+fn array_position(args: &[Datum]) -> Result<Datum> {
     if args[0].is_null() {
         return Ok(Datum::Null);
     }
@@ -238,10 +248,10 @@ fn position(args: &[Datum]) -> Result<Datum> {
         }
         start => start.map_or(i32::MIN, int4),
     };
-    optional(positions(args)?.find(|at| *at >= start))
+    int4_or_null(array_positions(args)?.find(|at| *at >= start))
 }
 
-fn without(args: &[Datum]) -> Result<Datum> {
+fn array_remove(args: &[Datum]) -> Result<Datum> {
     if args[0].is_null() {
         return Ok(Datum::Null);
     }
@@ -251,14 +261,14 @@ fn without(args: &[Datum]) -> Result<Datum> {
         let message = "removing elements from multidimensional arrays is not supported";
         return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));
     }
-    let kept = list.items.iter().filter(|item| !is_equal(item, &args[1], list.element));
-    let items: Vec<Datum> = kept.cloned().collect();
+    let remaining = list.items.iter().filter(|item| !is_equal(item, &args[1], list.element));
+    let items: Vec<Datum> = remaining.cloned().collect();
     let lower = shape.first().map_or(1, |dimension| dimension.lower);
     let dimension = Dimension { length: items.len() as i32, lower };
-    Ok(shaped(list.element, items, &[dimension]))
+    Ok(make_array(list.element, items, &[dimension]))
 }
 
-fn replaced(args: &[Datum]) -> Result<Datum> {
+fn array_replace(args: &[Datum]) -> Result<Datum> {
     if args[0].is_null() {
         return Ok(Datum::Null);
     }
@@ -267,15 +277,15 @@ fn replaced(args: &[Datum]) -> Result<Datum> {
     Ok(list.with_items(list.element, list.items.iter().map(new).collect()).within_budget())
 }
 
-fn filled(ty: Type, args: &[Datum]) -> Result<Datum> {
-    let refused = |message: &str| Err(SqlError::new(SqlState::NULL_NOT_ALLOWED, message.to_owned()));
+fn array_fill(ty: Type, args: &[Datum]) -> Result<Datum> {
+    let null_error = |message: &str| Err(SqlError::new(SqlState::NULL_NOT_ALLOWED, message.to_owned()));
     if args[1..].iter().any(Datum::is_null) {
-        return refused("dimension array or low bound array cannot be null");
+        return null_error("dimension array or low bound array cannot be null");
     }
     let lengths = array(&args[1]);
     let lowers = args.get(2).map(array);
     if lengths.items.iter().chain(lowers.iter().flat_map(|lowers| &lowers.items)).any(Datum::is_null) {
-        return refused("dimension values cannot be null");
+        return null_error("dimension values cannot be null");
     }
     if lowers.is_some_and(|lowers| lowers.items.len() != lengths.items.len()) {
         return Err(SqlError::new(SqlState::ARRAY_SUBSCRIPT, "wrong number of array subscripts")
@@ -288,60 +298,62 @@ fn filled(ty: Type, args: &[Datum]) -> Result<Datum> {
     let count = shape.iter().try_fold(usize::from(!shape.is_empty()), |count, dimension| {
         count.checked_mul(usize::try_from(dimension.length).ok()?).filter(|count| *count <= MAX_ITEMS)
     });
-    // The item is there once, but shown as often as it stands in the array.
-    let count = count.filter(|count| count.saturating_mul(args[0].heap_size()) <= MAX_TEXT);
+    // The copies share one allocation, but each is written out in the text form, so limit the
+    // expanded size.
+    let count = count.filter(|count| count.saturating_mul(args[0].heap_size()) <= MAX_TEXT_BYTES);
     let Some(count) = count else {
         let message = format!("array size exceeds the maximum allowed ({MAX_ITEMS})");
         return Err(SqlError::new(SqlState::PROGRAM_LIMIT, message));
     };
     interrupt::reserve(count * size_of::<Datum>());
-    Ok(shaped(ty.kind, vec![args[0].clone(); count], &shape))
+    Ok(make_array(ty.kind, vec![args[0].clone(); count], &shape))
 }
 
-/// The items of a list, by which others are looked for. NULL is none.
-struct Members<'a> {
+/// Membership test over the elements of an array. NULL is never a member.
+struct ElementSet<'a> {
     list: &'a Array,
-    /// Where each is, by its hash, if there are many to look for.
-    places: Option<HashTable<usize>>,
+    /// Hash table of element offsets. `None` selects a linear search, for small inputs and for
+    /// types without an ordering.
+    index: Option<HashTable<usize>>,
 }
 
-impl<'a> Members<'a> {
-    /// Those of a list, to look for so many.
-    fn new(list: &'a Array, wanted: usize) -> Members<'a> {
+impl<'a> ElementSet<'a> {
+    /// Builds the set for an expected number of `lookups`.
+    fn new(list: &'a Array, lookups: usize) -> ElementSet<'a> {
         let kind = list.element;
-        let is_much = list.items.len().saturating_mul(wanted) > 1 << 12 && kind.is_ordered();
-        let places = is_much.then(|| {
-            let mut places = HashTable::with_capacity(list.items.len());
-            for (place, item) in list.items.iter().enumerate().filter(|(_, item)| !item.is_null()) {
+        let use_hash = list.items.len().saturating_mul(lookups) > 1 << 12 && kind.is_ordered();
+        let index = use_hash.then(|| {
+            let mut index = HashTable::with_capacity(list.items.len());
+            for (offset, item) in list.items.iter().enumerate().filter(|(_, item)| !item.is_null()) {
                 interrupt::checkpoint();
                 // Inserting duplicates would make the probe sequences quadratic.
                 let is_same = |other: &usize| is_equal(&list.items[*other], item, kind);
-                places
-                    .entry(hash(item, kind), is_same, |place| hash(&list.items[*place], kind))
-                    .or_insert(place);
+                index
+                    .entry(hash(item, kind), is_same, |offset| hash(&list.items[*offset], kind))
+                    .or_insert(offset);
             }
-            places
+            index
         });
-        Members { list, places }
+        ElementSet { list, index }
     }
 
-    fn has(&self, item: &Datum) -> bool {
+    fn contains(&self, item: &Datum) -> bool {
         interrupt::checkpoint();
         let Array { items, element, .. } = self.list;
-        match &self.places {
+        match &self.index {
             _ if item.is_null() => false,
             None => items.iter().any(|other| !other.is_null() && is_equal(other, item, *element)),
-            Some(places) => {
-                places.find(hash(item, *element), |place| is_equal(&items[*place], item, *element)).is_some()
-            }
+            Some(offsets) => offsets
+                .find(hash(item, *element), |offset| is_equal(&items[*offset], item, *element))
+                .is_some(),
         }
     }
 }
 
-/// Whether every item is in the list.
+/// Returns whether `list` contains every element of `items` (`@>`).
 fn contains(list: &Array, items: &Array) -> bool {
-    let members = Members::new(list, items.items.len());
-    items.items.iter().all(|item| members.has(item))
+    let members = ElementSet::new(list, items.items.len());
+    items.items.iter().all(|item| members.contains(item))
 }
 
 static ARRAYS: &[Builtin] = &[
@@ -349,7 +361,7 @@ static ARRAYS: &[Builtin] = &[
         "array_to_string",
         &[AnyArray, Text],
         Text,
-        Body::Context(|c, a| joined(c, array(&a[0]), text(&a[1]), None)),
+        Body::Context(|c, a| array_to_string(c, array(&a[0]), text(&a[1]), None)),
     )
     .stable(),
     Builtin::new(
@@ -360,36 +372,39 @@ static ARRAYS: &[Builtin] = &[
             if a[0].is_null() || a[1].is_null() {
                 return Ok(Datum::Null);
             }
-            joined(c, array(&a[0]), text(&a[1]), a[2].as_str())
+            array_to_string(c, array(&a[0]), text(&a[1]), a[2].as_str())
         }),
     )
     .stable()
-    .sees_null(),
-    Builtin::new("string_to_array", &[Text, Text], TextArray, Body::Plain(string_to_array)).sees_null(),
-    Builtin::new("string_to_array", &[Text, Text, Text], TextArray, Body::Plain(string_to_array)).sees_null(),
+    .non_strict(),
+    Builtin::new("string_to_array", &[Text, Text], TextArray, Body::Plain(string_to_array)).non_strict(),
+    Builtin::new("string_to_array", &[Text, Text, Text], TextArray, Body::Plain(string_to_array))
+        .non_strict(),
     Builtin::new(
         "array_length",
         &[AnyArray, Int4],
         Int4,
-        Body::Typed(|_, types, a| optional(dimension(types, a).map(|dimension| dimension.length))),
+        Body::Typed(|_, types, a| int4_or_null(nth_dimension(types, a).map(|dimension| dimension.length))),
     ),
     Builtin::new(
         "array_upper",
         &[AnyArray, Int4],
         Int4,
-        Body::Typed(|_, types, a| optional(dimension(types, a).map(Dimension::upper))),
+        Body::Typed(|_, types, a| int4_or_null(nth_dimension(types, a).map(Dimension::upper))),
     ),
     Builtin::new(
         "array_lower",
         &[AnyArray, Int4],
         Int4,
-        Body::Typed(|_, types, a| optional(dimension(types, a).map(|dimension| dimension.lower))),
+        Body::Typed(|_, types, a| int4_or_null(nth_dimension(types, a).map(|dimension| dimension.lower))),
     ),
     Builtin::new(
         "array_ndims",
         &[AnyArray],
         Int4,
-        Body::Plain(|a| optional(Some(array(&a[0]).dimensions().len() as i32).filter(|count| *count > 0))),
+        Body::Plain(|a| {
+            int4_or_null(Some(array(&a[0]).dimensions().len() as i32).filter(|count| *count > 0))
+        }),
     ),
     Builtin::new(
         "array_dims",
@@ -397,8 +412,8 @@ static ARRAYS: &[Builtin] = &[
         Text,
         Body::Typed(|_, types, a| {
             let shape = dimensions(&a[0], types[0].kind);
-            let shown = shape.iter().map(|d| format!("[{}:{}]", d.lower, d.upper())).collect::<String>();
-            Ok(if shape.is_empty() { Datum::Null } else { Datum::text(shown) })
+            let formatted = shape.iter().map(|d| format!("[{}:{}]", d.lower, d.upper())).collect::<String>();
+            Ok(if shape.is_empty() { Datum::Null } else { Datum::text(formatted) })
         }),
     ),
     Builtin::new(
@@ -411,69 +426,74 @@ static ARRAYS: &[Builtin] = &[
         "array_subscript",
         &[AnyArray, Int4],
         AnyElement,
-        Body::Typed(|_, types, a| Ok(element(&a[0], types[0].kind, &a[1..]))),
+        Body::Typed(|_, types, a| Ok(get_element(&a[0], types[0].kind, &a[1..]))),
     )
     .operator("[]"),
     Builtin::new(
         "array_subscripts",
         &[AnyArray, Int4Array],
         AnyElement,
-        Body::Typed(|_, types, a| Ok(element(&a[0], types[0].kind, &array(&a[1]).items))),
+        Body::Typed(|_, types, a| Ok(get_element(&a[0], types[0].kind, &array(&a[1]).items))),
     ),
     Builtin::new(
         "array_slice",
         &[AnyArray, Int4Array, Int4Array],
         AnyArray,
-        Body::Typed(|_, types, a| Ok(slice(types[0].kind, a))),
+        Body::Typed(|_, types, a| Ok(get_slice(types[0].kind, a))),
     ),
     Builtin::new(
         "trim_array",
         &[AnyArray, Int4],
         AnyArray,
-        Body::Plain(|a| trimmed(array(&a[0]), int4(&a[1]))),
+        Body::Plain(|a| trim_array(array(&a[0]), int4(&a[1]))),
     ),
     Builtin::new(
         "array_fill",
         &[AnyElement, Int4Array],
         AnyArray,
-        Body::Typed(|_, types, a| filled(types[0], a)),
+        Body::Typed(|_, types, a| array_fill(types[0], a)),
     )
-    .sees_null(),
+    .non_strict(),
     Builtin::new(
         "array_fill",
         &[AnyElement, Int4Array, Int4Array],
         AnyArray,
-        Body::Typed(|_, types, a| filled(types[0], a)),
+        Body::Typed(|_, types, a| array_fill(types[0], a)),
     )
-    .sees_null(),
+    .non_strict(),
     Builtin::new(
         "array_append",
         &[AnyCompatibleArray, AnyCompatible],
         AnyCompatibleArray,
-        Body::Typed(|_, types, a| with_element(&a[0], types[1], &a[1], false)),
+        Body::Typed(|_, types, a| push_element(&a[0], types[1], &a[1], false)),
     )
-    .sees_null()
+    .non_strict()
     .operator("||"),
     Builtin::new(
         "array_prepend",
         &[AnyCompatible, AnyCompatibleArray],
         AnyCompatibleArray,
-        Body::Typed(|_, types, a| with_element(&a[1], types[0], &a[0], true)),
+        Body::Typed(|_, types, a| push_element(&a[1], types[0], &a[0], true)),
     )
-    .sees_null()
+    .non_strict()
     .operator("||"),
     Builtin::new(
         "array_cat",
         &[AnyCompatibleArray, AnyCompatibleArray],
         AnyCompatibleArray,
-        Body::Plain(|a| concatenated(&a[0], &a[1])),
+        Body::Plain(|a| array_cat(&a[0], &a[1])),
     )
-    .sees_null()
+    .non_strict()
     .operator("||"),
-    Builtin::new("array_position", &[AnyCompatibleArray, AnyCompatible], Int4, Body::Plain(position))
-        .sees_null(),
-    Builtin::new("array_position", &[AnyCompatibleArray, AnyCompatible, Int4], Int4, Body::Plain(position))
-        .sees_null(),
+    Builtin::new("array_position", &[AnyCompatibleArray, AnyCompatible], Int4, Body::Plain(array_position))
+        .non_strict(),
+    Builtin::new(
+        "array_position",
+        &[AnyCompatibleArray, AnyCompatible, Int4],
+        Int4,
+        Body::Plain(array_position),
+    )
+    .non_strict(),
     Builtin::new(
         "array_positions",
         &[AnyCompatibleArray, AnyCompatible],
@@ -482,24 +502,24 @@ static ARRAYS: &[Builtin] = &[
             if a[0].is_null() {
                 return Ok(Datum::Null);
             }
-            Ok(Datum::array(Int4, positions(a)?.map(Datum::Int4).collect()))
+            Ok(Datum::array(Int4, array_positions(a)?.map(Datum::Int4).collect()))
         }),
     )
-    .sees_null(),
+    .non_strict(),
     Builtin::new(
         "array_remove",
         &[AnyCompatibleArray, AnyCompatible],
         AnyCompatibleArray,
-        Body::Plain(without),
+        Body::Plain(array_remove),
     )
-    .sees_null(),
+    .non_strict(),
     Builtin::new(
         "array_replace",
         &[AnyCompatibleArray, AnyCompatible, AnyCompatible],
         AnyCompatibleArray,
-        Body::Plain(replaced),
+        Body::Plain(array_replace),
     )
-    .sees_null(),
+    .non_strict(),
     Builtin::new(
         "arraycontains",
         &[AnyArray, AnyArray],
@@ -520,8 +540,8 @@ static ARRAYS: &[Builtin] = &[
         Bool,
         Body::Plain(|a| {
             let (x, y) = (array(&a[0]), array(&a[1]));
-            let members = Members::new(y, x.items.len());
-            Ok(Datum::Bool(x.items.iter().any(|item| members.has(item))))
+            let members = ElementSet::new(y, x.items.len());
+            Ok(Datum::Bool(x.items.iter().any(|item| members.contains(item))))
         }),
     )
     .operator("&&"),

@@ -1,4 +1,5 @@
-//! Functions and operators of strings of bits (PostgreSQL's documentation, 9.6).
+//! Bit string functions, operators and casts (PostgreSQL manual, "Bit String Functions and
+//! Operators").
 
 use std::sync::Arc;
 
@@ -14,46 +15,49 @@ use crate::{Result, SqlError, SqlState};
 fn bits(value: &Datum) -> &Bits {
     match value {
         Datum::Bits(value) => value,
-        other => unreachable!("an argument of bit is {other:?}"),
+        other => unreachable!("expected a bit string argument, found {other:?}"),
     }
 }
 
-fn made(value: Bits) -> Result<Datum> {
+fn bits_datum(value: Bits) -> Result<Datum> {
     Ok(Datum::Bits(Arc::new(value)))
 }
 
-/// Bitwise operations of aggregates.
+/// Combine functions for the `bit_and`, `bit_or` and `bit_xor` aggregates.
 pub(super) fn and(a: &Datum, b: &Datum) -> Result<Datum> {
-    combined(a, b, "AND", |a, b| a & b)
+    bitwise(a, b, "AND", |a, b| a & b)
 }
 
 pub(super) fn or(a: &Datum, b: &Datum) -> Result<Datum> {
-    combined(a, b, "OR", |a, b| a | b)
+    bitwise(a, b, "OR", |a, b| a | b)
 }
 
 pub(super) fn xor(a: &Datum, b: &Datum) -> Result<Datum> {
-    combined(a, b, "XOR", |a, b| a ^ b)
+    bitwise(a, b, "XOR", |a, b| a ^ b)
 }
 
-fn paired(args: &[Datum], verb: &str, op: fn(u8, u8) -> u8) -> Result<Datum> {
-    combined(&args[0], &args[1], verb, op)
+fn bitwise_args(args: &[Datum], verb: &str, op: fn(u8, u8) -> u8) -> Result<Datum> {
+    bitwise(&args[0], &args[1], verb, op)
 }
 
-fn combined(a: &Datum, b: &Datum, verb: &str, op: fn(u8, u8) -> u8) -> Result<Datum> {
+fn bitwise(a: &Datum, b: &Datum, verb: &str, op: fn(u8, u8) -> u8) -> Result<Datum> {
     let (a, b) = (bits(a), bits(b));
     if a.length != b.length {
         return Err(SqlError::new(LENGTH_MISMATCH, format!("cannot {verb} bit strings of different sizes")));
     }
-    made(Bits { length: a.length, bytes: a.bytes.iter().zip(&b.bytes).map(|(a, b)| op(*a, *b)).collect() })
+    bits_datum(Bits {
+        length: a.length,
+        bytes: a.bytes.iter().zip(&b.bytes).map(|(a, b)| op(*a, *b)).collect(),
+    })
 }
 
-/// Moved to the left, or by a negative distance to the right; the length stays.
-fn shifted(value: &Bits, distance: i64) -> Result<Datum> {
+/// Shifts left by `distance` bits, or right if it is negative. The length is preserved.
+fn shift_left(value: &Bits, distance: i64) -> Result<Datum> {
     let at = |i: usize| usize::try_from(i as i64 + distance).ok().filter(|at| *at < value.length);
-    made(Bits::of((0..value.length).map(|i| at(i).is_some_and(|at| value.get(at)))))
+    bits_datum(Bits::from_bits((0..value.length).map(|i| at(i).is_some_and(|at| value.get(at)))))
 }
 
-fn place(value: &Bits, at: i32) -> Result<usize> {
+fn check_bit_index(value: &Bits, at: i32) -> Result<usize> {
     usize::try_from(at).ok().filter(|at| *at < value.length).ok_or_else(|| {
         let last = value.length as i64 - 1;
         SqlError::new(SqlState::ARRAY_SUBSCRIPT, format!("bit index {at} out of valid range (0..{last})"))
@@ -61,61 +65,74 @@ fn place(value: &Bits, at: i32) -> Result<usize> {
 }
 
 /// `substring(bits from start for length)`
-fn part(value: &Bits, start: i32, length: Option<i32>) -> Result<Bits> {
+fn substring(value: &Bits, start: i32, length: Option<i32>) -> Result<Bits> {
     if length.is_some_and(|length| length < 0) {
         return Err(SqlError::new(SqlState::SUBSTRING_ERROR, "negative substring length not allowed"));
     }
     let end = length.map_or(i64::MAX, |length| i64::from(start) + i64::from(length) - 1);
     let range = i64::from(start).max(1)..=end.min(value.length as i64);
-    Ok(Bits::of(range.map(|at| value.get(at as usize - 1))))
+    Ok(Bits::from_bits(range.map(|at| value.get(at as usize - 1))))
 }
 
-fn joined(parts: &[&Bits]) -> Result<Datum> {
-    made(Bits::of(parts.iter().flat_map(|part| part.iter())))
+fn concat_bits(parts: &[&Bits]) -> Result<Datum> {
+    bits_datum(Bits::from_bits(parts.iter().flat_map(|part| part.iter())))
 }
 
 fn position(needle: &Bits, haystack: &Bits) -> i32 {
     if haystack.length == 0 {
         return 0;
     }
-    let places = 0..=(haystack.length as i64 - needle.length as i64);
-    let is_at = |at: &i64| {
+    let offsets = 0..=(haystack.length as i64 - needle.length as i64);
+    let matches_at = |at: &i64| {
         (0..needle.length).interruptible().all(|i| haystack.get(*at as usize + i) == needle.get(i))
     };
-    places.into_iter().find(is_at).map_or(0, |at| at as i32 + 1)
+    offsets.into_iter().find(matches_at).map_or(0, |at| at as i32 + 1)
 }
 
 fn overlay(a: &[Datum], length: i32) -> Result<Datum> {
-    let (value, with, start) = (bits(&a[0]), bits(&a[1]), int4(&a[2]));
+    let (value, replacement, start) = (bits(&a[0]), bits(&a[1]), int4(&a[2]));
     if start <= 0 {
         return Err(SqlError::new(SqlState::SUBSTRING_ERROR, "negative substring length not allowed"));
     }
-    let behind = part(value, start.saturating_add(length), None)?;
-    joined(&[&part(value, 1, Some(start - 1))?, with, &behind])
+    let suffix = substring(value, start.saturating_add(length), None)?;
+    concat_bits(&[&substring(value, 1, Some(start - 1))?, replacement, &suffix])
 }
 
 static FUNCTIONS: &[Builtin] = &[
-    Builtin::new("bitand", &[Bit, Bit], Bit, Body::Plain(|a| paired(a, "AND", |a, b| a & b))).operator("&"),
-    Builtin::new("bitor", &[Bit, Bit], Bit, Body::Plain(|a| paired(a, "OR", |a, b| a | b))).operator("|"),
-    Builtin::new("bitxor", &[Bit, Bit], Bit, Body::Plain(|a| paired(a, "XOR", |a, b| a ^ b))).operator("#"),
-    Builtin::new("bitnot", &[Bit], Bit, Body::Plain(|a| made(Bits::of(bits(&a[0]).iter().map(|bit| !bit)))))
-        .operator("~"),
+    Builtin::new("bitand", &[Bit, Bit], Bit, Body::Plain(|a| bitwise_args(a, "AND", |a, b| a & b)))
+        .operator("&"),
+    Builtin::new("bitor", &[Bit, Bit], Bit, Body::Plain(|a| bitwise_args(a, "OR", |a, b| a | b)))
+        .operator("|"),
+    Builtin::new("bitxor", &[Bit, Bit], Bit, Body::Plain(|a| bitwise_args(a, "XOR", |a, b| a ^ b)))
+        .operator("#"),
+    Builtin::new(
+        "bitnot",
+        &[Bit],
+        Bit,
+        Body::Plain(|a| bits_datum(Bits::from_bits(bits(&a[0]).iter().map(|bit| !bit)))),
+    )
+    .operator("~"),
     Builtin::new(
         "bitshiftleft",
         &[Bit, Int4],
         Bit,
-        Body::Plain(|a| shifted(bits(&a[0]), int4(&a[1]).into())),
+        Body::Plain(|a| shift_left(bits(&a[0]), int4(&a[1]).into())),
     )
     .operator("<<"),
     Builtin::new(
         "bitshiftright",
         &[Bit, Int4],
         Bit,
-        Body::Plain(|a| shifted(bits(&a[0]), -i64::from(int4(&a[1])))),
+        Body::Plain(|a| shift_left(bits(&a[0]), -i64::from(int4(&a[1])))),
     )
     .operator(">>"),
-    Builtin::new("bitcat", &[VarBit, VarBit], VarBit, Body::Plain(|a| joined(&[bits(&a[0]), bits(&a[1])])))
-        .operator("||"),
+    Builtin::new(
+        "bitcat",
+        &[VarBit, VarBit],
+        VarBit,
+        Body::Plain(|a| concat_bits(&[bits(&a[0]), bits(&a[1])])),
+    )
+    .operator("||"),
     Builtin::new("length", &[Bit], Int4, Body::Plain(|a| Ok(Datum::Int4(bits(&a[0]).length as i32)))),
     Builtin::new("bit_length", &[Bit], Int4, Body::Plain(|a| Ok(Datum::Int4(bits(&a[0]).length as i32)))),
     Builtin::new(
@@ -136,7 +153,7 @@ static FUNCTIONS: &[Builtin] = &[
         Int4,
         Body::Plain(|a| {
             let value = bits(&a[0]);
-            Ok(Datum::Int4(value.get(place(value, int4(&a[1]))?).into()))
+            Ok(Datum::Int4(value.get(check_bit_index(value, int4(&a[1]))?).into()))
         }),
     ),
     Builtin::new(
@@ -145,25 +162,25 @@ static FUNCTIONS: &[Builtin] = &[
         Bit,
         Body::Plain(|a| {
             let mut value = bits(&a[0]).clone();
-            let at = place(&value, int4(&a[1]))?;
+            let at = check_bit_index(&value, int4(&a[1]))?;
             if !(0..=1).contains(&int4(&a[2])) {
                 return Err(SqlError::new(SqlState::INVALID_PARAMETER_VALUE, "new bit must be 0 or 1"));
             }
             value.set(at, int4(&a[2]) == 1);
-            made(value)
+            bits_datum(value)
         }),
     ),
     Builtin::new(
         "substring",
         &[Bit, Int4],
         Bit,
-        Body::Plain(|a| made(part(bits(&a[0]), int4(&a[1]), None)?)),
+        Body::Plain(|a| bits_datum(substring(bits(&a[0]), int4(&a[1]), None)?)),
     ),
     Builtin::new(
         "substring",
         &[Bit, Int4, Int4],
         Bit,
-        Body::Plain(|a| made(part(bits(&a[0]), int4(&a[1]), Some(int4(&a[2])))?)),
+        Body::Plain(|a| bits_datum(substring(bits(&a[0]), int4(&a[1]), Some(int4(&a[2])))?)),
     ),
     Builtin::new(
         "position",
@@ -177,34 +194,45 @@ static FUNCTIONS: &[Builtin] = &[
 
 pub(super) static LISTS: &[&[Builtin]] = &[FUNCTIONS];
 
-fn number(value: &Bits, width: usize) -> Result<i64> {
+fn bits_to_int(value: &Bits, width: usize) -> Result<i64> {
     value.to_number(width).ok_or_else(|| {
         let name = if width == 32 { "integer" } else { "bigint" };
         SqlError::new(SqlState::NUMERIC_OUT_OF_RANGE, format!("{name} out of range"))
     })
 }
 
-/// The last bits of a number, as many as the type's modifier says, which is the second argument.
-fn of_number(value: i64, args: &[Datum]) -> Result<Datum> {
+/// Casts an integer to `bit(n)`, keeping the rightmost n bits. `args[1]` is the type modifier n,
+/// which defaults to 1.
+fn int_to_bits(value: i64, args: &[Datum]) -> Result<Datum> {
     let length = args.get(1).map_or(1, int4).max(1);
-    made(Bits::of_number(value, length as usize))
+    bits_datum(Bits::from_number(value, length as usize))
 }
 
 pub(super) static CASTS: &[(CastContext, Builtin)] = &[
     (
         CastContext::Explicit,
-        Builtin::new("bit", &[Int4, Int4], TypeKind::Bit, Body::Plain(|a| of_number(int4(&a[0]).into(), a))),
+        Builtin::new(
+            "bit",
+            &[Int4, Int4],
+            TypeKind::Bit,
+            Body::Plain(|a| int_to_bits(int4(&a[0]).into(), a)),
+        ),
     ),
     (
         CastContext::Explicit,
-        Builtin::new("bit", &[Int8, Int4], TypeKind::Bit, Body::Plain(|a| of_number(int8(&a[0]), a))),
+        Builtin::new("bit", &[Int8, Int4], TypeKind::Bit, Body::Plain(|a| int_to_bits(int8(&a[0]), a))),
     ),
     (
         CastContext::Explicit,
-        Builtin::new("int4", &[Bit], Int4, Body::Plain(|a| Ok(Datum::Int4(number(bits(&a[0]), 32)? as i32)))),
+        Builtin::new(
+            "int4",
+            &[Bit],
+            Int4,
+            Body::Plain(|a| Ok(Datum::Int4(bits_to_int(bits(&a[0]), 32)? as i32))),
+        ),
     ),
     (
         CastContext::Explicit,
-        Builtin::new("int8", &[Bit], Int8, Body::Plain(|a| number(bits(&a[0]), 64).map(Datum::Int8))),
+        Builtin::new("int8", &[Bit], Int8, Body::Plain(|a| bits_to_int(bits(&a[0]), 64).map(Datum::Int8))),
     ),
 ];

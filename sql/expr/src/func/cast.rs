@@ -1,39 +1,44 @@
-//! Casts: which types convert to which, by what, and in which contexts.
+//! Built-in casts: which conversions exist, how each is performed, and in which contexts it
+//! applies.
+//!
+//! This is the counterpart of `pg_cast` and of PostgreSQL's `find_coercion_pathway`. If no cast is
+//! listed for a pair of types, [`cast`] falls back to element-wise array conversion or to I/O
+//! conversion through text.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use super::args::*;
-use super::array::{dimensions, is_vector, shaped};
+use super::array::{dimensions, is_vector, make_array};
 use super::math::{float_overflow, out_of_range};
-use super::{Body, Builtin, Kernel, MULTIRANGE};
+use super::{Body, Builtin, Kernel, MAKE_MULTIRANGE};
 use crate::ast::CastContext;
 use crate::types::builtin::*;
 use crate::types::numeric::Numeric as Num;
-use crate::types::range::types_of;
+use crate::types::range::related_types;
 use crate::types::{Datum, Repr, Type, TypeKind, datetime, modifier, order, parse_text, text_of};
 use crate::{Result, SqlError, SqlState};
 
-/// How a cast is done.
+/// How a cast converts the value.
 #[derive(Clone, Copy, Debug)]
 pub enum CastMethod {
-    /// The representation is the same: nothing to do.
+    /// Binary-coercible: both types have the same representation.
     Relabel,
-    /// By a builtin of the value and, where it takes two, the modifier of the type that is made.
+    /// Calls a builtin with the value and, if it takes two arguments, the target type modifier.
     Call(&'static Builtin),
 }
 
 /// A cast between two types.
 #[derive(Clone, Copy, Debug)]
 pub struct Cast {
-    /// Where it applies.
     pub context: CastContext,
-    /// How it is done.
     pub method: CastMethod,
 }
 
-/// The cast from one type to another: one of the catalog's, or through text (to string types in
-/// assignments, from them explicitly), or element by element between arrays.
+/// Finds the cast from one type to another, or returns `None` if there is none.
+///
+/// It is a listed cast, an element-wise cast between arrays, or an I/O conversion. An I/O
+/// conversion to a string type is an assignment cast; one from a string type is explicit.
 pub fn cast(from: TypeKind, to: TypeKind) -> Option<Cast> {
     if from == to || to == Record && from.repr() == Repr::Record {
         return Some(Cast { context: CastContext::Implicit, method: CastMethod::Relabel });
@@ -41,14 +46,15 @@ pub fn cast(from: TypeKind, to: TypeKind) -> Option<Cast> {
     if let Some((from_element, to_element)) = from.element().zip(to.element())
         && !CASTS.contains_key(&(from, to))
     {
-        // Arrays become no vectors: `=` over two integer[] would be one of those as well.
+        // Do not cast arrays to `int2vector` or `oidvector`. Otherwise their `=` operator would
+        // also be a candidate for two `integer[]` operands.
         if to_element.array() != Some(to) {
             return None;
         }
         let element = cast(from_element, to_element)?;
         // An array value records its bounds, which start at 0 for a vector, and its element type,
         // which decides whether an OID prints as a name.
-        let changes_value = is_vector(from) || from_element.names_objects() || to_element.names_objects();
+        let changes_value = is_vector(from) || from_element.is_oid_alias() || to_element.is_oid_alias();
         let method = match element.method {
             CastMethod::Relabel if !changes_value => CastMethod::Relabel,
             _ => CastMethod::Call(&TO_ARRAY),
@@ -59,11 +65,11 @@ pub fn cast(from: TypeKind, to: TypeKind) -> Option<Cast> {
         return Some(*cast);
     }
     if to.repr() == Repr::Multirange
-        && types_of(from).is_some_and(|[_, range, many]| [range, many] == [from, to])
+        && related_types(from).is_some_and(|[_, range, multirange]| [range, multirange] == [from, to])
     {
-        return Some(Cast { context: CastContext::Explicit, method: CastMethod::Call(&MULTIRANGE) });
+        return Some(Cast { context: CastContext::Explicit, method: CastMethod::Call(&MAKE_MULTIRANGE) });
     }
-    // Through the text form.
+    // I/O conversion.
     let usable = |kind: TypeKind| !matches!(kind.category(), Category::Pseudo | Category::Unknown);
     if !(usable(from) || from == Record) || !usable(to) {
         return None;
@@ -77,9 +83,15 @@ pub fn cast(from: TypeKind, to: TypeKind) -> Option<Cast> {
     None
 }
 
-/// Whether a call that makes text of a value, or a value of text, comes to the same always: that is up to the type.
-pub fn is_fixed(function: &Builtin, mut args: impl Iterator<Item = TypeKind>, to: TypeKind) -> bool {
-    let is_plain = |kind: TypeKind| {
+/// Returns whether `function` is a conversion to or from text that is immutable for these types.
+/// Such builtins are declared stable, but the text form of many types does not depend on session
+/// state.
+pub fn is_immutable_io_cast(
+    function: &Builtin,
+    mut args: impl Iterator<Item = TypeKind>,
+    to: TypeKind,
+) -> bool {
+    let has_immutable_io = |kind: TypeKind| {
         let plain = [
             Category::Boolean,
             Category::Numeric,
@@ -88,57 +100,59 @@ pub fn is_fixed(function: &Builtin, mut args: impl Iterator<Item = TypeKind>, to
             Category::BitString,
             Category::Network,
         ];
-        plain.contains(&kind.category()) && !kind.names_objects()
+        plain.contains(&kind.category()) && !kind.is_oid_alias()
     };
     if std::ptr::eq(function, &FROM_TEXT) {
-        return is_plain(to);
+        return has_immutable_io(to);
     }
-    let prints = std::ptr::eq(function, &TO_TEXT) || ["textanycat", "anytextcat"].contains(&function.name);
-    prints && args.all(|kind| is_plain(kind) || matches!(kind.repr(), Repr::Time | Repr::Interval))
+    let is_output = std::ptr::eq(function, &TO_TEXT) || ["textanycat", "anytextcat"].contains(&function.name);
+    is_output && args.all(|kind| has_immutable_io(kind) || matches!(kind.repr(), Repr::Time | Repr::Interval))
 }
 
-/// All casts of the catalog, for `pg_cast`.
+/// Returns all listed casts, for `pg_cast`.
 pub fn all_casts() -> impl Iterator<Item = (TypeKind, TypeKind, Cast)> {
     CASTS.iter().map(|((from, to), cast)| (*from, *to, *cast))
 }
 
-/// The builtin that applies a type's modifier: `(value, modifier int4, explicit bool)`. `None`: the
-/// type's values do not depend on its modifier.
+/// Returns the builtin that applies a type modifier, with arguments
+/// `(value, typmod int4, is_explicit bool)`. Returns `None` if the modifier does not affect values
+/// of this type.
 pub fn length_coercion(kind: TypeKind) -> Option<&'static Builtin> {
-    modifier::matters(kind).then_some(&LENGTH)
+    modifier::affects_values(kind).then_some(&APPLY_TYPMOD)
 }
 
-/// Whether a cast's builtin goes by the type that it is called for, so that the call cannot pass for one of another type.
-pub fn goes_by_result(function: &Builtin) -> bool {
-    [&LENGTH, &FROM_TEXT, &TO_ARRAY].iter().any(|cast| std::ptr::eq(*cast, function))
+/// Returns whether a cast builtin reads its target type from the call's result type. Such a call
+/// must not be relabeled as another type.
+pub fn depends_on_result_type(function: &Builtin) -> bool {
+    [&APPLY_TYPMOD, &FROM_TEXT, &TO_ARRAY].iter().any(|cast| std::ptr::eq(*cast, function))
 }
 
-/// The type that a cast makes: calls give the result's behind those of the arguments.
-fn made(types: &[Type]) -> TypeKind {
+/// Returns the target type of a cast. A call passes the result type after the argument types.
+fn target_type(types: &[Type]) -> TypeKind {
     types.last().expect("a call has a result").kind
 }
 
-// What casts of many types have in common serves all of them.
-static LENGTH: Builtin = Builtin::new(
+// Generic cast functions, shared by all types.
+static APPLY_TYPMOD: Builtin = Builtin::new(
     "length",
     &[AnyElement, Int4, Bool],
     AnyElement,
     Body::Typed(|_, types, a| {
-        let ty = Type { kind: made(types), modifier: int4(&a[1]) };
+        let ty = Type { kind: target_type(types), modifier: int4(&a[1]) };
         modifier::coerce(a[0].clone(), ty, boolean(&a[2]))
     }),
 );
 
-/// What makes a value of any type from its text.
+/// I/O conversion from text to any type.
 pub static FROM_TEXT: Builtin = Builtin::new(
     "from_text",
     &[Text],
     AnyElement,
-    Body::Typed(|c, types, a| parse_text(text(&a[0]), Type::new(made(types)), &c.text)),
+    Body::Typed(|c, types, a| parse_text(text(&a[0]), Type::new(target_type(types)), &c.text)),
 )
 .stable();
 
-/// The text of a value of any type.
+/// I/O conversion from any type to text.
 pub static TO_TEXT: Builtin = Builtin::new(
     "to_text",
     &[Any],
@@ -153,7 +167,7 @@ static TO_ARRAY: Builtin = Builtin::new(
     AnyArray,
     Body::Typed(|c, types, a| {
         let from = array(&a[0]);
-        let to = made(types).element().expect("an array type");
+        let to = target_type(types).element().expect("an array type");
         let method = cast(from.element, to).map(|cast| cast.method);
         let items = from.items.iter().map(|item| match method {
             Some(CastMethod::Call(b)) => {
@@ -161,7 +175,7 @@ static TO_ARRAY: Builtin = Builtin::new(
             }
             _ => Ok(item.clone()),
         });
-        Ok(shaped(to, items.collect::<Result<Vec<_>>>()?, &dimensions(&a[0], types[0].kind)))
+        Ok(make_array(to, items.collect::<Result<Vec<_>>>()?, &dimensions(&a[0], types[0].kind)))
     }),
 )
 .stable();
@@ -173,20 +187,20 @@ static CASTS: LazyLock<BTreeMap<(TypeKind, TypeKind), Cast>> = LazyLock::new(|| 
     }
     for (context, builtin) in FUNCTIONS
         .iter()
-        .chain(ZONED)
+        .chain(TIME_ZONE_CASTS)
         .chain(super::json::CASTS)
         .chain(super::network::CASTS)
         .chain(super::bits::CASTS)
         .chain(super::range::CASTS)
-        .chain(super::word::CASTS)
+        .chain(super::misc_types::CASTS)
         .chain(super::datetime::CASTS)
         .chain(super::hstore::CASTS)
     {
         let cast = Cast { context: *context, method: CastMethod::Call(builtin) };
         map.insert((builtin.args[0], builtin.result), cast);
     }
-    // Every array is text in assignments, like every other type; nothing to add here, but the reg*
-    // types share oid's casts.
+    // The OID alias types (`regclass` and so on) are binary-coercible with `oid` and share its
+    // integer casts.
     for info in TYPES {
         if info.kind.repr() == Repr::Oid && !matches!(info.kind, TypeKind::Oid | TypeKind::Xid) {
             let relabel = |context| Cast { context, method: CastMethod::Relabel };
@@ -242,30 +256,30 @@ casts! {
     Int2 => Float4 Implicit None |a| Ok(Datum::Float4(int2(a).into()));
     Int2 => Float8 Implicit Widen |a| Ok(Datum::Float8(int2(a).into()));
     Int2 => Numeric Implicit Widen |a| Ok(Datum::numeric(Num::from(i64::from(int2(a)))));
-    Int4 => Int2 Assignment None |a| narrow(int4(a).into());
+    Int4 => Int2 Assignment None |a| to_int2(int4(a).into());
     Int4 => Int8 Implicit Widen |a| Ok(Datum::Int8(int4(a).into()));
     Int4 => Float4 Implicit None |a| Ok(Datum::Float4(int4(a) as f32));
     Int4 => Float8 Implicit Widen |a| Ok(Datum::Float8(int4(a).into()));
     Int4 => Numeric Implicit Widen |a| Ok(Datum::numeric(Num::from(i64::from(int4(a)))));
     Int4 => Bool Explicit None |a| Ok(Datum::Bool(int4(a) != 0));
     Bool => Int4 Explicit None |a| Ok(Datum::Int4(boolean(a).into()));
-    Int8 => Int2 Assignment None |a| narrow(int8(a));
-    Int8 => Int4 Assignment None |a| int_of(int8(a));
+    Int8 => Int2 Assignment None |a| to_int2(int8(a));
+    Int8 => Int4 Assignment None |a| to_int4(int8(a));
     Int8 => Float4 Implicit None |a| Ok(Datum::Float4(int8(a) as f32));
     Int8 => Float8 Implicit Widen |a| Ok(Datum::Float8(int8(a) as f64));
     Int8 => Numeric Implicit Widen |a| Ok(Datum::numeric(Num::from(int8(a))));
-    Float4 => Int2 Assignment None |a| float_to_int(float4(a).into(), "smallint").and_then(narrow);
-    Float4 => Int4 Assignment None |a| float_to_int(float4(a).into(), "integer").and_then(int_of);
+    Float4 => Int2 Assignment None |a| float_to_int(float4(a).into(), "smallint").and_then(to_int2);
+    Float4 => Int4 Assignment None |a| float_to_int(float4(a).into(), "integer").and_then(to_int4);
     Float4 => Int8 Assignment None |a| float_to_int(float4(a).into(), "bigint").map(Datum::Int8);
     Float4 => Float8 Implicit None |a| Ok(Datum::Float8(float4(a).into()));
     Float4 => Numeric Assignment None |a| Ok(Datum::numeric(Num::from_f32(float4(a))));
-    Float8 => Int2 Assignment None |a| float_to_int(float8(a), "smallint").and_then(narrow);
-    Float8 => Int4 Assignment None |a| float_to_int(float8(a), "integer").and_then(int_of);
+    Float8 => Int2 Assignment None |a| float_to_int(float8(a), "smallint").and_then(to_int2);
+    Float8 => Int4 Assignment None |a| float_to_int(float8(a), "integer").and_then(to_int4);
     Float8 => Int8 Assignment None |a| float_to_int(float8(a), "bigint").map(Datum::Int8);
-    Float8 => Float4 Assignment None |a| float_to_float(float8(a));
+    Float8 => Float4 Assignment None |a| float8_to_float4(float8(a));
     Float8 => Numeric Assignment None |a| Ok(Datum::numeric(Num::from_f64(float8(a))));
-    Numeric => Int2 Assignment None |a| numeric(a).to_i64("smallint").and_then(narrow);
-    Numeric => Int4 Assignment None |a| numeric(a).to_i64("integer").and_then(int_of);
+    Numeric => Int2 Assignment None |a| numeric(a).to_i64("smallint").and_then(to_int2);
+    Numeric => Int4 Assignment None |a| numeric(a).to_i64("integer").and_then(to_int4);
     Numeric => Int8 Assignment None |a| numeric(a).to_i64("bigint").map(Datum::Int8);
     Numeric => Float4 Implicit None |a| numeric_to_float4(numeric(a));
     Numeric => Float8 Implicit None |a| numeric_to_float8(numeric(a));
@@ -276,15 +290,16 @@ casts! {
     });
     Oid => Int4 Assignment None |a| Ok(Datum::Int4(oid(a) as i32));
     Oid => Int8 Assignment None |a| Ok(Datum::Int8(oid(a).into()));
-    Bpchar => Text Implicit None |a| Ok(trimmed(a));
-    Bpchar => Varchar Implicit None |a| Ok(trimmed(a));
-    // Functions rather than relabels: what is compared otherwise must not be taken for the same key.
+    Bpchar => Text Implicit None |a| Ok(trim_trailing_blanks(a));
+    Bpchar => Varchar Implicit None |a| Ok(trim_trailing_blanks(a));
+    // These are function calls, not relabels: `citext` compares differently from `text`, so the
+    // cast value must not be treated as the same key.
     Citext => Text Implicit None |a| Ok(a.clone());
     Citext => Varchar Implicit None |a| Ok(a.clone());
     Citext => Bpchar Assignment None |a| Ok(a.clone());
     Text => Citext Assignment None |a| Ok(a.clone());
     Varchar => Citext Assignment None |a| Ok(a.clone());
-    Bpchar => Citext Assignment None |a| Ok(trimmed(a));
+    Bpchar => Citext Assignment None |a| Ok(trim_trailing_blanks(a));
     Bpchar => Name Implicit None |a| Ok(Datum::text(crate::types::text::truncate_name(order::trim_blanks(text(a)))));
     Text => Name Implicit None |a| Ok(Datum::text(crate::types::text::truncate_name(text(a))));
     Varchar => Name Implicit None |a| Ok(Datum::text(crate::types::text::truncate_name(text(a))));
@@ -314,7 +329,7 @@ casts! {
 }
 
 /// Casts that depend on the session's time zone.
-static ZONED: &[(CastContext, Builtin)] = &[
+static TIME_ZONE_CASTS: &[(CastContext, Builtin)] = &[
     (
         Implicit,
         Builtin::new(
@@ -323,7 +338,7 @@ static ZONED: &[(CastContext, Builtin)] = &[
             TimestampTz,
             Body::Context(|c, a| {
                 let local = date_to_timestamp(date(&a[0]))?;
-                Ok(Datum::Timestamp(super::datetime::to_instant(local, &c.text.time_zone)?))
+                Ok(Datum::Timestamp(super::datetime::local_to_utc(local, &c.text.time_zone)?))
             }),
         )
         .stable(),
@@ -335,7 +350,7 @@ static ZONED: &[(CastContext, Builtin)] = &[
             &[Timestamp],
             TimestampTz,
             Body::Context(|c, a| {
-                Ok(Datum::Timestamp(super::datetime::to_instant(timestamp(&a[0]), &c.text.time_zone)?))
+                Ok(Datum::Timestamp(super::datetime::local_to_utc(timestamp(&a[0]), &c.text.time_zone)?))
             }),
         )
         .stable(),
@@ -347,7 +362,7 @@ static ZONED: &[(CastContext, Builtin)] = &[
             &[TimestampTz],
             Timestamp,
             Body::Context(|c, a| {
-                Ok(Datum::Timestamp(super::datetime::to_zone(timestamp(&a[0]), &c.text.time_zone)))
+                Ok(Datum::Timestamp(super::datetime::utc_to_local(timestamp(&a[0]), &c.text.time_zone)))
             }),
         )
         .stable(),
@@ -359,7 +374,7 @@ static ZONED: &[(CastContext, Builtin)] = &[
             &[TimestampTz],
             Date,
             Body::Context(|c, a| {
-                let local = super::datetime::to_zone(timestamp(&a[0]), &c.text.time_zone);
+                let local = super::datetime::utc_to_local(timestamp(&a[0]), &c.text.time_zone);
                 Ok(Datum::Date(timestamp_to_date(local)))
             }),
         )
@@ -372,7 +387,7 @@ static ZONED: &[(CastContext, Builtin)] = &[
             &[TimestampTz],
             Time,
             Body::Context(|c, a| {
-                Ok(match super::datetime::to_zone(timestamp(&a[0]), &c.text.time_zone) {
+                Ok(match super::datetime::utc_to_local(timestamp(&a[0]), &c.text.time_zone) {
                     i64::MAX | i64::MIN => Datum::Null,
                     t => Datum::Time(t.rem_euclid(datetime::MICROS_PER_DAY)),
                 })
@@ -402,11 +417,11 @@ static ZONED: &[(CastContext, Builtin)] = &[
     ),
 ];
 
-fn narrow(value: i64) -> Result<Datum> {
+fn to_int2(value: i64) -> Result<Datum> {
     value.try_into().map(Datum::Int2).map_err(|_| out_of_range("smallint"))
 }
 
-fn int_of(value: i64) -> Result<Datum> {
+fn to_int4(value: i64) -> Result<Datum> {
     value.try_into().map(Datum::Int4).map_err(|_| out_of_range("integer"))
 }
 
@@ -420,7 +435,7 @@ fn float_to_int(value: f64, type_name: &str) -> Result<i64> {
     if rounded >= low && rounded < high { Ok(rounded as i64) } else { Err(out_of_range(type_name)) }
 }
 
-fn float_to_float(value: f64) -> Result<Datum> {
+fn float8_to_float4(value: f64) -> Result<Datum> {
     let narrow = value as f32;
     if narrow.is_infinite() && value.is_finite() {
         return Err(float_overflow());
@@ -431,7 +446,7 @@ fn float_to_float(value: f64) -> Result<Datum> {
     Ok(Datum::Float4(narrow))
 }
 
-fn shown(value: &Num) -> String {
+fn format_numeric(value: &Num) -> String {
     let mut out = Vec::new();
     crate::types::numeric::write_text(value, &mut out);
     String::from_utf8(out).expect("digits")
@@ -440,19 +455,19 @@ fn shown(value: &Num) -> String {
 fn numeric_to_float8(value: &Num) -> Result<Datum> {
     let float = value.to_f64();
     if matches!(value, Num::Finite(_)) && (float.is_infinite() || (float == 0.0 && !value.is_zero())) {
-        return crate::types::float::parse_f64(&shown(value)).map(Datum::Float8);
+        return crate::types::float::parse_f64(&format_numeric(value)).map(Datum::Float8);
     }
     Ok(Datum::Float8(float))
 }
 
 fn numeric_to_float4(value: &Num) -> Result<Datum> {
     match value {
-        Num::Finite(_) => crate::types::float::parse_f32(&shown(value)).map(Datum::Float4),
+        Num::Finite(_) => crate::types::float::parse_f32(&format_numeric(value)).map(Datum::Float4),
         _ => Ok(Datum::Float4(value.to_f64() as f32)),
     }
 }
 
-fn trimmed(value: &Datum) -> Datum {
+fn trim_trailing_blanks(value: &Datum) -> Datum {
     let full = text(value);
     let cut = order::trim_blanks(full);
     if cut.len() == full.len() { value.clone() } else { Datum::text(cut) }

@@ -1,4 +1,4 @@
-//! Comparison operators of every ordered type.
+//! Comparison operators for all built-in types, and `IS [NOT] DISTINCT FROM`.
 
 use super::args::{int4, oid};
 use super::{Body, Builtin, Comparison, Kernel};
@@ -18,8 +18,8 @@ macro_rules! one {
     };
 }
 
-/// Operators of types: PostgreSQL's function names begin with one prefix for `=` and `<>`, with
-/// another for the rest.
+/// Defines the six comparison operators for each pair of types. PostgreSQL's function names may use
+/// one prefix for `=` and `<>` and another for the rest (`texteq`, `text_lt`).
 macro_rules! comparisons {
     ($($left:ident $right:ident $equal:literal $order:literal;)*) => {
         static COMPARISONS: &[Builtin] = &[$(
@@ -82,7 +82,7 @@ comparisons! {
 }
 
 static OTHERS: &[Builtin] = &[
-    // By bytes, as all texts are compared here.
+    // The pattern operators compare bytewise, like every text comparison in Cairn.
     one!("text_pattern_lt", Text, Text, Lt, "~<~"),
     one!("text_pattern_le", Text, Text, Le, "~<=~"),
     one!("text_pattern_ge", Text, Text, Ge, "~>=~"),
@@ -131,7 +131,7 @@ static OTHERS: &[Builtin] = &[
         Bool,
         Body::Typed(|_, types, a| Ok(Datum::Bool(compare(&a[0], &a[1], types[0].kind).is_ne()))),
     )
-    .sees_null()
+    .non_strict()
     .operator("IS DISTINCT FROM"),
     Builtin::new(
         "not_distinct",
@@ -139,7 +139,7 @@ static OTHERS: &[Builtin] = &[
         Bool,
         Body::Typed(|_, types, a| Ok(Datum::Bool(compare(&a[0], &a[1], types[0].kind).is_eq()))),
     )
-    .sees_null()
+    .non_strict()
     .operator("IS NOT DISTINCT FROM"),
 ];
 

@@ -1,4 +1,5 @@
-//! The check that a value belongs to a domain.
+//! Internal functions that check a value against the constraints of a domain (PostgreSQL's
+//! `CoerceToDomain`).
 
 use super::args::{oid, text};
 use super::{Body, Builtin};
@@ -8,10 +9,15 @@ use crate::types::text::split_name;
 use crate::types::{Datum, TextContext};
 use crate::{Result, SqlError, SqlState};
 
-/// Gives a value back if it belongs to a domain: the value, the domain's OID, and for each constraint whether it holds
-/// and its name, which is NULL for NOT NULL. The binder calls it for casts and for what columns are given.
-pub static BELONGS: Builtin =
-    Builtin::new("belongs", &[AnyElement, Oid, Any], AnyElement, Body::Context(check)).sees_null().variadic();
+/// Returns its first argument if it satisfies the constraints of a domain.
+///
+/// The arguments are the value, the domain's OID, and a pair for each constraint: the result of
+/// evaluating it, and its name (NULL for `NOT NULL`). The binder inserts this call for casts and
+/// for assignments to columns.
+pub static DOMAIN_CHECK: Builtin =
+    Builtin::new("belongs", &[AnyElement, Oid, Any], AnyElement, Body::Context(check))
+        .non_strict()
+        .variadic();
 
 fn check(c: &EvalContext, args: &[Datum]) -> Result<Datum> {
     for constraint in args[2..].chunks_exact(2) {

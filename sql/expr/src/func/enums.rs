@@ -1,25 +1,25 @@
-//! Functions over enum types.
+//! Enum support functions: `enum_range`, `enum_first` and `enum_last`.
 
 use super::{Body, Builtin};
 use crate::expr::EvalContext;
 use crate::types::builtin::{AnyArray, AnyEnum};
-use crate::types::{Datum, Label, Type};
+use crate::types::{Datum, EnumLabel, Type};
 use crate::{Result, SqlError, SqlState};
 
-/// The labels of the type of the arguments from one to another, NULL being the end.
-fn range(c: &EvalContext, ty: Type, from: &Datum, to: &Datum) -> Result<Datum> {
-    let inside = |label: &&Label| {
-        let from = !matches!(from, Datum::Enum(place) if label.place < *place);
-        from && !matches!(to, Datum::Enum(place) if label.place > *place)
+/// Returns the labels of `ty` between `from` and `to`, inclusive. A NULL bound is unbounded.
+fn enum_range(c: &EvalContext, ty: Type, from: &Datum, to: &Datum) -> Result<Datum> {
+    let in_range = |label: &&EnumLabel| {
+        let from = !matches!(from, Datum::Enum(sort_key) if label.position < *sort_key);
+        from && !matches!(to, Datum::Enum(sort_key) if label.position > *sort_key)
     };
     let labels = c.text.labels(ty.kind).map(|labels| labels.iter()).unwrap_or_default();
-    Ok(Datum::array(ty.kind, labels.filter(inside).map(|label| Datum::Enum(label.place)).collect()))
+    Ok(Datum::array(ty.kind, labels.filter(in_range).map(|label| Datum::Enum(label.position)).collect()))
 }
 
-fn end(c: &EvalContext, ty: Type, last: bool) -> Result<Datum> {
+fn first_or_last(c: &EvalContext, ty: Type, last: bool) -> Result<Datum> {
     let mut labels = c.text.labels(ty.kind).map(|labels| labels.iter()).unwrap_or_default();
     let label = if last { labels.next_back() } else { labels.next() };
-    label.map(|label| Datum::Enum(label.place)).ok_or_else(|| {
+    label.map(|label| Datum::Enum(label.position)).ok_or_else(|| {
         let message = format!("enum {} contains no values", c.text.type_name(ty));
         SqlError::new(SqlState::OBJECT_NOT_IN_STATE, message)
     })
@@ -30,24 +30,34 @@ static FUNCTIONS: &[Builtin] = &[
         "enum_range",
         &[AnyEnum],
         AnyArray,
-        Body::Typed(|c, types, _| range(c, types[0], &Datum::Null, &Datum::Null)),
+        Body::Typed(|c, types, _| enum_range(c, types[0], &Datum::Null, &Datum::Null)),
     )
     .stable()
-    .sees_null(),
+    .non_strict(),
     Builtin::new(
         "enum_range",
         &[AnyEnum, AnyEnum],
         AnyArray,
-        Body::Typed(|c, types, a| range(c, types[0], &a[0], &a[1])),
+        Body::Typed(|c, types, a| enum_range(c, types[0], &a[0], &a[1])),
     )
     .stable()
-    .sees_null(),
-    Builtin::new("enum_first", &[AnyEnum], AnyEnum, Body::Typed(|c, types, _| end(c, types[0], false)))
-        .stable()
-        .sees_null(),
-    Builtin::new("enum_last", &[AnyEnum], AnyEnum, Body::Typed(|c, types, _| end(c, types[0], true)))
-        .stable()
-        .sees_null(),
+    .non_strict(),
+    Builtin::new(
+        "enum_first",
+        &[AnyEnum],
+        AnyEnum,
+        Body::Typed(|c, types, _| first_or_last(c, types[0], false)),
+    )
+    .stable()
+    .non_strict(),
+    Builtin::new(
+        "enum_last",
+        &[AnyEnum],
+        AnyEnum,
+        Body::Typed(|c, types, _| first_or_last(c, types[0], true)),
+    )
+    .stable()
+    .non_strict(),
 ];
 
 pub(super) static LISTS: &[&[Builtin]] = &[FUNCTIONS];

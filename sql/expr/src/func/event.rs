@@ -1,4 +1,4 @@
-//! What functions of event triggers ask: which objects a schema change has made, altered or dropped.
+//! Event trigger functions, which list the objects that a DDL command created, altered or dropped.
 
 use std::sync::Arc;
 
@@ -9,22 +9,27 @@ use crate::types::Datum;
 use crate::types::builtin::{Bool, Int4, Oid, Text, TextArray};
 use crate::{Result, SqlError, SqlState};
 
-/// What an event trigger is told.
+/// Data that the session provides to a running event trigger.
 #[derive(Debug)]
-pub struct Told {
-    /// Why it runs.
+pub struct EventTriggerData {
+    /// The event that fired the trigger.
     pub event: CommandEvent,
     /// Rows of `pg_event_trigger_ddl_commands`, or of `pg_event_trigger_dropped_objects`.
     pub rows: Vec<Vec<Datum>>,
 }
 
-fn told(c: &EvalContext, event: CommandEvent, function: &str, place: &str) -> Result<Rows> {
-    let told = c.session.told_by_event().filter(|told| told.event == event);
-    let told: Arc<Told> = told.ok_or_else(|| {
-        let message = format!("{function}() can only be called in {place} function");
+fn event_trigger_rows(
+    c: &EvalContext,
+    event: CommandEvent,
+    function: &str,
+    trigger_kind: &str,
+) -> Result<Rows> {
+    let data = c.session.event_trigger_data().filter(|data| data.event == event);
+    let data: Arc<EventTriggerData> = data.ok_or_else(|| {
+        let message = format!("{function}() can only be called in {trigger_kind} function");
         SqlError::new(SqlState(*b"39P03"), message)
     })?;
-    Ok(Box::new((0..told.rows.len()).map(move |row| Ok(told.rows[row].clone()))))
+    Ok(Box::new((0..data.rows.len()).map(move |row| Ok(data.rows[row].clone()))))
 }
 
 pub(super) static SETS: &[TableFunction] = &[
@@ -40,10 +45,10 @@ pub(super) static SETS: &[TableFunction] = &[
             ("schema_name", Text),
             ("object_identity", Text),
             ("in_extension", Bool),
-            // Of a type that only C reads.
+            // PostgreSQL's type is `pg_ddl_command`, which only C code can read.
             ("command", Text),
         ],
-        |c, _| told(c, CommandEvent::End, "pg_event_trigger_ddl_commands", "an event trigger"),
+        |c, _| event_trigger_rows(c, CommandEvent::End, "pg_event_trigger_ddl_commands", "an event trigger"),
     ),
     TableFunction::new(
         "pg_event_trigger_dropped_objects",
@@ -62,6 +67,13 @@ pub(super) static SETS: &[TableFunction] = &[
             ("address_names", TextArray),
             ("address_args", TextArray),
         ],
-        |c, _| told(c, CommandEvent::Drop, "pg_event_trigger_dropped_objects", "a sql_drop event trigger"),
+        |c, _| {
+            event_trigger_rows(
+                c,
+                CommandEvent::Drop,
+                "pg_event_trigger_dropped_objects",
+                "a sql_drop event trigger",
+            )
+        },
     ),
 ];

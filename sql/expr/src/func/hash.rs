@@ -1,31 +1,33 @@
-//! PostgreSQL's hash functions: applications lock and shard by what they give, so each value has the hash that it has there.
+//! PostgreSQL-compatible hash functions. Applications use them for advisory lock keys and for
+//! partitioning data, so the results must match PostgreSQL's.
 //!
-//! Bytes are hashed by Bob Jenkins' lookup3 with PostgreSQL's beginnings. Every function comes in two forms: one of 32 bits,
-//! and an extended one of 64 bits with a seed, whose lower half is the other one's where the seed is 0.
+//! Bytes are hashed with Bob Jenkins' lookup3, using PostgreSQL's initial state. Each function has
+//! a 32-bit form and an extended, seeded 64-bit form. With seed 0, the low 32 bits of the extended
+//! hash equal the 32-bit hash.
 
 use super::args::int8;
 use super::{Body, Builtin};
 use crate::types::builtin::*;
-use crate::types::jsonb::{Node, Value};
-use crate::types::lookup3::{Seed, of_bytes, of_word};
+use crate::types::jsonb::{JsonbRef, JsonbValue};
+use crate::types::lookup3::{Seed, hash_bytes, hash_u32};
 use crate::types::numeric::{Numeric as Num, write_binary};
-use crate::types::order::counted;
+use crate::types::order::comparison_text;
 use crate::types::range::Range;
 use crate::types::{Datum, Repr, TypeKind};
 
-/// Numbers of all widths that are equal have one hash.
-fn of_integer(value: i64, seed: Seed) -> u64 {
+/// Hashes a 64-bit integer so that equal integers of all widths have the same hash.
+fn hash_int8(value: i64, seed: Seed) -> u64 {
     let high = (value >> 32) as u32;
-    of_word(value as u32 ^ if value >= 0 { high } else { !high }, seed)
+    hash_u32(value as u32 ^ if value >= 0 { high } else { !high }, seed)
 }
 
-fn of_float(value: f64, seed: Seed) -> u64 {
+fn hash_float8(value: f64, seed: Seed) -> u64 {
     let value = if value.is_nan() { f64::NAN } else { value };
-    if value == 0.0 { seed.unwrap_or(0) } else { of_bytes(&value.to_le_bytes(), seed) }
+    if value == 0.0 { seed.unwrap_or(0) } else { hash_bytes(&value.to_le_bytes(), seed) }
 }
 
-/// By the digits to base 10,000 without zeroes at the ends, and their weight.
-fn of_numeric(value: &Num, seed: Seed) -> u64 {
+/// Hashes the base-10,000 digits, without leading and trailing zeros, and XORs in the weight.
+fn hash_numeric(value: &Num, seed: Seed) -> u64 {
     if !matches!(value, Num::Finite(_)) {
         return seed.unwrap_or(0);
     }
@@ -36,38 +38,38 @@ fn of_numeric(value: &Num, seed: Seed) -> u64 {
     let Some(first) = digits.iter().position(|digit| *digit != [0, 0]) else {
         return seed.unwrap_or(0).wrapping_sub(1) & if seed.is_some() { u64::MAX } else { u32::MAX.into() };
     };
-    let last = digits.iter().rposition(|digit| *digit != [0, 0]).expect("there is a first one");
+    let last = digits.iter().rposition(|digit| *digit != [0, 0]).expect("a nonzero digit was found above");
     let weight = i64::from(weight) - first as i64;
-    let hash = of_bytes(digits[first..=last].as_flattened(), seed) ^ weight as u64;
+    let hash = hash_bytes(digits[first..=last].as_flattened(), seed) ^ weight as u64;
     if seed.is_some() { hash } else { hash & u64::from(u32::MAX) }
 }
 
-/// Both halves turned left by one.
-fn turned(hash: u64) -> u64 {
+/// Rotates each 32-bit half left by one bit.
+fn rotate_halves(hash: u64) -> u64 {
     hash << 1 & 0xffff_fffe_ffff_fffe | hash >> 31 & 0x1_0000_0001
 }
 
-fn of_document(node: Node<'_>, seed: Seed) -> u64 {
+fn hash_jsonb(node: JsonbRef<'_>, seed: Seed) -> u64 {
     const ARRAY: u64 = 0x4000_0000_4000_0000;
     const OBJECT: u64 = 0x2000_0000_2000_0000;
-    fn add(node: Node<'_>, seed: Seed, hash: &mut u64) {
+    fn add(node: JsonbRef<'_>, seed: Seed, hash: &mut u64) {
         let leaf = match node.value() {
-            Value::Array(array) => {
+            JsonbValue::Array(array) => {
                 *hash ^= ARRAY;
                 return array.iter().for_each(|item| add(item, seed, hash));
             }
-            Value::Object(object) => {
+            JsonbValue::Object(object) => {
                 *hash ^= OBJECT;
                 for (key, value) in object.iter() {
-                    *hash = turned(*hash) ^ of_bytes(key.as_bytes(), seed);
+                    *hash = rotate_halves(*hash) ^ hash_bytes(key.as_bytes(), seed);
                     add(value, seed, hash);
                 }
                 return;
             }
-            Value::Null => seed.unwrap_or(0).wrapping_add(1),
-            Value::String(text) => of_bytes(text.as_bytes(), seed),
-            Value::Number(number) => of_numeric(&number.to_numeric(), seed),
-            Value::Bool(value) => match seed {
+            JsonbValue::Null => seed.unwrap_or(0).wrapping_add(1),
+            JsonbValue::String(text) => hash_bytes(text.as_bytes(), seed),
+            JsonbValue::Number(number) => hash_numeric(&number.to_numeric(), seed),
+            JsonbValue::Bool(value) => match seed {
                 None | Some(0) => {
                     if value {
                         2
@@ -75,75 +77,82 @@ fn of_document(node: Node<'_>, seed: Seed) -> u64 {
                         4
                     }
                 }
-                Some(_) => of_word(value.into(), seed),
+                Some(_) => hash_u32(value.into(), seed),
             },
         };
-        *hash = turned(*hash) ^ leaf;
+        *hash = rotate_halves(*hash) ^ leaf;
     }
-    // A value by itself counts as an array of one.
+    // A top-level scalar is hashed as a one-element array.
     let mut hash = if node.is_scalar() { ARRAY } else { 0 };
     add(node, seed, &mut hash);
     hash
 }
 
-fn of_range(range: &Range, seed: Seed) -> u64 {
-    let Some((lower, upper)) = &range.bounds else { return turned(of_word(1, seed)) };
-    let flags =
-        [(lower.is_inside, 2), (upper.is_inside, 4), (lower.value.is_none(), 8), (upper.value.is_none(), 16)];
+fn hash_range(range: &Range, seed: Seed) -> u64 {
+    let Some((lower, upper)) = &range.bounds else { return rotate_halves(hash_u32(1, seed)) };
+    let flags = [
+        (lower.is_inclusive, 2),
+        (upper.is_inclusive, 4),
+        (lower.value.is_none(), 8),
+        (upper.value.is_none(), 16),
+    ];
     let flags = flags.iter().filter(|(holds, _)| *holds).map(|(_, flag)| flag).sum();
-    let end = |value: &Option<Datum>| value.as_ref().map_or(0, |value| hash(value, range.of, seed));
-    turned(of_word(flags, seed) ^ end(&lower.value)) ^ end(&upper.value)
+    let end = |value: &Option<Datum>| value.as_ref().map_or(0, |value| hash(value, range.subtype, seed));
+    rotate_halves(hash_u32(flags, seed) ^ end(&lower.value)) ^ end(&upper.value)
 }
 
-/// The hashes of parts put together.
-fn joined(start: u64, parts: impl Iterator<Item = u64>) -> u64 {
+/// Combines element hashes as `hash * 31 + element`, beginning with `start`.
+fn combine_hashes(start: u64, parts: impl Iterator<Item = u64>) -> u64 {
     parts.fold(start, |hash, part| (hash << 5).wrapping_sub(hash).wrapping_add(part))
 }
 
-/// A value's hash, as PostgreSQL's function for its type gives it.
+/// Returns the hash that PostgreSQL's hash function for type `kind` computes. `seed` selects the
+/// extended form.
 pub fn hash(value: &Datum, kind: TypeKind, seed: Seed) -> u64 {
     let hash = match value {
         Datum::Null => 0,
-        Datum::Bool(v) => of_word((*v).into(), seed),
-        Datum::Char(v) => of_word(i32::from(*v as i8) as u32, seed),
-        Datum::Int2(v) => of_word(i32::from(*v) as u32, seed),
-        Datum::Int4(v) | Datum::Date(v) => of_word(*v as u32, seed),
-        Datum::Oid(v) => of_word(*v, seed),
-        Datum::Enum(v) => of_integer(*v, seed),
+        Datum::Bool(v) => hash_u32((*v).into(), seed),
+        Datum::Char(v) => hash_u32(i32::from(*v as i8) as u32, seed),
+        Datum::Int2(v) => hash_u32(i32::from(*v) as u32, seed),
+        Datum::Int4(v) | Datum::Date(v) => hash_u32(*v as u32, seed),
+        Datum::Oid(v) => hash_u32(*v, seed),
+        Datum::Enum(v) => hash_int8(*v, seed),
         Datum::Int8(v) if kind == TypeKind::MacAddr8 => {
-            of_bytes(&crate::types::word::to_unsigned(*v).to_be_bytes(), seed)
+            hash_bytes(&crate::types::packed64::to_unsigned(*v).to_be_bytes(), seed)
         }
-        Datum::Int8(v) if kind.repr() == Repr::Word && kind != TypeKind::Money => {
-            of_integer(crate::types::word::to_unsigned(*v) as i64, seed)
+        Datum::Int8(v) if kind.repr() == Repr::Packed64 && kind != TypeKind::Money => {
+            hash_int8(crate::types::packed64::to_unsigned(*v) as i64, seed)
         }
-        Datum::Int8(v) | Datum::Time(v) | Datum::Timestamp(v) => of_integer(*v, seed),
-        Datum::TimeTz(time, west) => of_integer(*time, seed) ^ of_word(*west as u32, seed),
-        Datum::Interval(v) => of_integer(v.span() as i64, seed),
-        Datum::Float4(v) => of_float((*v).into(), seed),
-        Datum::Float8(v) => of_float(*v, seed),
-        Datum::Numeric(v) => of_numeric(v, seed),
-        Datum::Text(v) => of_bytes(counted(v, kind).as_bytes(), seed),
-        Datum::Bytea(v) => of_bytes(v, seed),
-        Datum::Uuid(v) => of_bytes(v, seed),
-        Datum::MacAddr(v) => of_bytes(v, seed),
+        Datum::Int8(v) | Datum::Time(v) | Datum::Timestamp(v) => hash_int8(*v, seed),
+        Datum::TimeTz(time, west) => hash_int8(*time, seed) ^ hash_u32(*west as u32, seed),
+        Datum::Interval(v) => hash_int8(v.span() as i64, seed),
+        Datum::Float4(v) => hash_float8((*v).into(), seed),
+        Datum::Float8(v) => hash_float8(*v, seed),
+        Datum::Numeric(v) => hash_numeric(v, seed),
+        Datum::Text(v) => hash_bytes(comparison_text(v, kind).as_bytes(), seed),
+        Datum::Bytea(v) => hash_bytes(v, seed),
+        Datum::Uuid(v) => hash_bytes(v, seed),
+        Datum::MacAddr(v) => hash_bytes(v, seed),
         Datum::Inet(v) => {
             let mut bytes = Vec::new();
             v.write_binary(false, &mut bytes);
             bytes.drain(2..4);
-            of_bytes(&bytes, seed)
+            hash_bytes(&bytes, seed)
         }
-        Datum::Bits(v) => of_bytes(&v.bytes, seed),
-        Datum::Geometry(v) => v.iter().fold(0, |hash, number| turned(hash) ^ of_float(*number, seed)),
-        Datum::Jsonb(v) => of_document(v.root(), seed),
-        Datum::Range(v) => of_range(v, seed),
-        Datum::Multirange(v) => joined(1, v.ranges.iter().map(|range| of_range(range, seed))),
+        Datum::Bits(v) => hash_bytes(&v.bytes, seed),
+        Datum::Geometry(v) => {
+            v.iter().fold(0, |hash, number| rotate_halves(hash) ^ hash_float8(*number, seed))
+        }
+        Datum::Jsonb(v) => hash_jsonb(v.root(), seed),
+        Datum::Range(v) => hash_range(v, seed),
+        Datum::Multirange(v) => combine_hashes(1, v.ranges.iter().map(|range| hash_range(range, seed))),
         Datum::Array(v) if kind == TypeKind::OidVector => {
             let oids: Vec<u8> =
                 v.items.iter().flat_map(|item| (item.as_i64().unwrap_or(0) as u32).to_le_bytes()).collect();
-            of_bytes(&oids, seed)
+            hash_bytes(&oids, seed)
         }
-        Datum::Array(v) => joined(1, v.items.iter().map(|item| hash(item, v.element, seed))),
-        Datum::Record(v) => joined(0, v.fields.iter().map(|(kind, field)| hash(field, *kind, seed))),
+        Datum::Array(v) => combine_hashes(1, v.items.iter().map(|item| hash(item, v.element, seed))),
+        Datum::Record(v) => combine_hashes(0, v.fields.iter().map(|(kind, field)| hash(field, *kind, seed))),
     };
     if seed.is_some() { hash } else { hash & u64::from(u32::MAX) }
 }
@@ -201,7 +210,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hashes_are_those_of_postgresql() {
+    fn hashes_match_postgresql() {
         let text = |text: &str| hash(&Datum::text(text), Text, None) as u32 as i32;
         let expected = (-1_477_818_771, -785_388_649, -503_982_153);
         assert_eq!((text(""), text("abc"), text("a longer text than a dozen")), expected);

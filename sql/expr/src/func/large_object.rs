@@ -1,15 +1,16 @@
-//! Functions of large objects, which wait for the transaction to read and write them ([`crate::exec::large_object`]).
+//! Signatures of the large object functions (`lo_*`). They read and write through the transaction
+//! and may wait, so the executor implements them in [`crate::exec::large_object`].
 
-use super::waiting::Wait;
+use super::waiting::AsyncOp;
 use super::{Body, Builtin};
 use crate::types::TypeKind;
 use crate::types::builtin::{Bytea, Int4, Int8, Oid, Void};
 
-/// What a function does.
+/// The operation that a large object function performs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
-pub enum ObjectCall {
-    /// `lo_creat`, whose argument means nothing.
+pub enum LargeObjectOp {
+    /// `lo_creat`, whose mode argument is ignored.
     New,
     Create,
     Open,
@@ -25,31 +26,31 @@ pub enum ObjectCall {
     FromBytes,
 }
 
-const fn object(
+const fn lo_function(
     name: &'static str,
     args: &'static [TypeKind],
     result: TypeKind,
-    call: ObjectCall,
+    call: LargeObjectOp,
 ) -> Builtin {
-    Builtin::new(name, args, result, Body::Waits(Wait::Object(call))).volatile()
+    Builtin::new(name, args, result, Body::Async(AsyncOp::LargeObject(call))).volatile()
 }
 
 pub(super) static LISTS: &[&[Builtin]] = &[&[
-    object("lo_creat", &[Int4], Oid, ObjectCall::New),
-    object("lo_create", &[Oid], Oid, ObjectCall::Create),
-    object("lo_from_bytea", &[Oid, Bytea], Oid, ObjectCall::FromBytes),
-    object("lo_open", &[Oid, Int4], Int4, ObjectCall::Open),
-    object("lo_close", &[Int4], Int4, ObjectCall::Close),
-    object("loread", &[Int4, Int4], Bytea, ObjectCall::Read),
-    object("lowrite", &[Int4, Bytea], Int4, ObjectCall::Write),
-    object("lo_lseek", &[Int4, Int4, Int4], Int4, ObjectCall::Seek),
-    object("lo_lseek64", &[Int4, Int8, Int4], Int8, ObjectCall::Seek),
-    object("lo_tell", &[Int4], Int4, ObjectCall::Tell),
-    object("lo_tell64", &[Int4], Int8, ObjectCall::Tell),
-    object("lo_truncate", &[Int4, Int4], Int4, ObjectCall::Truncate),
-    object("lo_truncate64", &[Int4, Int8], Int4, ObjectCall::Truncate),
-    object("lo_unlink", &[Oid], Int4, ObjectCall::Unlink),
-    object("lo_get", &[Oid], Bytea, ObjectCall::Get),
-    object("lo_get", &[Oid, Int8, Int4], Bytea, ObjectCall::Get),
-    object("lo_put", &[Oid, Int8, Bytea], Void, ObjectCall::Put),
+    lo_function("lo_creat", &[Int4], Oid, LargeObjectOp::New),
+    lo_function("lo_create", &[Oid], Oid, LargeObjectOp::Create),
+    lo_function("lo_from_bytea", &[Oid, Bytea], Oid, LargeObjectOp::FromBytes),
+    lo_function("lo_open", &[Oid, Int4], Int4, LargeObjectOp::Open),
+    lo_function("lo_close", &[Int4], Int4, LargeObjectOp::Close),
+    lo_function("loread", &[Int4, Int4], Bytea, LargeObjectOp::Read),
+    lo_function("lowrite", &[Int4, Bytea], Int4, LargeObjectOp::Write),
+    lo_function("lo_lseek", &[Int4, Int4, Int4], Int4, LargeObjectOp::Seek),
+    lo_function("lo_lseek64", &[Int4, Int8, Int4], Int8, LargeObjectOp::Seek),
+    lo_function("lo_tell", &[Int4], Int4, LargeObjectOp::Tell),
+    lo_function("lo_tell64", &[Int4], Int8, LargeObjectOp::Tell),
+    lo_function("lo_truncate", &[Int4, Int4], Int4, LargeObjectOp::Truncate),
+    lo_function("lo_truncate64", &[Int4, Int8], Int4, LargeObjectOp::Truncate),
+    lo_function("lo_unlink", &[Oid], Int4, LargeObjectOp::Unlink),
+    lo_function("lo_get", &[Oid], Bytea, LargeObjectOp::Get),
+    lo_function("lo_get", &[Oid, Int8, Int4], Bytea, LargeObjectOp::Get),
+    lo_function("lo_put", &[Oid, Int8, Bytea], Void, LargeObjectOp::Put),
 ]];

@@ -1,4 +1,5 @@
-//! Arithmetic and mathematical functions.
+//! Arithmetic operators and mathematical functions on integers, floats and `numeric` (PostgreSQL
+//! manual, "Mathematical Functions and Operators").
 
 use super::args::*;
 use super::{Body, Builtin, Kernel};
@@ -10,10 +11,10 @@ use crate::types::numeric::Numeric as Num;
 use crate::{Result, SqlError, SqlState};
 
 const NUMERIC: TypeKind = TypeKind::Numeric;
-/// Written so that results round as PostgreSQL's do.
+/// The same constant as in PostgreSQL, so that results round identically.
 const RADIANS_PER_DEGREE: f64 = 0.017_453_292_519_943_295;
 
-/// 22003 `<type> out of range`.
+/// Returns the error `<type> out of range` (SQLSTATE 22003).
 #[cold]
 pub(crate) fn out_of_range(type_name: &str) -> SqlError {
     SqlError::new(SqlState::NUMERIC_OUT_OF_RANGE, format!("{type_name} out of range"))
@@ -38,7 +39,8 @@ fn power_error(message: &'static str) -> SqlError {
     SqlError::new(SqlState::INVALID_POWER_ARGUMENT, message)
 }
 
-/// Checks a result that only overflow can have made infinite, only underflow zero.
+/// Checks a float result for overflow and underflow. `infinite_ok` and `zero_ok` say whether the
+/// inputs justify an infinite or a zero result.
 pub(crate) fn checked_f64(value: f64, infinite_ok: bool, zero_ok: bool) -> Result<f64> {
     if value.is_infinite() && !infinite_ok {
         return Err(float_overflow());
@@ -68,13 +70,13 @@ pub(crate) fn div_f64(a: f64, b: f64) -> Result<f64> {
     checked_f64(a / b, a.is_infinite() || b.is_infinite(), a == 0.0 || b.is_infinite())
 }
 
-fn narrow(value: f64, a: f32, b: f32, zero_ok: bool) -> Result<Datum> {
+fn checked_float4(value: f64, a: f32, b: f32, zero_ok: bool) -> Result<Datum> {
     let v = value as f32;
     checked_f64(v.into(), a.is_infinite() || b.is_infinite(), zero_ok)?;
     Ok(Datum::Float4(v))
 }
 
-/// The four operations, remainder and bits over two integers of a width that holds both.
+/// Defines `+`, `-`, `*` and `/` for pairs of integer types, computed in the wider type.
 macro_rules! integers {
     ($($left:ident $l:ident $right:ident $r:ident $result:ident $ty:ty, $type_name:literal $prefix:literal;)*) => {
         static INTEGERS: &[Builtin] = &[$(
@@ -142,7 +144,8 @@ macro_rules! per_integer {
                 Body::Plain(|a| Ok(Datum::$kind($get(&a[0]) ^ $get(&a[1]))))).operator("#"),
             Builtin::new(concat!($prefix, "not"), &[$kind], $kind,
                 Body::Plain(|a| Ok(Datum::$kind(!$get(&a[0]))))).operator("~"),
-            // As in C: a smallint is shifted as an integer, so nothing of it is left after 16 bits.
+            // As in C, a `smallint` is promoted to 32 bits before the shift, so shifting by 16 to
+            // 31 moves all its bits out.
             Builtin::new(concat!($prefix, "shl"), &[$kind, Int4], $kind,
                 Body::Plain(|a| Ok(Datum::$kind(<$wide>::from($get(&a[0])).wrapping_shl(int4(&a[1]) as u32) as $ty)))).operator("<<"),
             Builtin::new(concat!($prefix, "shr"), &[$kind, Int4], $kind,
@@ -231,7 +234,7 @@ macro_rules! f42 {
     };
 }
 
-/// The four operations over floats of two widths: in the wider one.
+/// Defines `+`, `-`, `*` and `/` between `float4` and `float8`, computed in `float8`.
 macro_rules! mixed_floats {
     ($($left:ident $l:ident $right:ident $r:ident $prefix:literal;)*) => {
         static MIXED_FLOATS: &[Builtin] = &[$(
@@ -260,7 +263,7 @@ fn sqrt_f64(v: f64) -> Result<f64> {
     Ok(v.sqrt())
 }
 
-fn logarithm_domain(v: f64) -> Result<()> {
+fn check_log_argument(v: f64) -> Result<()> {
     let message = if v == 0.0 {
         "cannot take logarithm of zero"
     } else if v < 0.0 {
@@ -299,7 +302,7 @@ fn trig(v: f64, f: fn(f64) -> f64) -> Result<f64> {
     Ok(f(v))
 }
 
-fn unit_range(v: f64, f: fn(f64) -> f64) -> Result<f64> {
+fn inverse_trig(v: f64, f: fn(f64) -> f64) -> Result<f64> {
     if !v.is_nan() && !(-1.0..=1.0).contains(&v) {
         return Err(SqlError::new(SqlState::NUMERIC_OUT_OF_RANGE, "input is out of range"));
     }
@@ -323,7 +326,7 @@ fn gcd_i64(mut a: i64, mut b: i64) -> Option<i64> {
     a.checked_abs()
 }
 
-/// Whole and remaining part of a random 53-bit fraction.
+/// Converts the upper 53 bits of a random number to a float in `[0, 1)`.
 pub(super) fn random_unit(bits: u64) -> f64 {
     (bits >> 11) as f64 / (1u64 << 53) as f64
 }
@@ -337,14 +340,15 @@ static FLOATS: &[Builtin] = &[
     f82!("power", power_f64),
     f82!("pow", power_f64),
     f82!("atan2", |a, b| Ok(a.atan2(b))),
-    f42!("float4pl", |a, b| narrow(f64::from(a) + f64::from(b), a, b, true)).operator("+"),
-    f42!("float4mi", |a, b| narrow(f64::from(a) - f64::from(b), a, b, true)).operator("-"),
-    f42!("float4mul", |a, b| narrow(f64::from(a) * f64::from(b), a, b, a == 0.0 || b == 0.0)).operator("*"),
+    f42!("float4pl", |a, b| checked_float4(f64::from(a) + f64::from(b), a, b, true)).operator("+"),
+    f42!("float4mi", |a, b| checked_float4(f64::from(a) - f64::from(b), a, b, true)).operator("-"),
+    f42!("float4mul", |a, b| checked_float4(f64::from(a) * f64::from(b), a, b, a == 0.0 || b == 0.0))
+        .operator("*"),
     f42!("float4div", |a, b| {
         if b == 0.0 && !a.is_nan() {
             return Err(division_by_zero());
         }
-        narrow(f64::from(a / b), a, b, a == 0.0 || b.is_infinite())
+        checked_float4(f64::from(a / b), a, b, a == 0.0 || b.is_infinite())
     })
     .operator("/"),
     f8!("float8um", |v| Ok(-v)).operator("-"),
@@ -368,17 +372,17 @@ static FLOATS: &[Builtin] = &[
     f8!("cbrt", |v| Ok(v.cbrt())),
     f8!("dcbrt", |v| Ok(v.cbrt())).operator("||/"),
     f8!("exp", exp_f64),
-    f8!("ln", |v| logarithm_domain(v).map(|()| v.ln())),
-    f8!("log", |v| logarithm_domain(v).map(|()| v.log10())),
-    f8!("log10", |v| logarithm_domain(v).map(|()| v.log10())),
+    f8!("ln", |v| check_log_argument(v).map(|()| v.ln())),
+    f8!("log", |v| check_log_argument(v).map(|()| v.log10())),
+    f8!("log10", |v| check_log_argument(v).map(|()| v.log10())),
     f8!("degrees", |v| checked_f64(v / RADIANS_PER_DEGREE, v.is_infinite(), v == 0.0)),
     f8!("radians", |v| checked_f64(v * RADIANS_PER_DEGREE, v.is_infinite(), v == 0.0)),
     f8!("sin", |v| trig(v, f64::sin)),
     f8!("cos", |v| trig(v, f64::cos)),
     f8!("tan", |v| trig(v, f64::tan)),
     f8!("cot", |v| trig(v, |v| 1.0 / v.tan())),
-    f8!("asin", |v| unit_range(v, f64::asin)),
-    f8!("acos", |v| unit_range(v, f64::acos)),
+    f8!("asin", |v| inverse_trig(v, f64::asin)),
+    f8!("acos", |v| inverse_trig(v, f64::acos)),
     f8!("atan", |v| Ok(v.atan())),
     f8!("sinh", |v| Ok(v.sinh())),
     f8!("cosh", |v| Ok(v.cosh())),

@@ -1,8 +1,8 @@
-//! Builtin functions, operators, casts, aggregates and table functions: a static registry.
+//! Static registry of built-in functions, operators, casts, aggregates and table functions.
 //!
-//! An operator is a builtin with a symbol, a cast a builtin found by [`cast`]. The binder resolves a
-//! call to one [`Builtin`]; the compiled program calls its body. Names and signatures are
-//! PostgreSQL's, so that overload resolution finds what PostgreSQL finds.
+//! An operator is a [`Builtin`] with a symbol, and a cast is a builtin found through [`cast`]. The
+//! binder resolves each call to one builtin, and the compiled expression calls its body. Names and
+//! signatures match PostgreSQL's, so overload resolution picks the same function.
 
 pub mod aggregate;
 pub mod args;
@@ -16,17 +16,16 @@ mod datetime;
 mod domain;
 mod enums;
 mod event;
-mod fuzzy;
+mod fuzzystrmatch;
 mod hash;
 mod hstore;
 mod json;
 mod large_object;
 mod math;
+mod misc_types;
 mod network;
 mod number;
 mod parameters;
-mod part;
-mod place;
 mod range;
 mod record;
 mod registry;
@@ -35,7 +34,9 @@ mod search;
 mod send;
 mod sequence;
 mod string;
+mod subscript;
 pub mod support;
+mod system_columns;
 pub mod table;
 mod transition;
 mod trigonometry;
@@ -44,7 +45,6 @@ mod unaccent;
 mod uuid;
 mod waiting;
 pub mod window;
-mod word;
 
 use crate::expr::EvalContext;
 use crate::interrupt;
@@ -52,31 +52,34 @@ use crate::types::{Datum, Repr, Type, TypeKind};
 use crate::{Result, SqlError};
 
 pub use aggregate::{Aggregate, lookup_aggregate};
-pub use cast::{Cast, CastMethod, FROM_TEXT, TO_TEXT, cast, goes_by_result, is_fixed, length_coercion};
-pub use datetime::reads_clock;
-pub use domain::BELONGS;
-pub use event::Told;
-pub use hstore::ASSIGN_TEXT;
-pub use json::{ASSIGN, FIELD_OF, FIELD_OR, OBJECTS, SUBSCRIPT};
-pub use large_object::ObjectCall;
-pub use parameters::{SPREAD, parameters};
-pub use part::{ASSIGN_ELEMENT, ASSIGN_FIELD, ASSIGN_ITEM, ASSIGN_SLICE, ITEM};
-pub use place::{NUMBER_OF_PLACE, NUMBERS_OF_PLACES, OWN_XID, PLACE, number_of};
-pub use range::{MULTIRANGE, RANGE};
-pub use record::{FIELD, NAMED_ROW, ROW, ROW_IS_NOT_NULL, ROW_IS_NULL, ROWS_EQUAL};
-pub use registry::{
-    OF_FUNCTIONS, OF_OPERATORS, SystemFunctions, all_functions, lookup_function, lookup_operator, oid_of,
-    operator_between, operator_oid, own_oid, own_operators, proc_oid, register, support_functions,
+pub use cast::{
+    Cast, CastMethod, FROM_TEXT, TO_TEXT, cast, depends_on_result_type, is_immutable_io_cast, length_coercion,
 };
-pub use sample::SAMPLE;
-pub use search::{SEARCH_ORDER, UPDATE_TRIGGER, updated};
+pub use datetime::reads_clock;
+pub use domain::DOMAIN_CHECK;
+pub use event::EventTriggerData;
+pub use hstore::ASSIGN_HSTORE_KEY;
+pub use json::{ASSIGN_JSONB_PATH, JSON_FIELD, JSON_FIELD_OR, JSON_RECORD_FUNCTIONS, JSONB_SUBSCRIPT};
+pub use large_object::LargeObjectOp;
+pub use parameters::{CALL_VARIADIC, parameters};
+pub use range::{MAKE_MULTIRANGE, MAKE_RANGE};
+pub use record::{FIELD_SELECT, NAMED_ROW, ROW, ROW_IS_NOT_NULL, ROW_IS_NULL, ROWS_EQUAL};
+pub use registry::{
+    FUNCTION_SIGNATURES, OPERATOR_SIGNATURES, SystemFunctions, all_functions, cairn_function_oid,
+    cairn_operators, function_oid, lookup_function, lookup_operator, operator_between, operator_oid,
+    proc_oid, register, support_functions,
+};
+pub use sample::TABLESAMPLE;
+pub use search::{SEARCH_SORT_KEY, TSVECTOR_UPDATE_TRIGGER, tsvector_update_trigger};
 pub use sequence::IDENTITY_NEXTVAL;
 pub use string::{like_prefix, quote_literal};
+pub use subscript::{ASSIGN_ELEMENT, ASSIGN_FIELD, ASSIGN_GEOMETRY, ASSIGN_SLICE, GEOMETRY_SUBSCRIPT};
+pub use system_columns::{CURRENT_XID, KEY_TO_TID, TID_TO_KEY, TIDS_TO_KEYS, tid_to_key};
 pub use table::{TableFunction, lookup_table_function};
-pub use waiting::Wait;
+pub use waiting::AsyncOp;
 pub use window::{WindowFunction, WindowKind, lookup_window_function};
 
-/// How a builtin's result may vary.
+/// Volatility category of a function, as in `pg_proc.provolatile`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Volatility {
     /// Depends on the arguments only.
@@ -87,7 +90,7 @@ pub enum Volatility {
     Volatile,
 }
 
-/// An order comparison.
+/// A B-tree comparison operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Comparison {
     /// `=`
@@ -105,7 +108,7 @@ pub enum Comparison {
 }
 
 impl Comparison {
-    /// Whether an order satisfies the comparison.
+    /// Returns whether two values that compare as `order` satisfy this comparison.
     pub fn holds(self, order: std::cmp::Ordering) -> bool {
         match self {
             Comparison::Eq => order.is_eq(),
@@ -117,7 +120,7 @@ impl Comparison {
         }
     }
 
-    /// The comparison with its sides exchanged.
+    /// Returns the comparison with its operands swapped.
     pub fn commuted(self) -> Comparison {
         match self {
             Comparison::Lt => Comparison::Gt,
@@ -128,7 +131,7 @@ impl Comparison {
         }
     }
 
-    /// The comparison that holds when this one does not.
+    /// Returns the logical negation of the comparison.
     pub fn negated(self) -> Comparison {
         match self {
             Comparison::Eq => Comparison::Ne,
@@ -140,7 +143,7 @@ impl Comparison {
         }
     }
 
-    /// The comparison that holds for equal values, too.
+    /// Turns `<` into `<=` and `>` into `>=`. Other comparisons are unchanged.
     pub fn or_equal(self) -> Comparison {
         match self {
             Comparison::Lt => Comparison::Le,
@@ -149,7 +152,6 @@ impl Comparison {
         }
     }
 
-    /// The operator's symbol.
     pub fn symbol(self) -> &'static str {
         match self {
             Comparison::Eq => "=",
@@ -162,64 +164,62 @@ impl Comparison {
     }
 }
 
-/// Builtins for which the compiled program has loops of its own.
+/// Identifies builtins that have a specialized vectorized implementation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kernel {
-    /// None: the body is called row by row.
+    /// No kernel: the body is called row by row.
     None,
-    /// A comparison by [`crate::types::compare`], of two values of one type or two integers.
+    /// Compares two values of the same type, or two integers, with [`crate::types::compare`].
     Compare(Comparison),
-    /// Checked addition of two values of the result's type.
+    /// Checked addition of two values of the result type.
     Add,
-    /// Checked subtraction likewise.
+    /// Checked subtraction of two values of the result type.
     Sub,
-    /// Checked multiplication likewise.
+    /// Checked multiplication of two values of the result type.
     Mul,
-    /// Remainder of two integers likewise.
+    /// Remainder of two integers of the result type.
     Rem,
-    /// Conversion of an integer to a wider one, float8 or numeric, and of a date to a timestamp.
+    /// Converts an integer to a wider integer, `float8` or `numeric`, or a date to a timestamp.
     Widen,
 }
 
-/// A builtin's implementation. Arguments have the declared representation; a strict builtin sees no
-/// NULL.
+/// The implementation of a builtin. Arguments have the representation of their declared type. A
+/// strict builtin is never called with NULL.
 #[derive(Clone, Copy, Debug)]
 pub enum Body {
-    /// Over its arguments alone.
+    /// Needs only the arguments.
     Plain(fn(&[Datum]) -> Result<Datum>),
-    /// Also over the context.
+    /// Also needs the evaluation context.
     Context(fn(&EvalContext, &[Datum]) -> Result<Datum>),
-    /// Also over the arguments' types, which the representation does not tell, and behind them the result's.
+    /// Also needs the SQL types, which a datum does not carry: those of the arguments, followed by
+    /// that of the result.
     Typed(fn(&EvalContext, &[Type], &[Datum]) -> Result<Datum>),
-    /// It waits: only plans call it.
-    Waits(Wait),
+    /// May wait, so only the plan executor can run it. [`Builtin::call`] rejects it.
+    Async(AsyncOp),
 }
 
-/// A builtin of one signature. Operators and casts are builtins too.
+/// One overload of a built-in function. Operators and casts are builtins too.
 #[derive(Debug)]
 pub struct Builtin {
     /// PostgreSQL's function name (for an operator, that of its function: `int4pl`).
     pub name: &'static str,
-    /// Argument types.
     pub args: &'static [TypeKind],
-    /// Result type.
     pub result: TypeKind,
-    /// NULL for any NULL argument.
+    /// If true, the result is NULL whenever an argument is NULL, and the body is not called.
     pub strict: bool,
-    /// How the result may vary.
     pub volatility: Volatility,
-    /// The last argument type may repeat, once or more.
+    /// If true, the last argument may be given one or more times.
     pub variadic: bool,
-    /// The operator's symbol, empty for others. One argument: a prefix operator.
+    /// Operator symbol, or empty for a plain function. An operator with one argument is a prefix
+    /// operator.
     pub symbol: &'static str,
-    /// The program's own loop for it.
+    /// Vectorized implementation, if any.
     pub kernel: Kernel,
-    /// The implementation.
     pub body: Body,
 }
 
 impl Builtin {
-    /// A strict, immutable function.
+    /// Creates a strict, immutable function.
     pub const fn new(name: &'static str, args: &'static [TypeKind], result: TypeKind, body: Body) -> Builtin {
         Builtin {
             name,
@@ -248,7 +248,7 @@ impl Builtin {
         self.name.starts_with("cairn_sequence_")
     }
 
-    pub const fn sees_null(self) -> Builtin {
+    pub const fn non_strict(self) -> Builtin {
         Builtin { strict: false, ..self }
     }
 
@@ -264,7 +264,7 @@ impl Builtin {
         Builtin { kernel, ..self }
     }
 
-    /// Calls the builtin. NULL arguments of a strict one give NULL.
+    /// Calls the builtin. A strict builtin returns NULL if any argument is NULL.
     pub fn call(&self, context: &EvalContext, types: &[Type], args: &[Datum]) -> Result<Datum> {
         if self.strict && args.iter().any(Datum::is_null) {
             return Ok(Datum::Null);
@@ -274,11 +274,11 @@ impl Builtin {
             Body::Plain(f) => f(args),
             Body::Context(f) => f(context, args),
             Body::Typed(f) => f(context, types, args),
-            Body::Waits(_) => Err(SqlError::unsupported(format_args!("{}() here", self.name))),
+            Body::Async(_) => Err(SqlError::unsupported(format_args!("{}() in this context", self.name))),
         }
     }
 
-    /// Which order comparison this operator is, if it is one.
+    /// Returns the comparison that this operator performs, if any.
     pub fn comparison(&self) -> Option<Comparison> {
         match self.kernel {
             Kernel::Compare(c) => Some(c),
@@ -286,26 +286,27 @@ impl Builtin {
         }
     }
 
-    /// The operator with its arguments exchanged (`a < b` and `b > a`), for comparisons.
+    /// Returns the commutator of a comparison operator: `b > a` for `a < b`.
     pub fn commutator(&self) -> Option<&'static Builtin> {
         let symbol = self.comparison()?.commuted().symbol();
         let [left, right] = self.args else { return None };
         lookup_operator(symbol).iter().copied().find(|b| b.args == [*right, *left])
     }
 
-    /// The operator that is true when this one is false, for comparisons.
+    /// Returns the negator of a comparison operator: `a >= b` for `a < b`.
     pub fn negator(&self) -> Option<&'static Builtin> {
         let symbol = self.comparison()?.negated().symbol();
         lookup_operator(symbol).iter().copied().find(|b| b.args == self.args)
     }
 }
 
-/// The operator of a comparison over one type: what sorting, grouping and IN need.
+/// Returns the operator that compares two values of type `kind`, as needed for sorting, grouping
+/// and `IN`.
 pub fn comparison_operator(comparison: Comparison, kind: TypeKind) -> Option<&'static Builtin> {
     let kind = match kind {
         TypeKind::Varchar | TypeKind::PgNodeTree => TypeKind::Text,
         TypeKind::Cidr => TypeKind::Inet,
-        kind if kind.names_objects() => TypeKind::Oid,
+        kind if kind.is_oid_alias() => TypeKind::Oid,
         kind if kind.is_array() && kind != TypeKind::OidVector => TypeKind::AnyArray,
         kind if kind.repr() == Repr::Enum => TypeKind::AnyEnum,
         kind if kind.repr() == Repr::Record => TypeKind::Record,

@@ -1,4 +1,5 @@
-//! Functions and operators of network addresses (PostgreSQL's documentation, 9.12).
+//! Functions, operators and casts for `inet`, `cidr` and `macaddr` (PostgreSQL manual, "Network
+//! Address Functions and Operators").
 
 use super::args::*;
 use super::{Body, Builtin};
@@ -10,18 +11,18 @@ use crate::{Result, SqlError, SqlState};
 fn inet(value: &Datum) -> network::Inet {
     match value {
         Datum::Inet(value) => *value,
-        other => unreachable!("an argument of inet is {other:?}"),
+        other => unreachable!("expected an inet argument, found {other:?}"),
     }
 }
 
 fn macaddr(value: &Datum) -> [u8; 6] {
     match value {
         Datum::MacAddr(value) => *value,
-        other => unreachable!("an argument of macaddr is {other:?}"),
+        other => unreachable!("expected a macaddr argument, found {other:?}"),
     }
 }
 
-fn refused(message: impl Into<String>) -> SqlError {
+fn invalid_parameter(message: impl Into<String>) -> SqlError {
     SqlError::new(SqlState::INVALID_PARAMETER_VALUE, message.into())
 }
 
@@ -30,35 +31,36 @@ fn same_family(a: &Datum, b: &Datum, verb: &str) -> Result<(network::Inet, netwo
     if a.is_v6 == b.is_v6 {
         return Ok((a, b));
     }
-    Err(refused(format!("cannot {verb} inet values of different sizes")))
+    Err(invalid_parameter(format!("cannot {verb} inet values of different sizes")))
 }
 
-fn plus(value: network::Inet, distance: i64) -> Result<Datum> {
+fn add_offset(value: network::Inet, offset: i64) -> Result<Datum> {
     let address =
-        value.address().checked_add_signed(distance.into()).filter(|address| *address <= value.full_mask());
+        value.address().checked_add_signed(offset.into()).filter(|address| *address <= value.full_mask());
     let out_of_range = || SqlError::new(SqlState::NUMERIC_OUT_OF_RANGE, "result is out of range");
     Ok(Datum::Inet(value.with_address(address.ok_or_else(out_of_range)?)))
 }
 
-fn set_length(value: network::Inet, length: i32) -> Result<network::Inet> {
+fn set_masklen(value: network::Inet, length: i32) -> Result<network::Inet> {
     let bits = match length {
         -1 => value.width(),
         length => u8::try_from(length)
             .ok()
             .filter(|bits| *bits <= value.width())
-            .ok_or_else(|| refused(format!("invalid mask length: {length}")))?,
+            .ok_or_else(|| invalid_parameter(format!("invalid mask length: {length}")))?,
     };
     Ok(network::Inet { bits, ..value })
 }
 
-/// An address alone, for masks.
-fn whole(like: network::Inet, address: u128) -> Datum {
-    Datum::Inet(network::Inet { bits: like.width(), ..like.with_address(address) })
+/// Returns `address` as an `inet` with a full-length prefix, in the address family of `template`.
+/// Used for `netmask` and `hostmask`.
+fn mask_datum(template: network::Inet, address: u128) -> Datum {
+    Datum::Inet(network::Inet { bits: template.width(), ..template.with_address(address) })
 }
 
 fn merge(a: network::Inet, b: network::Inet) -> Result<Datum> {
     if a.is_v6 != b.is_v6 {
-        return Err(refused("cannot merge addresses from different families"));
+        return Err(invalid_parameter("cannot merge addresses from different families"));
     }
     let differing = 128 - (a.address() ^ b.address()).leading_zeros() as u8;
     let bits = a.bits.min(b.bits).min(a.width() - differing);
@@ -122,15 +124,15 @@ static FUNCTIONS: &[Builtin] = &[
         }),
     )
     .operator("|"),
-    Builtin::new("inetpl", &[Inet, Int8], Inet, Body::Plain(|a| plus(inet(&a[0]), int8(&a[1]))))
+    Builtin::new("inetpl", &[Inet, Int8], Inet, Body::Plain(|a| add_offset(inet(&a[0]), int8(&a[1]))))
         .operator("+"),
-    Builtin::new("int8pl_inet", &[Int8, Inet], Inet, Body::Plain(|a| plus(inet(&a[1]), int8(&a[0]))))
+    Builtin::new("int8pl_inet", &[Int8, Inet], Inet, Body::Plain(|a| add_offset(inet(&a[1]), int8(&a[0]))))
         .operator("+"),
     Builtin::new(
         "inetmi_int8",
         &[Inet, Int8],
         Inet,
-        Body::Plain(|a| plus(inet(&a[0]), int8(&a[1]).checked_neg().unwrap_or(i64::MAX))),
+        Body::Plain(|a| add_offset(inet(&a[0]), int8(&a[1]).checked_neg().unwrap_or(i64::MAX))),
     )
     .operator("-"),
     Builtin::new(
@@ -139,9 +141,9 @@ static FUNCTIONS: &[Builtin] = &[
         Int8,
         Body::Plain(|a| {
             let (a, b) = same_family(&a[0], &a[1], "subtract")?;
-            let distance = (a.address() as i128).wrapping_sub(b.address() as i128);
-            let fits = (a.address() >= b.address()) == (distance >= 0);
-            i64::try_from(distance)
+            let offset = (a.address() as i128).wrapping_sub(b.address() as i128);
+            let fits = (a.address() >= b.address()) == (offset >= 0);
+            i64::try_from(offset)
                 .ok()
                 .filter(|_| fits)
                 .map(Datum::Int8)
@@ -150,7 +152,7 @@ static FUNCTIONS: &[Builtin] = &[
     )
     .operator("-"),
     Builtin::new("abbrev", &[Inet], Text, Body::Plain(|a| Ok(Datum::text(inet(&a[0]).to_text(false))))),
-    Builtin::new("abbrev", &[Cidr], Text, Body::Plain(|a| Ok(Datum::text(inet(&a[0]).short())))),
+    Builtin::new("abbrev", &[Cidr], Text, Body::Plain(|a| Ok(Datum::text(inet(&a[0]).abbreviated())))),
     Builtin::new(
         "broadcast",
         &[Inet],
@@ -167,7 +169,12 @@ static FUNCTIONS: &[Builtin] = &[
         Body::Plain(|a| Ok(Datum::Int4(if inet(&a[0]).is_v6 { 6 } else { 4 }))),
     ),
     Builtin::new("host", &[Inet], Text, Body::Plain(|a| Ok(Datum::text(inet(&a[0]).host())))),
-    Builtin::new("hostmask", &[Inet], Inet, Body::Plain(|a| Ok(whole(inet(&a[0]), inet(&a[0]).host_mask())))),
+    Builtin::new(
+        "hostmask",
+        &[Inet],
+        Inet,
+        Body::Plain(|a| Ok(mask_datum(inet(&a[0]), inet(&a[0]).host_mask()))),
+    ),
     Builtin::new("masklen", &[Inet], Int4, Body::Plain(|a| Ok(Datum::Int4(inet(&a[0]).bits.into())))),
     Builtin::new(
         "netmask",
@@ -175,7 +182,7 @@ static FUNCTIONS: &[Builtin] = &[
         Inet,
         Body::Plain(|a| {
             let a = inet(&a[0]);
-            Ok(whole(a, a.full_mask() & !a.host_mask()))
+            Ok(mask_datum(a, a.full_mask() & !a.host_mask()))
         }),
     ),
     Builtin::new("network", &[Inet], Cidr, Body::Plain(|a| Ok(Datum::Inet(inet(&a[0]).network())))),
@@ -183,15 +190,15 @@ static FUNCTIONS: &[Builtin] = &[
         "set_masklen",
         &[Inet, Int4],
         Inet,
-        Body::Plain(|a| set_length(inet(&a[0]), int4(&a[1])).map(Datum::Inet)),
+        Body::Plain(|a| set_masklen(inet(&a[0]), int4(&a[1])).map(Datum::Inet)),
     ),
     Builtin::new(
         "set_masklen",
         &[Cidr, Int4],
         Cidr,
-        Body::Plain(|a| Ok(Datum::Inet(set_length(inet(&a[0]), int4(&a[1]))?.network()))),
+        Body::Plain(|a| Ok(Datum::Inet(set_masklen(inet(&a[0]), int4(&a[1]))?.network()))),
     ),
-    Builtin::new("text", &[Inet], Text, Body::Plain(|a| Ok(Datum::text(inet(&a[0]).full())))),
+    Builtin::new("text", &[Inet], Text, Body::Plain(|a| Ok(Datum::text(inet(&a[0]).to_text_with_prefix())))),
     Builtin::new("inet_merge", &[Inet, Inet], Cidr, Body::Plain(|a| merge(inet(&a[0]), inet(&a[1])))),
     Builtin::new(
         "inet_same_family",
@@ -239,13 +246,14 @@ static FUNCTIONS: &[Builtin] = &[
 
 pub(super) static LISTS: &[&[Builtin]] = &[TESTS, FUNCTIONS];
 
-/// Casts to text, which show the length of the prefix in any case, and to a network.
+/// Defines the casts to string types, which always include the prefix length, and the cast from
+/// `inet` to `cidr`.
 macro_rules! casts {
     ($($name:literal $from:ident => $to:ident;)*) => {
         pub(super) static CASTS: &[(CastContext, Builtin)] = &[
             $((
                 CastContext::Assignment,
-                Builtin::new($name, &[$from], TypeKind::$to, Body::Plain(|a| Ok(Datum::text(inet(&a[0]).full())))),
+                Builtin::new($name, &[$from], TypeKind::$to, Body::Plain(|a| Ok(Datum::text(inet(&a[0]).to_text_with_prefix())))),
             ),)*
             (
                 CastContext::Assignment,

@@ -1,14 +1,15 @@
-//! Names and defaults of the parameters of built-in functions, and calls that spread an array over the last one.
+//! Parameter names and defaults of built-in functions, for named notation and omitted arguments,
+//! and the expansion of `VARIADIC` array arguments.
 
 use super::{Body, Builtin, all_functions};
 use crate::types::builtin::{Any, Oid};
 use crate::types::{Datum, Type};
 use crate::{SqlError, SqlState};
 
-/// A parameter's name, and its default as SQL's text.
+/// The name of a parameter, and its default value in text form.
 pub type Parameter = (&'static str, Option<&'static str>);
 
-const MOMENT: &[Parameter] =
+const TIMESTAMP_FIELDS: &[Parameter] =
     &[("year", None), ("month", None), ("mday", None), ("hour", None), ("min", None), ("sec", None)];
 const PATH: &[Parameter] =
     &[("target", None), ("path", None), ("vars", Some("{}")), ("silent", Some("false"))];
@@ -18,7 +19,7 @@ const FIELD: &[Parameter] = &[("from_json", None), ("field_name", None)];
 const ELEMENT: &[Parameter] = &[("from_json", None), ("element_index", None)];
 const POPULATED: &[Parameter] = &[("base", None), ("from_json", None), ("use_json_as_text", None)];
 
-/// Those of functions that PostgreSQL gives names; other parameters have none.
+/// The functions whose parameters have names in PostgreSQL.
 static PARAMETERS: &[(&str, &[Parameter])] = &[
     (
         "make_interval",
@@ -34,7 +35,7 @@ static PARAMETERS: &[(&str, &[Parameter])] = &[
     ),
     ("make_date", &[("year", None), ("month", None), ("day", None)]),
     ("make_time", &[("hour", None), ("min", None), ("sec", None)]),
-    ("make_timestamp", MOMENT),
+    ("make_timestamp", TIMESTAMP_FIELDS),
     (
         "make_timestamptz",
         &[
@@ -97,22 +98,25 @@ static PARAMETERS: &[(&str, &[Parameter])] = &[
     ("jsonb_path_query_first_tz", PATH),
 ];
 
-/// The parameters of the functions of a name, where they have names.
+/// Returns the parameters of the functions with this name, or `None` if they are unnamed.
 pub fn parameters(function: &str) -> Option<&'static [Parameter]> {
     PARAMETERS.iter().find(|(name, _)| *name == function).map(|(_, parameters)| *parameters)
 }
 
-/// Calls the function of an OID, the first argument, with the others, of which the last is an array whose elements are its last
-/// arguments: `concat(VARIADIC list)`.
-pub static SPREAD: Builtin = Builtin::new(
+/// Implements a call with an explicit `VARIADIC` argument, such as `concat(VARIADIC list)`.
+///
+/// The first argument is the OID of the function to call. The others are passed to it, with the
+/// last one, an array, expanded into its elements.
+pub static CALL_VARIADIC: Builtin = Builtin::new(
     "spread",
     &[Oid, Any],
     Any,
     Body::Typed(|context, types, args| {
-        let called =
-            args[0].as_i64().and_then(|oid| all_functions().find(|(known, _)| i64::from(*known) == oid));
-        let Some((_, function)) = called else {
-            return Err(SqlError::new(SqlState::INTERNAL, "there is no function to spread an array over"));
+        let callee = args[0]
+            .as_i64()
+            .and_then(|oid| all_functions().find(|(candidate, _)| i64::from(*candidate) == oid));
+        let Some((_, function)) = callee else {
+            return Err(SqlError::new(SqlState::INTERNAL, "unknown function OID in VARIADIC call"));
         };
         let last = args.len() - 1;
         let (mut args, mut kinds) = (args[1..].to_vec(), types[1..=last].to_vec());
@@ -122,7 +126,8 @@ pub static SPREAD: Builtin = Builtin::new(
                 kinds.resize(kinds.len() + array.items.len(), Type::new(array.element));
                 args.extend(array.items.iter().cloned());
             }
-            // Without any array, format() has no arguments, and nothing is known of the others.
+            // `format()` treats a NULL array as having no elements. All other functions return
+            // NULL.
             _ if function.name != "format" => return Ok(Datum::Null),
             _ => {}
         }
@@ -131,4 +136,4 @@ pub static SPREAD: Builtin = Builtin::new(
     }),
 )
 .stable()
-.sees_null();
+.non_strict();

@@ -1,6 +1,8 @@
-//! Functions and operators of ranges and multiranges (PostgreSQL's documentation, 9.20).
+//! Functions and operators for ranges and multiranges (PostgreSQL manual, "Range/Multirange
+//! Functions and Operators").
 //!
-//! A range counts as a multirange of one, so that each operator is written once for all four pairs of them.
+//! A range is treated as a multirange with at most one member, so each predicate is written once
+//! for all four combinations of operand types.
 
 use std::sync::Arc;
 
@@ -10,14 +12,14 @@ use super::{Body, Builtin};
 use crate::ast::CastContext;
 use crate::interrupt;
 use crate::types::builtin::{AnyElement, AnyMultirange, AnyRange, Bool, Text};
-use crate::types::range::{Bound, Range, joined};
+use crate::types::range::{Bound, Range, normalize};
 use crate::types::{Datum, Multirange, TypeKind, builtin};
 use crate::{Result, SqlError, SqlState};
 
 fn range(value: &Datum) -> &Range {
     match value {
         Datum::Range(value) => value,
-        other => unreachable!("an argument of a range is {other:?}"),
+        other => unreachable!("expected a range argument, found {other:?}"),
     }
 }
 
@@ -26,38 +28,38 @@ pub(super) fn ranges(value: &Datum) -> &[Range] {
         Datum::Multirange(value) => &value.ranges,
         Datum::Range(value) if value.bounds.is_some() => std::slice::from_ref(value),
         Datum::Range(_) => &[],
-        other => unreachable!("an argument of a multirange is {other:?}"),
+        other => unreachable!("expected a range or multirange argument, found {other:?}"),
     }
 }
 
-/// The type of the values.
-fn of(value: &Datum) -> TypeKind {
+/// Returns the element type of a range or multirange.
+fn subtype_of(value: &Datum) -> TypeKind {
     match value {
-        Datum::Multirange(value) => value.of,
-        value => range(value).of,
+        Datum::Multirange(value) => value.subtype,
+        value => range(value).subtype,
     }
 }
 
-fn made(range: Range) -> Datum {
+fn range_datum(range: Range) -> Datum {
     Datum::Range(Arc::new(range))
 }
 
-/// A multirange of some ranges.
-pub(super) fn many(of: TypeKind, ranges: Vec<Range>) -> Datum {
-    Datum::Multirange(Arc::new(Multirange { of, ranges: joined(ranges) }))
+/// Builds a multirange from `ranges`, merging those that overlap or are adjacent.
+pub(super) fn multirange_datum(subtype: TypeKind, ranges: Vec<Range>) -> Datum {
+    Datum::Multirange(Arc::new(Multirange { subtype, ranges: normalize(ranges) }))
 }
 
-/// The least range that contains all.
+/// Returns the smallest range that contains the whole range or multirange.
 fn hull(value: &Datum) -> Range {
     match ranges(value) {
-        [] => Range::empty(of(value)),
+        [] => Range::empty(subtype_of(value)),
         [only] => only.clone(),
         [first, .., last] => first.merge(last),
     }
 }
 
-/// `int4range(1, 5, '[]')`
-fn construct(of: TypeKind, args: &[Datum]) -> Result<Datum> {
+/// Implements range constructors such as `int4range(1, 5, '[]')`.
+fn construct(subtype: TypeKind, args: &[Datum]) -> Result<Datum> {
     let (lower, upper) = match args.get(2) {
         None => (true, false),
         Some(Datum::Null) => {
@@ -75,35 +77,37 @@ fn construct(of: TypeKind, args: &[Datum]) -> Result<Datum> {
             }
         },
     };
-    let bound =
-        |value: &Datum, is_inside| Bound { value: (!value.is_null()).then(|| value.clone()), is_inside };
-    Range::new(of, bound(&args[0], lower), bound(&args[1], upper)).map(made)
+    let bound = |value: &Datum, is_inclusive| Bound {
+        value: (!value.is_null()).then(|| value.clone()),
+        is_inclusive,
+    };
+    Range::new(subtype, bound(&args[0], lower), bound(&args[1], upper)).map(range_datum)
 }
 
-fn end(value: &Datum, is_upper: bool) -> Option<&Bound> {
+fn outer_bound(value: &Datum, is_upper: bool) -> Option<&Bound> {
     let ranges = ranges(value);
     let range = if is_upper { ranges.last() } else { ranges.first() };
     let bounds = range.and_then(|range| range.bounds.as_ref());
     bounds.map(|(lower, upper)| if is_upper { upper } else { lower })
 }
 
-fn end_value(value: &Datum, is_upper: bool) -> Result<Datum> {
-    Ok(end(value, is_upper).and_then(|end| end.value.clone()).unwrap_or(Datum::Null))
+fn bound_value(value: &Datum, is_upper: bool) -> Result<Datum> {
+    Ok(outer_bound(value, is_upper).and_then(|end| end.value.clone()).unwrap_or(Datum::Null))
 }
 
-/// What is left of some ranges without others.
-fn without(from: &[Range], others: &[Range]) -> Vec<Range> {
-    let mut left = from.to_vec();
+/// Returns the parts of `from` that are not covered by `others`.
+fn subtract_ranges(from: &[Range], others: &[Range]) -> Vec<Range> {
+    let mut remaining = from.to_vec();
     for other in others {
         interrupt::checkpoint();
-        let parts = left.iter().flat_map(|range| <[Range; 2]>::from(range.without(other)));
-        // An empty one would become two with each of the others.
-        left = parts.filter(|range| range.bounds.is_some()).collect();
+        let parts = remaining.iter().flat_map(|range| <[Range; 2]>::from(range.subtract(other)));
+        // Drop empty ranges. Otherwise their number would double in every iteration.
+        remaining = parts.filter(|range| range.bounds.is_some()).collect();
     }
-    left
+    remaining
 }
 
-pub(super) fn common(a: &[Range], b: &[Range]) -> Vec<Range> {
+pub(super) fn intersect_ranges(a: &[Range], b: &[Range]) -> Vec<Range> {
     a.iter().flat_map(|part| b.iter().map(move |other| part.intersection(other))).collect()
 }
 
@@ -115,7 +119,7 @@ fn overlap(a: &Datum, b: &Datum) -> bool {
     ranges(a).iter().any(|part| ranges(b).iter().any(|other| part.overlaps(other)))
 }
 
-/// A test of two sets of values: one function for each pair of a range and a multirange.
+/// Defines each predicate for all four combinations of range and multirange operands.
 macro_rules! tests {
     ($($names:tt $symbol:literal |$a:ident, $b:ident| $test:expr;)*) => {
         static TESTS: &[[Builtin; 4]] = &[$(tests!(@four $names $symbol |$a, $b| $test)),*];
@@ -156,31 +160,31 @@ tests! {
         "-|-" |a, b| hull(a).is_adjacent(&hull(b));
 }
 
-/// What ranges and multiranges have alike.
+/// Defines the functions that exist for both ranges and multiranges.
 macro_rules! alike {
     ($($kind:ident $has:literal $within:literal;)*) => {
         static ALIKE: &[Builtin] = &[$(
-            Builtin::new("lower", &[$kind], AnyElement, Body::Plain(|a| end_value(&a[0], false))),
-            Builtin::new("upper", &[$kind], AnyElement, Body::Plain(|a| end_value(&a[0], true))),
+            Builtin::new("lower", &[$kind], AnyElement, Body::Plain(|a| bound_value(&a[0], false))),
+            Builtin::new("upper", &[$kind], AnyElement, Body::Plain(|a| bound_value(&a[0], true))),
             Builtin::new("isempty", &[$kind], Bool, Body::Plain(|a| Ok(Datum::Bool(ranges(&a[0]).is_empty())))),
             Builtin::new("lower_inc", &[$kind], Bool, Body::Plain(|a| {
-                Ok(Datum::Bool(end(&a[0], false).is_some_and(|end| end.is_inside)))
+                Ok(Datum::Bool(outer_bound(&a[0], false).is_some_and(|end| end.is_inclusive)))
             })),
             Builtin::new("upper_inc", &[$kind], Bool, Body::Plain(|a| {
-                Ok(Datum::Bool(end(&a[0], true).is_some_and(|end| end.is_inside)))
+                Ok(Datum::Bool(outer_bound(&a[0], true).is_some_and(|end| end.is_inclusive)))
             })),
             Builtin::new("lower_inf", &[$kind], Bool, Body::Plain(|a| {
-                Ok(Datum::Bool(end(&a[0], false).is_some_and(|end| end.value.is_none())))
+                Ok(Datum::Bool(outer_bound(&a[0], false).is_some_and(|end| end.value.is_none())))
             })),
             Builtin::new("upper_inf", &[$kind], Bool, Body::Plain(|a| {
-                Ok(Datum::Bool(end(&a[0], true).is_some_and(|end| end.value.is_none())))
+                Ok(Datum::Bool(outer_bound(&a[0], true).is_some_and(|end| end.value.is_none())))
             })),
             Builtin::new($has, &[$kind, AnyElement], Bool, Body::Plain(|a| {
-                Ok(Datum::Bool(ranges(&a[0]).iter().any(|range| range.has(&a[1]))))
+                Ok(Datum::Bool(ranges(&a[0]).iter().any(|range| range.contains_value(&a[1]))))
             }))
             .operator("@>"),
             Builtin::new($within, &[AnyElement, $kind], Bool, Body::Plain(|a| {
-                Ok(Datum::Bool(ranges(&a[1]).iter().any(|range| range.has(&a[0]))))
+                Ok(Datum::Bool(ranges(&a[1]).iter().any(|range| range.contains_value(&a[0]))))
             }))
             .operator("<@"),
         )*];
@@ -197,95 +201,102 @@ static FUNCTIONS: &[Builtin] = &[
         "range_merge",
         &[AnyRange, AnyRange],
         AnyRange,
-        Body::Plain(|a| Ok(made(range(&a[0]).merge(range(&a[1]))))),
+        Body::Plain(|a| Ok(range_datum(range(&a[0]).merge(range(&a[1]))))),
     ),
-    Builtin::new("range_merge", &[AnyMultirange], AnyRange, Body::Plain(|a| Ok(made(hull(&a[0]))))),
+    Builtin::new("range_merge", &[AnyMultirange], AnyRange, Body::Plain(|a| Ok(range_datum(hull(&a[0]))))),
     Builtin::new(
         "multirange",
         &[AnyRange],
         AnyMultirange,
-        Body::Plain(|a| Ok(many(of(&a[0]), vec![range(&a[0]).clone()]))),
+        Body::Plain(|a| Ok(multirange_datum(subtype_of(&a[0]), vec![range(&a[0]).clone()]))),
     ),
     Builtin::new(
         "range_union",
         &[AnyRange, AnyRange],
         AnyRange,
-        Body::Plain(|a| range(&a[0]).union(range(&a[1])).map(made)),
+        Body::Plain(|a| range(&a[0]).union(range(&a[1])).map(range_datum)),
     )
     .operator("+"),
     Builtin::new(
         "range_intersect",
         &[AnyRange, AnyRange],
         AnyRange,
-        Body::Plain(|a| Ok(made(range(&a[0]).intersection(range(&a[1]))))),
+        Body::Plain(|a| Ok(range_datum(range(&a[0]).intersection(range(&a[1]))))),
     )
     .operator("*"),
     Builtin::new(
         "range_minus",
         &[AnyRange, AnyRange],
         AnyRange,
-        Body::Plain(|a| range(&a[0]).difference(range(&a[1])).map(made)),
+        Body::Plain(|a| range(&a[0]).difference(range(&a[1])).map(range_datum)),
     )
     .operator("-"),
     Builtin::new(
         "multirange_union",
         &[AnyMultirange, AnyMultirange],
         AnyMultirange,
-        Body::Plain(|a| Ok(many(of(&a[0]), [ranges(&a[0]), ranges(&a[1])].concat()))),
+        Body::Plain(|a| Ok(multirange_datum(subtype_of(&a[0]), [ranges(&a[0]), ranges(&a[1])].concat()))),
     )
     .operator("+"),
     Builtin::new(
         "multirange_intersect",
         &[AnyMultirange, AnyMultirange],
         AnyMultirange,
-        Body::Plain(|a| Ok(many(of(&a[0]), common(ranges(&a[0]), ranges(&a[1]))))),
+        Body::Plain(|a| {
+            Ok(multirange_datum(subtype_of(&a[0]), intersect_ranges(ranges(&a[0]), ranges(&a[1]))))
+        }),
     )
     .operator("*"),
     Builtin::new(
         "multirange_minus",
         &[AnyMultirange, AnyMultirange],
         AnyMultirange,
-        Body::Plain(|a| Ok(many(of(&a[0]), without(ranges(&a[0]), ranges(&a[1]))))),
+        Body::Plain(|a| {
+            Ok(multirange_datum(subtype_of(&a[0]), subtract_ranges(ranges(&a[0]), ranges(&a[1]))))
+        }),
     )
     .operator("-"),
 ];
 
-/// What makes ranges of the users' types.
-pub static RANGE: Builtin = Builtin::new(
+/// Constructor for user-defined range types.
+pub static MAKE_RANGE: Builtin = Builtin::new(
     "range",
     &[AnyElement, AnyElement, Text],
     AnyRange,
     Body::Typed(|_, types, a| construct(types[0].kind, a)),
 )
-.sees_null();
+.non_strict();
 
-/// What makes multiranges of them.
-pub static MULTIRANGE: Builtin = Builtin::new(
+/// Constructor for user-defined multirange types.
+pub static MAKE_MULTIRANGE: Builtin = Builtin::new(
     "multirange",
     &[AnyRange],
     AnyMultirange,
-    Body::Plain(|a| Ok(many(of(&a[0]), a.iter().map(|value| range(value).clone()).collect()))),
+    Body::Plain(|a| {
+        Ok(multirange_datum(subtype_of(&a[0]), a.iter().map(|value| range(value).clone()).collect()))
+    }),
 )
 .variadic();
 
-/// What makes ranges of each type, and multiranges of ranges.
+/// Defines the constructors of the built-in range and multirange types, and the casts from range to
+/// multirange.
 macro_rules! constructors {
     ($($range:ident $many:ident $value:ident $name:literal $many_name:literal;)*) => {
         static CONSTRUCTORS: &[Builtin] = &[$(
             Builtin::new($name, &[builtin::$value, builtin::$value], builtin::$range,
-                Body::Plain(|a| construct(builtin::$value, a))).sees_null(),
+                Body::Plain(|a| construct(builtin::$value, a))).non_strict(),
             Builtin::new($name, &[builtin::$value, builtin::$value, Text], builtin::$range,
-                Body::Plain(|a| construct(builtin::$value, a))).sees_null(),
-            Builtin::new($many_name, &[], builtin::$many, Body::Plain(|_| Ok(many(builtin::$value, Vec::new())))),
+                Body::Plain(|a| construct(builtin::$value, a))).non_strict(),
+            Builtin::new($many_name, &[], builtin::$many, Body::Plain(|_| Ok(multirange_datum(builtin::$value, Vec::new())))),
             Builtin::new($many_name, &[builtin::$range], builtin::$many, Body::Plain(|a| {
-                Ok(many(builtin::$value, a.iter().map(|value| range(value).clone()).collect()))
+                Ok(multirange_datum(builtin::$value, a.iter().map(|value| range(value).clone()).collect()))
             }))
             .variadic(),
         )*];
 
         pub(super) static CASTS: &[(CastContext, Builtin)] = &[$(
             (CastContext::Explicit, Builtin::new(concat!($name, "_to_", $many_name), &[builtin::$range], builtin::$many,
-                Body::Plain(|a| Ok(many(builtin::$value, vec![range(&a[0]).clone()]))))),
+                Body::Plain(|a| Ok(multirange_datum(builtin::$value, vec![range(&a[0]).clone()]))))),
         )*];
     };
 }
@@ -313,9 +324,9 @@ pub(super) static LISTS: &[&[Builtin]] = &[
     CONSTRUCTORS,
 ];
 
-/// The ranges of a multirange, one by one.
+/// `unnest(anymultirange)`
 pub(super) static SETS: &[TableFunction] =
     &[TableFunction::new("unnest", &[AnyMultirange], &[("unnest", AnyRange)], |_, a| {
         let all = a[0].clone();
-        Ok(Box::new((0..ranges(&a[0]).len()).map(move |i| Ok(vec![made(ranges(&all)[i].clone())]))))
+        Ok(Box::new((0..ranges(&a[0]).len()).map(move |i| Ok(vec![range_datum(ranges(&all)[i].clone())]))))
     })];

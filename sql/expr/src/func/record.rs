@@ -1,4 +1,5 @@
-//! Composite values: made by ROW, taken apart by `(value).field`. The binder calls both for their syntax.
+//! Internal functions on composite values. The binder calls them for `ROW(...)`, whole-row
+//! references, `(value).field`, row comparisons and row NULL tests.
 
 use std::sync::Arc;
 
@@ -18,10 +19,11 @@ pub static ROW: Builtin = Builtin::new(
     }),
 )
 .stable()
-.sees_null()
+.non_strict()
 .variadic();
 
-/// A whole row of a query: the names of its columns, and their values.
+/// Builds a whole-row value with named fields. The arguments are an array of column names, followed
+/// by the values.
 pub static NAMED_ROW: Builtin = Builtin::new(
     "row",
     &[TextArray, Any],
@@ -33,11 +35,14 @@ pub static NAMED_ROW: Builtin = Builtin::new(
     }),
 )
 .stable()
-.sees_null()
+.non_strict()
 .variadic();
 
-/// Whether two rows are equal, of which the fields have the same types. Unlike records, of which NULL is a value like any
-/// other, they may be neither equal nor different: `(a, b) IN (SELECT …)`.
+/// Row-constructor equality, as in `(a, b) IN (SELECT ...)`. Corresponding fields must have the
+/// same type.
+///
+/// The result is NULL if a field is NULL and no other pair of fields differs. In contrast, record
+/// comparison treats NULL as an ordinary value.
 pub static ROWS_EQUAL: Builtin = Builtin::new(
     "row_equal",
     &[Record, Record],
@@ -56,29 +61,33 @@ pub static ROWS_EQUAL: Builtin = Builtin::new(
     }),
 );
 
-/// `value IS NULL`: of a row, all of its fields are.
-pub static ROW_IS_NULL: Builtin =
-    Builtin::new("row_is_null", &[Record], Bool, Body::Plain(|a| Ok(Datum::Bool(have_all(&a[0], true)))))
-        .sees_null();
+/// `row IS NULL`: true if the row is NULL or all its fields are.
+pub static ROW_IS_NULL: Builtin = Builtin::new(
+    "row_is_null",
+    &[Record],
+    Bool,
+    Body::Plain(|a| Ok(Datum::Bool(all_fields_null_is(&a[0], true)))),
+)
+.non_strict();
 
-/// `value IS NOT NULL`: of a row, none of its fields is NULL. A row may so be neither the one nor the other.
+/// `row IS NOT NULL`: true if no field is NULL. A row with some NULL fields fails both tests.
 pub static ROW_IS_NOT_NULL: Builtin = Builtin::new(
     "row_is_not_null",
     &[Record],
     Bool,
-    Body::Plain(|a| Ok(Datum::Bool(!a[0].is_null() && have_all(&a[0], false)))),
+    Body::Plain(|a| Ok(Datum::Bool(!a[0].is_null() && all_fields_null_is(&a[0], false)))),
 )
-.sees_null();
+.non_strict();
 
-fn have_all(row: &Datum, null: bool) -> bool {
+fn all_fields_null_is(row: &Datum, null: bool) -> bool {
     match row {
         Datum::Record(row) => row.fields.iter().all(|(_, value)| value.is_null() == null),
         _ => true,
     }
 }
 
-/// `(value).field`: the value, the field's number from 0, and its name.
-pub static FIELD: Builtin = Builtin::new(
+/// `(value).field`. The arguments are the value, the 0-based field number and the field name.
+pub static FIELD_SELECT: Builtin = Builtin::new(
     "field",
     &[Record, Int4, Text],
     AnyElement,

@@ -1,19 +1,22 @@
-//! Look-up of builtins by name and symbol.
+//! Lookup of builtins by name, operator symbol and OID.
+//!
+//! A builtin that exists in core PostgreSQL has the same OID as there. For all others, see
+//! [`cairn_function_oid`].
 
 use std::collections::BTreeMap;
 use std::sync::{LazyLock, OnceLock};
 
-use super::support::{SUPPORT, Support};
+use super::support::{EXTENSION_SUPPORT, TypeIoFunction};
 use super::{
-    Builtin, TableFunction, array, bits, buckets, comparison, crypto, datetime, enums, fuzzy, hash, hstore,
-    json, large_object, math, network, number, range, search, send, sequence, string, transition,
-    trigonometry, trigram, unaccent, uuid, waiting, word,
+    Builtin, TableFunction, array, bits, buckets, comparison, crypto, datetime, enums, fuzzystrmatch, hash,
+    hstore, json, large_object, math, misc_types, network, number, range, search, send, sequence, string,
+    transition, trigonometry, trigram, unaccent, uuid, waiting,
 };
-use crate::types::facts::{FUNCTIONS, OPERATORS};
-use crate::types::procedure::{self, BuiltinSignatures, FIRST_OID, Signatures};
+use crate::types::bootstrap::{FUNCTIONS, OPERATORS};
+use crate::types::regproc::{self, BuiltinSignatures, FIRST_CAIRN_OID, Signatures};
 use crate::types::{Repr, TypeKind};
 
-/// The lists of builtins that have names.
+/// All builtins that can be called by name, grouped by module.
 static LISTS: &[&[&[Builtin]]] =
     &[comparison::LISTS, math::LISTS, string::LISTS, array::LISTS, datetime::LISTS, sequence::LISTS];
 
@@ -29,11 +32,11 @@ static LATER_LISTS: &[&[&[Builtin]]] = &[
     search::LISTS,
     trigram::LISTS,
     unaccent::LISTS,
-    fuzzy::LISTS,
+    fuzzystrmatch::LISTS,
     crypto::LISTS,
     uuid::LISTS,
     hstore::LISTS,
-    word::LISTS,
+    misc_types::LISTS,
     hash::LISTS,
     number::LISTS,
     buckets::LISTS,
@@ -81,7 +84,7 @@ static REGISTRY: OnceLock<Registry> = OnceLock::new();
 /// Completes the registry at startup. Only the first call has an effect.
 pub fn register(system: SystemFunctions) {
     REGISTRY.get_or_init(|| Registry::new(system));
-    procedure::register(BuiltinSignatures { functions: &OF_FUNCTIONS, operators: &OF_OPERATORS });
+    regproc::register(BuiltinSignatures { functions: &FUNCTION_SIGNATURES, operators: &OPERATOR_SIGNATURES });
 }
 
 /// Returns the registry. Before [`register`], as in the unit tests of the lower crates, it has only
@@ -95,18 +98,18 @@ pub(super) fn registered_table_functions() -> impl Iterator<Item = &'static Tabl
     REGISTRY.get().into_iter().flat_map(|registry| registry.system.table).copied().flatten()
 }
 
-/// All functions of a name, in a fixed order.
+/// Returns all overloads of a function, in a fixed order.
 pub fn lookup_function(name: &str) -> &'static [&'static Builtin] {
     registry().by_name.get(name).map_or(&[], Vec::as_slice)
 }
 
-/// All operators of a symbol: two arguments, or one for a prefix operator.
+/// Returns all operators with this symbol, both binary and prefix.
 pub fn lookup_operator(symbol: &str) -> &'static [&'static Builtin] {
     let symbol = if symbol == "!=" { "<>" } else { symbol };
     registry().by_symbol.get(symbol).map_or(&[], Vec::as_slice)
 }
 
-/// An operator between two values of a type.
+/// Returns the operator `symbol` whose operands are both of type `kind`.
 pub fn operator_between(symbol: &str, kind: TypeKind) -> Option<&'static Builtin> {
     let kind = match kind.repr() {
         Repr::Range => TypeKind::AnyRange,
@@ -116,17 +119,19 @@ pub fn operator_between(symbol: &str, kind: TypeKind) -> Option<&'static Builtin
     lookup_operator(symbol).iter().copied().find(|operator| operator.args == [kind, kind])
 }
 
-/// All functions with the OIDs that the catalog gives them: PostgreSQL's, where it has them.
+/// Returns all builtins with their `pg_proc` OIDs.
 pub fn all_functions() -> impl Iterator<Item = (u32, &'static Builtin)> {
     let Registry { ordered, oids, .. } = registry();
     let oids = oids.get_or_init(|| {
-        let theirs = |function: &Builtin| {
-            let open = |kind: &TypeKind| if *kind == TypeKind::Any { TypeKind::AnyElement } else { *kind };
-            let as_open =
-                || FUNCTIONS.find(function.name, &function.args.iter().map(open).collect::<Vec<_>>());
-            FUNCTIONS.find(function.name, function.args).or_else(as_open)
+        let postgres = |function: &Builtin| {
+            let to_polymorphic =
+                |kind: &TypeKind| if *kind == TypeKind::Any { TypeKind::AnyElement } else { *kind };
+            let find_polymorphic = || {
+                FUNCTIONS.find(function.name, &function.args.iter().map(to_polymorphic).collect::<Vec<_>>())
+            };
+            FUNCTIONS.find(function.name, function.args).or_else(find_polymorphic)
         };
-        ordered.iter().map(|f| theirs(f).unwrap_or_else(|| own_oid(f.name, f.args))).collect()
+        ordered.iter().map(|f| postgres(f).unwrap_or_else(|| cairn_function_oid(f.name, f.args))).collect()
     });
     oids.iter().copied().zip(ordered.iter().copied())
 }
@@ -136,7 +141,7 @@ pub fn all_functions() -> impl Iterator<Item = (u32, &'static Builtin)> {
 /// Rows store these OIDs as `regproc`, so they must be equal in all builds. They come from
 /// `oids.txt`, or else from a hash of the signature. If a new function's hash collides with
 /// another, give it a free number in that file.
-pub fn own_oid(name: &str, args: &[TypeKind]) -> u32 {
+pub fn cairn_function_oid(name: &str, args: &[TypeKind]) -> u32 {
     oid_of_signature(name, &oids(args))
 }
 
@@ -154,13 +159,12 @@ fn oid_of_signature(name: &str, args: &[u32]) -> u32 {
     LISTED.get(signature.as_str()).copied().unwrap_or(hashed)
 }
 
-/// The OID of a function.
-pub fn oid_of(function: &'static Builtin) -> Option<u32> {
+pub fn function_oid(function: &'static Builtin) -> Option<u32> {
     all_functions().find(|(_, known)| std::ptr::eq(*known, function)).map(|(oid, _)| oid)
 }
 
-/// The operators that PostgreSQL does not have, each with the OID of its function.
-pub fn own_operators() -> impl Iterator<Item = (u32, &'static Builtin)> {
+/// Returns the operators that core PostgreSQL lacks. Each uses the OID of its function.
+pub fn cairn_operators() -> impl Iterator<Item = (u32, &'static Builtin)> {
     all_functions().filter(|(_, function)| {
         let symbol = function.symbol;
         let is_syntax = symbol.starts_with(char::is_alphabetic) || symbol == "[]";
@@ -168,36 +172,38 @@ pub fn own_operators() -> impl Iterator<Item = (u32, &'static Builtin)> {
     })
 }
 
-/// The OID of an operator.
+/// Returns the `pg_operator` OID of a built-in operator.
 pub fn operator_oid(symbol: &str, operands: &[TypeKind]) -> Option<u32> {
-    let own = || own_operators().find(|(_, own)| own.symbol == symbol && own.args == operands);
-    OPERATORS.find(symbol, operands).or_else(|| own().map(|(oid, _)| oid))
+    let cairn = || cairn_operators().find(|(_, cairn)| cairn.symbol == symbol && cairn.args == operands);
+    OPERATORS.find(symbol, operands).or_else(|| cairn().map(|(oid, _)| oid))
 }
 
-/// The functions of extensions' types that are not called by SQL.
-pub fn support_functions() -> impl Iterator<Item = (u32, &'static Support)> {
-    SUPPORT.iter().map(|support| (oid_of_signature(&support.name, &support.args), support))
+/// Returns the support functions of extension types, with their OIDs. They appear in the catalog
+/// but cannot be called from SQL.
+pub fn support_functions() -> impl Iterator<Item = (u32, &'static TypeIoFunction)> {
+    EXTENSION_SUPPORT.iter().map(|support| (oid_of_signature(&support.name, &support.args), support))
 }
 
-/// Those of functions.
-pub static OF_FUNCTIONS: LazyLock<Signatures> = LazyLock::new(|| {
-    let own = all_functions()
-        .filter(|(oid, _)| *oid >= FIRST_OID)
-        .map(|(oid, own)| (oid, own.name, oids(own.args)));
-    let support = support_functions().map(|(oid, own)| (oid, own.name.as_str(), own.args.clone()));
-    Signatures::new(&FUNCTIONS, own.chain(support).collect())
+pub static FUNCTION_SIGNATURES: LazyLock<Signatures> = LazyLock::new(|| {
+    let cairn = all_functions()
+        .filter(|(oid, _)| *oid >= FIRST_CAIRN_OID)
+        .map(|(oid, cairn)| (oid, cairn.name, oids(cairn.args)));
+    let support = support_functions().map(|(oid, cairn)| (oid, cairn.name.as_str(), cairn.args.clone()));
+    Signatures::new(&FUNCTIONS, cairn.chain(support).collect())
 });
 
-/// Those of operators.
-pub static OF_OPERATORS: LazyLock<Signatures> = LazyLock::new(|| {
-    Signatures::new(&OPERATORS, own_operators().map(|(oid, own)| (oid, own.symbol, oids(own.args))).collect())
+pub static OPERATOR_SIGNATURES: LazyLock<Signatures> = LazyLock::new(|| {
+    Signatures::new(
+        &OPERATORS,
+        cairn_operators().map(|(oid, cairn)| (oid, cairn.symbol, oids(cairn.args))).collect(),
+    )
 });
 
 fn oids(kinds: &[TypeKind]) -> Vec<u32> {
     kinds.iter().map(|kind| kind.oid()).collect()
 }
 
-/// The OID of the first function of a name.
+/// Returns the OID of the first overload of the function `name`.
 pub fn proc_oid(name: &str) -> Option<u32> {
-    OF_FUNCTIONS.named(name).first().copied()
+    FUNCTION_SIGNATURES.oids_by_name(name).first().copied()
 }

@@ -1,4 +1,4 @@
-//! TABLESAMPLE, which the binder turns into a condition on rows.
+//! `TABLESAMPLE`, which the binder turns into a filter on a hash of the row key.
 
 use std::hash::Hasher;
 
@@ -10,11 +10,12 @@ use crate::types::builtin::{Bool, Bytea, Float4, Float8};
 use crate::types::order::{StableHasher, hash_into};
 use crate::{Result, SqlError, SqlState};
 
-/// Whether a row is in the sample: its key, the percentage, and a seed. The same seed chooses the same rows.
-pub static SAMPLE: Builtin =
-    Builtin::new("tablesample", &[Bytea, Float4, Float8], Bool, Body::Plain(is_chosen)).sees_null();
+/// Returns whether a row is in the sample. The arguments are the row key, the percentage and the
+/// seed. The same seed selects the same rows.
+pub static TABLESAMPLE: Builtin =
+    Builtin::new("tablesample", &[Bytea, Float4, Float8], Bool, Body::Plain(is_sampled)).non_strict();
 
-fn is_chosen(a: &[Datum]) -> Result<Datum> {
+fn is_sampled(a: &[Datum]) -> Result<Datum> {
     if a[1].is_null() {
         return Err(SqlError::new(SqlState(*b"2202H"), "TABLESAMPLE parameter cannot be null"));
     }

@@ -1,4 +1,5 @@
-//! Values as the protocol's binary format has them: `float8send` and its like.
+//! Binary output functions such as `float8send`, which return a value in the wire protocol's binary
+//! format.
 
 use super::{Body, Builtin};
 use crate::types::builtin::*;

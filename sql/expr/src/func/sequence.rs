@@ -15,7 +15,7 @@ fn nextval(context: &EvalContext, args: &[Datum]) -> Result<Datum> {
     context.session.nextval(oid(&args[0])).map(Datum::Int8)
 }
 
-/// nextval and its like take regclass; text converts implicitly.
+/// Sequence functions. They take a `regclass`, to which text is cast implicitly.
 static SEQUENCES: &[Builtin] = &[
     Builtin::new(
         "nextval",

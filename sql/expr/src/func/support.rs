@@ -1,20 +1,21 @@
-//! Functions that the catalog names and SQL does not call: what reads and writes values of each type, the handlers of access
-//! methods, and what estimates for operators. Drivers tell by their names how a type is sent.
+//! Support functions that appear in the catalog but are not called from SQL: type input and output
+//! functions, access method handlers and selectivity estimators.
+//!
+//! Drivers look at their names to decide how to transfer values of a type.
 
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
 use super::lookup_function;
-use crate::types::facts::FUNCTIONS;
-use crate::types::{TypeKind, facts};
+use crate::types::bootstrap::FUNCTIONS;
+use crate::types::{TypeKind, bootstrap};
 
-/// PostgreSQL's type `internal`, which no value of SQL has.
+/// OID of PostgreSQL's pseudo-type `internal`.
 const INTERNAL: u32 = 2281;
 
-/// One of an extension's type, which has no OID in PostgreSQL.
+/// An I/O function of an extension type. It has no fixed OID in PostgreSQL.
 #[derive(Debug)]
-pub struct Support {
-    /// Name.
+pub struct TypeIoFunction {
     pub name: String,
     /// OIDs of its argument types.
     pub args: Vec<u32>,
@@ -22,15 +23,15 @@ pub struct Support {
     pub result: u32,
 }
 
-/// The columns of `pg_type` for what reads and writes values, with the endings of these functions' names.
-pub const CONVERSIONS: [(&str, &str); 4] =
+/// The I/O function columns of `pg_type`, each with the suffix of the function names.
+pub const IO_FUNCTIONS: [(&str, &str); 4] =
     [("typinput", "in"), ("typoutput", "out"), ("typreceive", "recv"), ("typsend", "send")];
 
-/// The types of extensions, with the beginnings of those names.
-pub const STEMS: [(TypeKind, &str); 2] = [(TypeKind::Citext, "citext"), (TypeKind::Hstore, "hstore_")];
+/// The extension types, each with the prefix of its I/O function names.
+pub const EXTENSION_PREFIXES: [(TypeKind, &str); 2] =
+    [(TypeKind::Citext, "citext"), (TypeKind::Hstore, "hstore_")];
 
-/// What they are told and tell who estimate for PostgreSQL's planner how many rows an operator lets through, by the beginnings of
-/// their names. The last ones know of no joins.
+/// Name prefixes of PostgreSQL's selectivity estimators. The last two have no join estimator.
 const ESTIMATORS: [&str; 24] = [
     "eq",
     "neq",
@@ -59,48 +60,56 @@ const ESTIMATORS: [&str; 24] = [
 ];
 
 fn estimators(joins: bool) -> impl Iterator<Item = String> {
-    let (count, end) = if joins { (ESTIMATORS.len() - 2, "joinsel") } else { (ESTIMATORS.len(), "sel") };
-    ESTIMATORS[..count].iter().map(move |stem| format!("{stem}{end}"))
+    let (count, suffix) = if joins { (ESTIMATORS.len() - 2, "joinsel") } else { (ESTIMATORS.len(), "sel") };
+    ESTIMATORS[..count].iter().map(move |prefix| format!("{prefix}{suffix}"))
 }
 
-/// Whether RESTRICT, or JOIN, of an operator may name a function.
+/// Returns whether `name` is valid in the `RESTRICT` clause of `CREATE OPERATOR`, or in the `JOIN`
+/// clause if `joins` is set.
 pub fn is_estimator(name: &str, joins: bool) -> bool {
-    estimators(joins).any(|known| known == name)
+    estimators(joins).any(|estimator| estimator == name)
 }
 
-/// Those of extensions' types, in a fixed order.
-pub static SUPPORT: LazyLock<Vec<Support>> = LazyLock::new(|| {
-    let of_type = |(kind, stem): (TypeKind, &str)| {
-        let [own, cstring, bytea] = [kind, TypeKind::Cstring, TypeKind::Bytea].map(TypeKind::oid);
-        let types = [(cstring, own), (own, cstring), (INTERNAL, own), (own, bytea)];
-        let support = |((_, end), (arg, result)): ((&str, &str), (u32, u32))| Support {
-            name: format!("{stem}{end}"),
+/// The I/O functions of extension types, in a fixed order.
+pub static EXTENSION_SUPPORT: LazyLock<Vec<TypeIoFunction>> = LazyLock::new(|| {
+    let io_functions = |(kind, prefix): (TypeKind, &str)| {
+        let [type_oid, cstring, bytea] = [kind, TypeKind::Cstring, TypeKind::Bytea].map(TypeKind::oid);
+        let types = [(cstring, type_oid), (type_oid, cstring), (INTERNAL, type_oid), (type_oid, bytea)];
+        let support = |((_, suffix), (arg, result)): ((&str, &str), (u32, u32))| TypeIoFunction {
+            name: format!("{prefix}{suffix}"),
             args: vec![arg],
             result,
         };
-        CONVERSIONS.into_iter().zip(types).map(support).collect::<Vec<_>>()
+        IO_FUNCTIONS.into_iter().zip(types).map(support).collect::<Vec<_>>()
     };
-    // Some are called by SQL, too.
-    STEMS.into_iter().flat_map(of_type).filter(|support| lookup_function(&support.name).is_empty()).collect()
+    // Skip those that are also regular builtins.
+    EXTENSION_PREFIXES
+        .into_iter()
+        .flat_map(io_functions)
+        .filter(|support| lookup_function(&support.name).is_empty())
+        .collect()
 });
 
-/// OIDs of those that are PostgreSQL's.
-pub static NAMED: LazyLock<BTreeSet<u32>> = LazyLock::new(|| {
-    let handlers =
-        ["heap_tableam_", "bt", "hash", "gist", "gin", "spg", "brin"].map(|stem| format!("{stem}handler"));
-    let of_users =
-        ["enum", "domain"].into_iter().flat_map(|stem| CONVERSIONS.map(|(_, end)| format!("{stem}_{end}")));
-    let names = handlers.into_iter().chain(of_users).chain(estimators(false)).chain(estimators(true));
+/// OIDs of the support functions of core PostgreSQL.
+pub static CORE_SUPPORT_OIDS: LazyLock<BTreeSet<u32>> = LazyLock::new(|| {
+    let handlers = ["heap_tableam_", "bt", "hash", "gist", "gin", "spg", "brin"]
+        .map(|prefix| format!("{prefix}handler"));
+    let user_type_io = ["enum", "domain"]
+        .into_iter()
+        .flat_map(|prefix| IO_FUNCTIONS.map(|(_, suffix)| format!("{prefix}_{suffix}")));
+    let names = handlers.into_iter().chain(user_type_io).chain(estimators(false)).chain(estimators(true));
     let named = names.filter_map(|name| FUNCTIONS.named(&name).next().map(|function| function.oid));
-    let types = facts::TYPES.iter().filter(|(oid, _)| TypeKind::from_oid(**oid).is_some());
-    // Behind its OID and its name.
-    let of_types =
+    let types = bootstrap::TYPES.iter().filter(|(oid, _)| TypeKind::from_oid(**oid).is_some());
+    // Skip the type's OID and name.
+    let builtin_type_io =
         types.flat_map(|(_, fact)| fact.cells().skip(2)).filter_map(|(_, oid)| oid?.parse::<u32>().ok());
-    named.chain(of_types).collect()
+    named.chain(builtin_type_io).collect()
 });
 
-/// Whether one of them has this name, and takes so many arguments.
+/// Returns whether a support function has this name and `count` arguments.
 pub fn is_support(name: &str, count: usize) -> bool {
-    FUNCTIONS.named(name).any(|function| function.args.len() == count && NAMED.contains(&function.oid))
-        || SUPPORT.iter().any(|support| support.name == name && support.args.len() == count)
+    FUNCTIONS
+        .named(name)
+        .any(|function| function.args.len() == count && CORE_SUPPORT_OIDS.contains(&function.oid))
+        || EXTENSION_SUPPORT.iter().any(|support| support.name == name && support.args.len() == count)
 }

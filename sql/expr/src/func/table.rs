@@ -1,8 +1,10 @@
-//! Set-returning functions for FROM.
+//! Set-returning functions: the [`TableFunction`] type, lookup by name, and the general-purpose
+//! functions such as `generate_series` and `unnest`. Type-specific ones are defined next to the
+//! other functions of their type.
 
 use super::args::*;
 use super::array::{dimensions, string_to_array};
-use super::datetime::series;
+use super::datetime::timestamp_series;
 use crate::Result;
 use crate::expr::EvalContext;
 use crate::interrupt;
@@ -12,60 +14,57 @@ use crate::types::{Datum, timezone};
 use crate::types::{TypeKind, keyword};
 use crate::{SqlError, SqlState};
 
-/// The rows of a call.
+/// The lazily produced result rows of a call.
 pub type Rows = Box<dyn Iterator<Item = Result<Vec<Datum>>> + Send>;
 
-/// A set-returning function for FROM.
+/// One overload of a set-returning function.
 #[derive(Debug)]
 pub struct TableFunction {
-    /// Name.
     pub name: &'static str,
-    /// Argument types.
     pub args: &'static [TypeKind],
     /// Output columns. `AnyElement` stands for the element type of the array argument.
     pub columns: &'static [(&'static str, TypeKind)],
-    /// Whether it is called with NULL, too.
-    sees_null: bool,
+    /// If false, a NULL argument yields no rows and the body is not called.
+    accepts_null: bool,
     body: fn(&EvalContext, &[Datum]) -> Result<Rows>,
 }
 
 impl TableFunction {
-    /// A function of a signature.
+    /// Creates a strict function.
     pub const fn new(
         name: &'static str,
         args: &'static [TypeKind],
         columns: &'static [(&'static str, TypeKind)],
         body: fn(&EvalContext, &[Datum]) -> Result<Rows>,
     ) -> TableFunction {
-        TableFunction { name, args, columns, sees_null: false, body }
+        TableFunction { name, args, columns, accepts_null: false, body }
     }
 
-    /// The same, called with NULL, too.
-    const fn sees_null(self) -> TableFunction {
-        TableFunction { sees_null: true, ..self }
+    /// Makes the function accept NULL arguments.
+    const fn non_strict(self) -> TableFunction {
+        TableFunction { accepts_null: true, ..self }
     }
 
-    /// The rows for some arguments; none when an argument is NULL, as a rule.
+    /// Calls the function. A strict function returns no rows if any argument is NULL.
     pub fn rows(&self, context: &EvalContext, args: &[Datum]) -> Result<Rows> {
-        if !self.sees_null && args.iter().any(Datum::is_null) {
+        if !self.accepts_null && args.iter().any(Datum::is_null) {
             return Ok(Box::new(std::iter::empty()));
         }
         interrupt::catch(|| (self.body)(context, args))
     }
 }
 
-/// All set-returning functions of a name.
+/// Returns all overloads of the set-returning function `name`.
 pub fn lookup_table_function(name: &str) -> Vec<&'static TableFunction> {
     all_table_functions().filter(|f| f.name == name).collect()
 }
 
-/// All set-returning functions.
 pub fn all_table_functions() -> impl Iterator<Item = &'static TableFunction> {
     FUNCTIONS
         .iter()
         .chain(super::json::SETS.iter().copied().flatten())
         .chain(super::range::SETS)
-        .chain(super::word::SETS)
+        .chain(super::misc_types::SETS)
         .chain(super::hstore::SETS)
         .chain(super::search::SETS)
         .chain(super::registry::registered_table_functions())
@@ -84,54 +83,56 @@ macro_rules! function {
 
 static FUNCTIONS: &[TableFunction] = &[
     function!("generate_series", [Int4, Int4], ["generate_series" Int4], |_, a| {
-        integers(int4(&a[0]).into(), int4(&a[1]).into(), 1, |v| Datum::Int4(v as i32))
+        integer_series(int4(&a[0]).into(), int4(&a[1]).into(), 1, |v| Datum::Int4(v as i32))
     }),
     function!("generate_series", [Int4, Int4, Int4], ["generate_series" Int4], |_, a| {
-        integers(int4(&a[0]).into(), int4(&a[1]).into(), int4(&a[2]).into(), |v| Datum::Int4(v as i32))
+        integer_series(int4(&a[0]).into(), int4(&a[1]).into(), int4(&a[2]).into(), |v| Datum::Int4(v as i32))
     }),
     function!("generate_series", [Int8, Int8], ["generate_series" Int8], |_, a| {
-        integers(int8(&a[0]), int8(&a[1]), 1, Datum::Int8)
+        integer_series(int8(&a[0]), int8(&a[1]), 1, Datum::Int8)
     }),
     function!("generate_series", [Int8, Int8, Int8], ["generate_series" Int8], |_, a| {
-        integers(int8(&a[0]), int8(&a[1]), int8(&a[2]), Datum::Int8)
+        integer_series(int8(&a[0]), int8(&a[1]), int8(&a[2]), Datum::Int8)
     }),
     function!("generate_series", [NUMERIC, NUMERIC], ["generate_series" NUMERIC], |_, a| {
-        numerics(numeric(&a[0]), numeric(&a[1]), &Num::from(1i64))
+        numeric_series(numeric(&a[0]), numeric(&a[1]), &Num::from(1i64))
     }),
     function!("generate_series", [NUMERIC, NUMERIC, NUMERIC], ["generate_series" NUMERIC], |_, a| {
-        numerics(numeric(&a[0]), numeric(&a[1]), numeric(&a[2]))
+        numeric_series(numeric(&a[0]), numeric(&a[1]), numeric(&a[2]))
     }),
     function!("generate_series", [Timestamp, Timestamp, INTERVAL], ["generate_series" Timestamp], |_, a| {
-        series(timestamp(&a[0]), timestamp(&a[1]), interval(&a[2]), None)
+        timestamp_series(timestamp(&a[0]), timestamp(&a[1]), interval(&a[2]), None)
     }),
     function!("generate_series", [TimestampTz, TimestampTz, INTERVAL], ["generate_series" TimestampTz], |c, a| {
-        series(timestamp(&a[0]), timestamp(&a[1]), interval(&a[2]), Some(c.text.time_zone.clone()))
+        timestamp_series(timestamp(&a[0]), timestamp(&a[1]), interval(&a[2]), Some(c.text.time_zone.clone()))
     }),
-    function!("generate_subscripts", [AnyArray, Int4], ["generate_subscripts" Int4], |_, a| subscripts(a, AnyArray, false)),
+    function!("generate_subscripts", [AnyArray, Int4], ["generate_subscripts" Int4], |_, a| generate_subscripts(a, AnyArray, false)),
     function!("generate_subscripts", [AnyArray, Int4, Bool], ["generate_subscripts" Int4], |_, a| {
-        subscripts(a, AnyArray, boolean(&a[2]))
+        generate_subscripts(a, AnyArray, boolean(&a[2]))
     }),
-    // Vectors count from zero.
-    function!("generate_subscripts", [TypeKind::Int2Vector, Int4], ["generate_subscripts" Int4], |_, a| subscripts(a, TypeKind::Int2Vector, false)),
-    function!("generate_subscripts", [TypeKind::OidVector, Int4], ["generate_subscripts" Int4], |_, a| subscripts(a, TypeKind::OidVector, false)),
+    // Subscripts of `int2vector` and `oidvector` start at 0.
+    function!("generate_subscripts", [TypeKind::Int2Vector, Int4], ["generate_subscripts" Int4], |_, a| generate_subscripts(a, TypeKind::Int2Vector, false)),
+    function!("generate_subscripts", [TypeKind::OidVector, Int4], ["generate_subscripts" Int4], |_, a| generate_subscripts(a, TypeKind::OidVector, false)),
     function!("unnest", [AnyArray], ["unnest" AnyElement], |_, a| {
         let list = array(&a[0]).clone();
         Ok(Box::new((0..list.items.len()).map(move |i| Ok(vec![list.items[i].clone()]))))
     }),
-    // That of the information schema, with which drivers read the columns of keys.
+    // `information_schema._pg_expandarray`, which drivers use to list the columns of a key.
     function!("_pg_expandarray", [AnyArray], ["x" AnyElement, "n" Int4], |_, a| {
         let list = array(&a[0]).clone();
         let row = move |i: usize| -> Result<_> { Ok(vec![list.items[i].clone(), Datum::Int4(i as i32 + 1)]) };
         Ok(Box::new((0..array(&a[0]).items.len()).map(row)))
     }),
-    function!("string_to_table", [Text, Text], ["string_to_table" Text], |_, a| split(a)).sees_null(),
-    function!("string_to_table", [Text, Text, Text], ["string_to_table" Text], |_, a| split(a)).sees_null(),
+    function!("string_to_table", [Text, Text], ["string_to_table" Text], |_, a| string_to_table(a))
+        .non_strict(),
+    function!("string_to_table", [Text, Text, Text], ["string_to_table" Text], |_, a| string_to_table(a))
+        .non_strict(),
     function!("pg_listening_channels", [], ["pg_listening_channels" Text], |c, _| {
-        Ok(Box::new(c.session.listened_channels().into_iter().map(|channel| Ok(vec![Datum::text(channel)]))))
+        Ok(Box::new(c.session.listening_channels().into_iter().map(|channel| Ok(vec![Datum::text(channel)]))))
     }),
     function!("pg_get_keywords", [], ["word" Text, "catcode" TypeKind::InternalChar, "barelabel" TypeKind::Bool, "catdesc" Text, "baredesc" Text], |_, _| {
         let rows = keyword::all().into_iter().map(|(word, kind)| {
-            let described = match kind {
+            let description = match kind {
                 b'U' => "unreserved",
                 b'C' => "unreserved (cannot be function or type name)",
                 b'T' => "reserved (can be function or type name)",
@@ -140,7 +141,7 @@ static FUNCTIONS: &[TableFunction] = &[
             let is_bare = keyword::is_bare_label(word);
             let label = if is_bare { "can be bare label" } else { "requires AS" };
             let (kind, is_bare) = (Datum::Char(kind), Datum::Bool(is_bare));
-            Ok(vec![Datum::text(word), kind, is_bare, Datum::text(described), Datum::text(label)])
+            Ok(vec![Datum::text(word), kind, is_bare, Datum::text(description), Datum::text(label)])
         });
         Ok(Box::new(rows))
     }),
@@ -154,7 +155,7 @@ static FUNCTIONS: &[TableFunction] = &[
             Ok(vec![Datum::text(name), value])
         })))
     }),
-    // There are none.
+    // Stub that returns no rows.
     function!("pg_available_extensions", [], ["name" TypeKind::Name, "default_version" Text, "comment" Text], |_, _| {
         Ok(Box::new(std::iter::empty()))
     }),
@@ -163,12 +164,13 @@ static FUNCTIONS: &[TableFunction] = &[
     }),
 ];
 
-fn split(args: &[Datum]) -> Result<Rows> {
+fn string_to_table(args: &[Datum]) -> Result<Rows> {
     let Datum::Array(list) = string_to_array(args)? else { return Ok(Box::new(std::iter::empty())) };
     Ok(Box::new((0..list.items.len()).map(move |i| Ok(vec![list.items[i].clone()]))))
 }
 
-/// Time zones with their abbreviations, offsets and whether they have summer time, at a moment.
+/// Returns the rows of `pg_timezone_names` at the time `now`: name, abbreviation, UTC offset and
+/// whether daylight saving time is in effect.
 pub fn time_zones(now: i64) -> impl Iterator<Item = Vec<Datum>> + Send {
     timezone::names().into_iter().filter_map(move |name| {
         let zone = timezone::by_name(&name)?;
@@ -183,12 +185,12 @@ pub fn time_zones(now: i64) -> impl Iterator<Item = Vec<Datum>> + Send {
     })
 }
 
-fn step_is_zero() -> SqlError {
+fn zero_step_error() -> SqlError {
     SqlError::new(SqlState::INVALID_PARAMETER_VALUE, "step size cannot equal zero")
 }
 
-/// The subscripts of a dimension.
-fn subscripts(args: &[Datum], kind: TypeKind, reverse: bool) -> Result<Rows> {
+/// Returns the valid subscripts of dimension `args[1]` of the array `args[0]`.
+fn generate_subscripts(args: &[Datum], kind: TypeKind, reverse: bool) -> Result<Rows> {
     let number = usize::try_from(int4(&args[1])).ok().and_then(|number| number.checked_sub(1));
     let shape = dimensions(&args[0], kind);
     let Some(dimension) = number.and_then(|number| shape.get(number)) else {
@@ -196,24 +198,24 @@ fn subscripts(args: &[Datum], kind: TypeKind, reverse: bool) -> Result<Rows> {
     };
     let (first, last) = (dimension.lower.into(), dimension.upper().into());
     let datum = |v| Datum::Int4(v as i32);
-    if reverse { integers(last, first, -1, datum) } else { integers(first, last, 1, datum) }
+    if reverse { integer_series(last, first, -1, datum) } else { integer_series(first, last, 1, datum) }
 }
 
-fn integers(start: i64, stop: i64, step: i64, datum: fn(i64) -> Datum) -> Result<Rows> {
+fn integer_series(start: i64, stop: i64, step: i64, datum: fn(i64) -> Datum) -> Result<Rows> {
     if step == 0 {
-        return Err(step_is_zero());
+        return Err(zero_step_error());
     }
     let within = move |v: &i64| if step > 0 { *v <= stop } else { *v >= stop };
-    // The successor of the last value may not exist: the series then ends.
+    // The series ends if the next value would overflow.
     Ok(Box::new(
         std::iter::successors(Some(start).filter(within), move |v| v.checked_add(step).filter(within))
             .map(move |v| Ok(vec![datum(v)])),
     ))
 }
 
-fn numerics(start: &Num, stop: &Num, step: &Num) -> Result<Rows> {
+fn numeric_series(start: &Num, stop: &Num, step: &Num) -> Result<Rows> {
     if step.is_zero() {
-        return Err(step_is_zero());
+        return Err(zero_step_error());
     }
     for (value, what) in [(start, "start"), (stop, "stop"), (step, "step size")] {
         if !matches!(value, Num::Finite(_)) {
@@ -234,7 +236,7 @@ fn numerics(start: &Num, stop: &Num, step: &Num) -> Result<Rows> {
         if if ascending { order.is_gt() } else { order.is_lt() } {
             return None;
         }
-        // Beyond the greatest number there is none.
+        // The series ends if the next value would overflow.
         next = value.add(&step).ok();
         Some(Ok(vec![Datum::numeric(value)]))
     })))

@@ -1,6 +1,10 @@
-//! What PostgreSQL's aggregates are made of, as far as a state is a value of SQL: users make aggregates of them, too.
+//! The transition, combine and final functions of PostgreSQL's built-in aggregates, for use in
+//! `CREATE AGGREGATE`.
+//!
+//! Only functions whose state is an ordinary SQL value are provided. Cairn's own aggregates do not
+//! call them.
 
-use super::aggregate::{AggregateKind, Sums};
+use super::aggregate::{AggregateKind, RegressionSums};
 use super::args::*;
 use super::math::{add_f64, float_overflow, out_of_range};
 use super::{Body, Builtin};
@@ -45,31 +49,31 @@ static EXTREMES: &[Builtin] = extremes! {
     "enum_larger" "enum_smaller" AnyEnum;
 };
 
-fn malformed(name: &str, wanted: &str) -> SqlError {
-    SqlError::new(SqlState::INTERNAL, format!("{name}: expected {wanted} array"))
+fn bad_state_error(name: &str, expected: &str) -> SqlError {
+    SqlError::new(SqlState::INTERNAL, format!("{name}: expected {expected} array"))
 }
 
-/// The sums that a state of a certain number of floats has.
-fn floats<const N: usize>(state: &Datum, name: &str) -> Result<[f64; N]> {
+/// Decodes a state array of exactly `N` `float8` values.
+fn decode_float_state<const N: usize>(state: &Datum, name: &str) -> Result<[f64; N]> {
     let items: Option<Vec<f64>> = array(state)
         .items
         .iter()
         .map(|item| if let Datum::Float8(v) = item { Some(*v) } else { None })
         .collect();
     let items = items.and_then(|items| items.try_into().ok());
-    items.ok_or_else(|| malformed(name, &format!("{N}-element float8")))
+    items.ok_or_else(|| bad_state_error(name, &format!("{N}-element float8")))
 }
 
-fn state(sums: &[f64]) -> Datum {
+fn encode_float_state(sums: &[f64]) -> Datum {
     Datum::array(Float8, sums.iter().copied().map(Datum::Float8).collect())
 }
 
-/// A value more in number, sum, and sum of the squares of the distances from the mean.
-fn with_value([count, sum, squares]: [f64; 3], value: f64) -> Result<Datum> {
-    let (now, total) = (count + 1.0, sum + value);
+/// Adds a value to the state `[count, sum, sum of squared deviations]` (Youngs-Cramer).
+fn float8_accum([count, sum, squares]: [f64; 3], value: f64) -> Result<Datum> {
+    let (new_count, total) = (count + 1.0, sum + value);
     let squares = if count > 0.0 {
-        let distance = value * now - total;
-        let squares = squares + distance * distance / (now * count);
+        let distance = value * new_count - total;
+        let squares = squares + distance * distance / (new_count * count);
         match (total.is_infinite() || squares.is_infinite(), sum.is_infinite() || value.is_infinite()) {
             (true, false) => return Err(float_overflow()),
             (true, true) => f64::NAN,
@@ -80,38 +84,39 @@ fn with_value([count, sum, squares]: [f64; 3], value: f64) -> Result<Datum> {
     } else {
         f64::NAN
     };
-    Ok(state(&[now, total, squares]))
+    Ok(encode_float_state(&[new_count, total, squares]))
 }
 
-fn both([n, x, xx]: [f64; 3], [m, y, yy]: [f64; 3]) -> Result<Datum> {
+fn float8_combine([n, x, xx]: [f64; 3], [m, y, yy]: [f64; 3]) -> Result<Datum> {
     if n == 0.0 || m == 0.0 {
-        return Ok(state(&if n == 0.0 { [m, y, yy] } else { [n, x, xx] }));
+        return Ok(encode_float_state(&if n == 0.0 { [m, y, yy] } else { [n, x, xx] }));
     }
     let (count, distance) = (n + m, x / n - y / m);
     let squares = xx + yy + n * m * distance * distance / count;
     if squares.is_infinite() && !x.is_infinite() && !y.is_infinite() {
         return Err(float_overflow());
     }
-    Ok(state(&[count, add_f64(x, y)?, squares]))
+    Ok(encode_float_state(&[count, add_f64(x, y)?, squares]))
 }
 
-/// A function of the sums, where there are more than so many values.
+/// Defines the functions over the three-element float state. A final function returns NULL unless
+/// the count exceeds `$least`.
 macro_rules! of_sums {
     ($($name:literal $least:literal $value:expr;)*) => {
         &[
             $(Builtin::new($name, &[Float8Array], Float8, Body::Plain(|a| {
-                let [count, sum, squares] = floats(&a[0], $name)?;
+                let [count, sum, squares] = decode_float_state(&a[0], $name)?;
                 let value: fn(f64, f64, f64) -> f64 = $value;
                 Ok(if count <= $least { Datum::Null } else { Datum::Float8(value(count, sum, squares)) })
             })),)*
             Builtin::new("float8_accum", &[Float8Array, Float8], Float8Array, Body::Plain(|a| {
-                with_value(floats(&a[0], "float8_accum")?, float8(&a[1]))
+                float8_accum(decode_float_state(&a[0], "float8_accum")?, float8(&a[1]))
             })),
             Builtin::new("float4_accum", &[Float8Array, Float4], Float8Array, Body::Plain(|a| {
-                with_value(floats(&a[0], "float4_accum")?, float4(&a[1]).into())
+                float8_accum(decode_float_state(&a[0], "float4_accum")?, float4(&a[1]).into())
             })),
             Builtin::new("float8_combine", &[Float8Array, Float8Array], Float8Array, Body::Plain(|a| {
-                both(floats(&a[0], "float8_combine")?, floats(&a[1], "float8_combine")?)
+                float8_combine(decode_float_state(&a[0], "float8_combine")?, decode_float_state(&a[1], "float8_combine")?)
             })),
         ]
     };
@@ -129,18 +134,18 @@ macro_rules! of_pairs {
     ($($name:literal $kind:ident;)*) => {
         &[
             $(Builtin::new($name, &[Float8Array], Float8, Body::Plain(|a| {
-                let sums = Sums::from(floats::<6>(&a[0], $name)?);
+                let sums = RegressionSums::from(decode_float_state::<6>(&a[0], $name)?);
                 Ok(sums.value(AggregateKind::$kind).map_or(Datum::Null, Datum::Float8))
             })),)*
             Builtin::new("float8_regr_accum", &[Float8Array, Float8, Float8], Float8Array, Body::Plain(|a| {
-                let mut sums = Sums::from(floats::<6>(&a[0], "float8_regr_accum")?);
+                let mut sums = RegressionSums::from(decode_float_state::<6>(&a[0], "float8_regr_accum")?);
                 sums.add(float8(&a[1]), float8(&a[2]))?;
-                Ok(state(&<[f64; 6]>::from(sums)))
+                Ok(encode_float_state(&<[f64; 6]>::from(sums)))
             })),
             Builtin::new("float8_regr_combine", &[Float8Array, Float8Array], Float8Array, Body::Plain(|a| {
-                let mut sums = Sums::from(floats::<6>(&a[0], "float8_regr_combine")?);
-                sums.merge(floats::<6>(&a[1], "float8_regr_combine")?.into());
-                Ok(state(&<[f64; 6]>::from(sums)))
+                let mut sums = RegressionSums::from(decode_float_state::<6>(&a[0], "float8_regr_combine")?);
+                sums.merge(decode_float_state::<6>(&a[1], "float8_regr_combine")?.into());
+                Ok(encode_float_state(&<[f64; 6]>::from(sums)))
             })),
         ]
     };
@@ -160,12 +165,12 @@ static PAIRS: &[Builtin] = of_pairs! {
     "float8_regr_syy" RegrSyy;
 };
 
-fn counted(state: &Datum) -> Result<Datum> {
+fn increment_count(state: &Datum) -> Result<Datum> {
     int8(state).checked_add(1).map(Datum::Int8).ok_or_else(|| out_of_range("bigint"))
 }
 
-/// A sum that is NULL before its first value.
-fn summed(a: &[Datum]) -> Result<Datum> {
+/// Adds an integer to a sum that is NULL until the first non-NULL input.
+fn int_sum(a: &[Datum]) -> Result<Datum> {
     match (a[0].as_i64(), a[1].as_i64()) {
         (None, None) => Ok(Datum::Null),
         (Some(one), None) | (None, Some(one)) => Ok(Datum::Int8(one)),
@@ -175,38 +180,45 @@ fn summed(a: &[Datum]) -> Result<Datum> {
     }
 }
 
-/// Number and sum of integers.
-fn integers(state: &Datum) -> Result<[i64; 2]> {
+/// Decodes the state `[count, sum]` of an integer average.
+fn decode_int_avg_state(state: &Datum) -> Result<[i64; 2]> {
     let items: Option<Vec<i64>> = array(state).items.iter().map(Datum::as_i64).collect();
-    items.and_then(|items| items.try_into().ok()).ok_or_else(|| malformed("int4_avg_accum", "2-element int8"))
+    items
+        .and_then(|items| items.try_into().ok())
+        .ok_or_else(|| bad_state_error("int4_avg_accum", "2-element int8"))
 }
 
-fn with_integers(a: &[Datum]) -> Result<Datum> {
-    let [count, sum] = integers(&a[0])?;
-    let [more, value] = match &a[1] {
-        Datum::Array(_) => integers(&a[1])?,
+fn int_avg_accum(a: &[Datum]) -> Result<Datum> {
+    let [count, sum] = decode_int_avg_state(&a[0])?;
+    let [added_count, value] = match &a[1] {
+        Datum::Array(_) => decode_int_avg_state(&a[1])?,
         value => [1, value.as_i64().unwrap_or(0)],
     };
     let sum = sum.checked_add(value).ok_or_else(|| out_of_range("bigint"))?;
-    let count = count.checked_add(more).ok_or_else(|| out_of_range("bigint"))?;
+    let count = count.checked_add(added_count).ok_or_else(|| out_of_range("bigint"))?;
     Ok(Datum::array(Int8, vec![Datum::Int8(count), Datum::Int8(sum)]))
 }
 
 static COUNTS: &[Builtin] = &[
-    Builtin::new("int8inc", &[Int8], Int8, Body::Plain(|a| counted(&a[0]))),
-    Builtin::new("int8inc_any", &[Int8, Any], Int8, Body::Plain(|a| counted(&a[0]))),
-    Builtin::new("int8inc_float8_float8", &[Int8, Float8, Float8], Int8, Body::Plain(|a| counted(&a[0]))),
-    Builtin::new("int2_sum", &[Int8, Int2], Int8, Body::Plain(summed)).sees_null(),
-    Builtin::new("int4_sum", &[Int8, Int4], Int8, Body::Plain(summed)).sees_null(),
-    Builtin::new("int2_avg_accum", &[Int8Array, Int2], Int8Array, Body::Plain(with_integers)),
-    Builtin::new("int4_avg_accum", &[Int8Array, Int4], Int8Array, Body::Plain(with_integers)),
-    Builtin::new("int4_avg_combine", &[Int8Array, Int8Array], Int8Array, Body::Plain(with_integers)),
+    Builtin::new("int8inc", &[Int8], Int8, Body::Plain(|a| increment_count(&a[0]))),
+    Builtin::new("int8inc_any", &[Int8, Any], Int8, Body::Plain(|a| increment_count(&a[0]))),
+    Builtin::new(
+        "int8inc_float8_float8",
+        &[Int8, Float8, Float8],
+        Int8,
+        Body::Plain(|a| increment_count(&a[0])),
+    ),
+    Builtin::new("int2_sum", &[Int8, Int2], Int8, Body::Plain(int_sum)).non_strict(),
+    Builtin::new("int4_sum", &[Int8, Int4], Int8, Body::Plain(int_sum)).non_strict(),
+    Builtin::new("int2_avg_accum", &[Int8Array, Int2], Int8Array, Body::Plain(int_avg_accum)),
+    Builtin::new("int4_avg_accum", &[Int8Array, Int4], Int8Array, Body::Plain(int_avg_accum)),
+    Builtin::new("int4_avg_combine", &[Int8Array, Int8Array], Int8Array, Body::Plain(int_avg_accum)),
     Builtin::new(
         "int8_avg",
         &[Int8Array],
         Numeric,
         Body::Plain(|a| {
-            let [count, sum] = integers(&a[0])?;
+            let [count, sum] = decode_int_avg_state(&a[0])?;
             if count == 0 {
                 return Ok(Datum::Null);
             }
@@ -215,8 +227,9 @@ static COUNTS: &[Builtin] = &[
     ),
 ];
 
-/// A sum of intervals, and their number as the microseconds of another one.
-fn intervals(state: &Datum) -> Result<[Interval; 2]> {
+/// Decodes the state `[sum, count]` of an interval average. The count is stored in the microseconds
+/// of the second interval.
+fn decode_interval_state(state: &Datum) -> Result<[Interval; 2]> {
     let items: Option<Vec<Interval>> = array(state)
         .items
         .iter()
@@ -224,16 +237,16 @@ fn intervals(state: &Datum) -> Result<[Interval; 2]> {
         .collect();
     items
         .and_then(|items| items.try_into().ok())
-        .ok_or_else(|| malformed("interval_accum", "2-element interval"))
+        .ok_or_else(|| bad_state_error("interval_accum", "2-element interval"))
 }
 
-fn with_intervals(a: &[Datum]) -> Result<Datum> {
-    let [sum, count] = intervals(&a[0])?;
-    let [value, more] = match &a[1] {
+fn interval_accum(a: &[Datum]) -> Result<Datum> {
+    let [sum, count] = decode_interval_state(&a[0])?;
+    let [value, added_count] = match &a[1] {
         Datum::Interval(value) => [*value, Interval { micros: 1, ..Interval::default() }],
-        other => intervals(other)?,
+        other => decode_interval_state(other)?,
     };
-    let both = [sum.plus(value)?, count.plus(more)?];
+    let both = [sum.plus(value)?, count.plus(added_count)?];
     Ok(Datum::array(TypeKind::Interval, both.map(Datum::Interval).to_vec()))
 }
 
@@ -254,20 +267,20 @@ static OTHERS: &[Builtin] = &[
         "interval_accum",
         &[IntervalArray, TypeKind::Interval],
         IntervalArray,
-        Body::Plain(with_intervals),
+        Body::Plain(interval_accum),
     ),
     Builtin::new(
         "interval_combine",
         &[IntervalArray, IntervalArray],
         IntervalArray,
-        Body::Plain(with_intervals),
+        Body::Plain(interval_accum),
     ),
     Builtin::new(
         "interval_avg",
         &[IntervalArray],
         TypeKind::Interval,
         Body::Plain(|a| {
-            let [sum, count] = intervals(&a[0])?;
+            let [sum, count] = decode_interval_state(&a[0])?;
             if count.micros == 0 {
                 Ok(Datum::Null)
             } else {

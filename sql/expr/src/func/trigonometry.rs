@@ -1,4 +1,7 @@
-//! Angles in degrees, exact where the result is, and hyperbolic functions with their inverses.
+//! Trigonometric functions in degrees, and inverse hyperbolic functions.
+//!
+//! The degree functions follow PostgreSQL's `float.c`, so that special angles give exact results,
+//! such as `sind(30) = 0.5`.
 
 use super::args::float8;
 use super::{Body, Builtin};
@@ -6,33 +9,34 @@ use crate::types::Datum;
 use crate::types::builtin::Float8;
 use crate::{Result, SqlError, SqlState};
 
-/// Written so that results round as PostgreSQL's do.
+/// The same constant as in PostgreSQL, so that results round identically.
 const RADIANS_PER_DEGREE: f64 = 0.017_453_292_519_943_295;
 
 fn out_of_range() -> SqlError {
     SqlError::new(SqlState::NUMERIC_OUT_OF_RANGE, "input is out of range")
 }
 
-/// The sine of 0 to 90 degrees: half of what is exact at 30, or one less what is exact at 60.
-fn sine(degrees: f64) -> f64 {
-    if degrees <= 30.0 { small_sine(degrees) } else { small_cosine(90.0 - degrees) }
+/// Returns the sine of an angle from 0 to 90 degrees, exact at 0, 30 and 90.
+fn sind_q1(degrees: f64) -> f64 {
+    if degrees <= 30.0 { sind_0_to_30(degrees) } else { cosd_0_to_60(90.0 - degrees) }
 }
 
-fn cosine(degrees: f64) -> f64 {
-    if degrees <= 60.0 { small_cosine(degrees) } else { small_sine(90.0 - degrees) }
+fn cosd_q1(degrees: f64) -> f64 {
+    if degrees <= 60.0 { cosd_0_to_60(degrees) } else { sind_0_to_30(90.0 - degrees) }
 }
 
-fn small_sine(degrees: f64) -> f64 {
+fn sind_0_to_30(degrees: f64) -> f64 {
     (degrees * RADIANS_PER_DEGREE).sin() / (30.0 * RADIANS_PER_DEGREE).sin() / 2.0
 }
 
-fn small_cosine(degrees: f64) -> f64 {
-    let less = |degrees: f64| 1.0 - (degrees * RADIANS_PER_DEGREE).cos();
-    1.0 - less(degrees) / less(60.0) / 2.0
+fn cosd_0_to_60(degrees: f64) -> f64 {
+    let one_minus_cos = |degrees: f64| 1.0 - (degrees * RADIANS_PER_DEGREE).cos();
+    1.0 - one_minus_cos(degrees) / one_minus_cos(60.0) / 2.0
 }
 
-/// An angle brought between 0 and 90 degrees, with the signs of its sine and its cosine.
-fn first_quarter(degrees: f64) -> Result<(f64, f64, f64)> {
+/// Reduces an angle to the range 0 to 90 degrees. Also returns the signs of the original angle's
+/// sine and cosine.
+fn to_first_quadrant(degrees: f64) -> Result<(f64, f64, f64)> {
     if degrees.is_infinite() {
         return Err(out_of_range());
     }
@@ -50,12 +54,12 @@ fn first_quarter(degrees: f64) -> Result<(f64, f64, f64)> {
     Ok((angle, sine, cosine))
 }
 
-/// No zero has a sign.
-fn plain(value: f64) -> f64 {
+/// Turns -0 into +0.
+fn normalize_zero(value: f64) -> f64 {
     if value == 0.0 { 0.0 } else { value }
 }
 
-fn arcsine(value: f64) -> f64 {
+fn asind_q1(value: f64) -> f64 {
     if value <= 0.5 {
         value.asin() / 0.5f64.asin() * 30.0
     } else {
@@ -63,7 +67,7 @@ fn arcsine(value: f64) -> f64 {
     }
 }
 
-fn arccosine(value: f64) -> f64 {
+fn acosd_q1(value: f64) -> f64 {
     if value <= 0.5 {
         90.0 - value.asin() / 0.5f64.asin() * 30.0
     } else {
@@ -71,14 +75,14 @@ fn arccosine(value: f64) -> f64 {
     }
 }
 
-/// Takes a value between -1 and 1.
-fn unit(value: f64, of: fn(f64) -> f64) -> Result<f64> {
+/// Applies `f` to a value that must lie in `[-1, 1]`. NaN is passed through.
+fn apply_in_unit_range(value: f64, f: fn(f64) -> f64) -> Result<f64> {
     if value.is_nan() {
         Ok(value)
     } else if value.abs() > 1.0 {
         Err(out_of_range())
     } else {
-        Ok(of(value))
+        Ok(f(value))
     }
 }
 
@@ -98,16 +102,16 @@ macro_rules! functions {
 }
 
 functions! {
-    "sind" |v| first_quarter(v).map(|(angle, sign, _)| sign * sine(angle));
-    "cosd" |v| first_quarter(v).map(|(angle, _, sign)| sign * cosine(angle));
-    "tand" |v| first_quarter(v).map(|(angle, a, b)| plain(a * b * (sine(angle) / cosine(angle) / (sine(45.0) / cosine(45.0)))));
-    "cotd" |v| first_quarter(v).map(|(angle, a, b)| plain(a * b * (cosine(angle) / sine(angle) / (cosine(45.0) / sine(45.0)))));
-    "asind" |v| unit(v, |v| if v >= 0.0 { arcsine(v) } else { -arcsine(-v) });
-    "acosd" |v| unit(v, |v| if v >= 0.0 { arccosine(v) } else { 90.0 + arcsine(-v) });
+    "sind" |v| to_first_quadrant(v).map(|(angle, sign, _)| sign * sind_q1(angle));
+    "cosd" |v| to_first_quadrant(v).map(|(angle, _, sign)| sign * cosd_q1(angle));
+    "tand" |v| to_first_quadrant(v).map(|(angle, a, b)| normalize_zero(a * b * (sind_q1(angle) / cosd_q1(angle) / (sind_q1(45.0) / cosd_q1(45.0)))));
+    "cotd" |v| to_first_quadrant(v).map(|(angle, a, b)| normalize_zero(a * b * (cosd_q1(angle) / sind_q1(angle) / (cosd_q1(45.0) / sind_q1(45.0)))));
+    "asind" |v| apply_in_unit_range(v, |v| if v >= 0.0 { asind_q1(v) } else { -asind_q1(-v) });
+    "acosd" |v| apply_in_unit_range(v, |v| if v >= 0.0 { acosd_q1(v) } else { 90.0 + asind_q1(-v) });
     "atand" |v| Ok(v.atan() / 1.0f64.atan() * 45.0);
     "asinh" |v| Ok(v.asinh());
     "acosh" |v| if v < 1.0 { Err(out_of_range()) } else { Ok(v.acosh()) };
-    "atanh" |v| unit(v, f64::atanh);
+    "atanh" |v| apply_in_unit_range(v, f64::atanh);
 }
 
 pub(super) static LISTS: &[&[Builtin]] = &[FUNCTIONS];

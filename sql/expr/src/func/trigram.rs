@@ -1,4 +1,4 @@
-//! Similarity of texts by the letters that stand together in them, as pg_trgm has it.
+//! The `pg_trgm` extension: text similarity based on shared trigrams.
 
 use std::collections::BTreeSet;
 
@@ -8,52 +8,54 @@ use crate::Result;
 use crate::expr::EvalContext;
 use crate::interrupt::{self, Interruptible};
 use crate::types::builtin::{Bool, Float4, Text, TextArray};
-use crate::types::letters::lower;
+use crate::types::case_mapping::lower;
 use crate::types::{Datum, TypeKind};
 
-/// From which similarity on an operator says yes: a setting, and what it is where nobody has set it.
+/// The name of the setting that holds an operator's similarity threshold, and its default value.
 type Threshold = (&'static str, f32);
-const WHOLE: Threshold = ("pg_trgm.similarity_threshold", 0.3);
-const PART: Threshold = ("pg_trgm.word_similarity_threshold", 0.6);
-const WORDS: Threshold = ("pg_trgm.strict_word_similarity_threshold", 0.5);
+const SIMILARITY_THRESHOLD: Threshold = ("pg_trgm.similarity_threshold", 0.3);
+const WORD_THRESHOLD: Threshold = ("pg_trgm.word_similarity_threshold", 0.6);
+const STRICT_WORD_THRESHOLD: Threshold = ("pg_trgm.strict_word_similarity_threshold", 0.5);
 
-/// Three letters, or blanks where a word begins and ends.
+/// Three consecutive characters of a word that is padded with two leading spaces and one trailing
+/// space.
 pub type Trigram = [char; 3];
 
-/// The words of a text, in lower case.
+/// Splits a text into lowercase alphanumeric words.
 fn words(text: &str) -> impl Iterator<Item = Vec<char>> {
     let words = text.split(|c: char| !c.is_alphanumeric()).filter(|word| !word.is_empty());
     words.map(|word| word.chars().interruptible().map(lower).collect())
 }
 
-fn of_word(word: &[char], begins: bool, ends: bool, found: &mut Vec<Trigram>) {
-    let mut letters = if begins { vec![' ', ' '] } else { Vec::new() };
+fn push_word_trigrams(word: &[char], pad_start: bool, pad_end: bool, out: &mut Vec<Trigram>) {
+    let mut letters = if pad_start { vec![' ', ' '] } else { Vec::new() };
     letters.extend_from_slice(word);
-    letters.extend(ends.then_some(' '));
+    letters.extend(pad_end.then_some(' '));
     interrupt::reserve(letters.len() * size_of::<Trigram>());
-    found.extend(letters.windows(3).map(|three| [three[0], three[1], three[2]]));
+    out.extend(letters.windows(3).map(|window| [window[0], window[1], window[2]]));
 }
 
-/// The trigrams of a text as they come.
-fn sequence(text: &str) -> Vec<Trigram> {
-    let mut found = Vec::new();
-    words(text).for_each(|word| of_word(&word, true, true, &mut found));
-    found
+/// Returns the trigrams of a text in order, including duplicates.
+fn trigram_sequence(text: &str) -> Vec<Trigram> {
+    let mut out = Vec::new();
+    words(text).for_each(|word| push_word_trigrams(&word, true, true, &mut out));
+    out
 }
 
-/// The trigrams of a text.
+/// Returns the distinct trigrams of a text.
 pub fn trigrams(text: &str) -> BTreeSet<Trigram> {
     // `collect` would sort the whole sequence, which cannot be interrupted.
     let mut set = BTreeSet::new();
-    set.extend(sequence(text).into_iter().interruptible());
+    set.extend(trigram_sequence(text).into_iter().interruptible());
     set
 }
 
-/// Trigrams that every text has which matches a pattern of LIKE.
-pub fn of_pattern(pattern: &str) -> BTreeSet<Trigram> {
-    let mut found = Vec::new();
-    // A word, whether it begins where the text's does, and whether a blank or the like is before what comes next.
-    let (mut word, mut begins) = (Vec::new(), true);
+/// Returns trigrams that every text matching a `LIKE` pattern must contain.
+pub fn like_pattern_trigrams(pattern: &str) -> BTreeSet<Trigram> {
+    let mut out = Vec::new();
+    // The current word, and whether it is known to start at a word boundary. After a wildcard it is
+    // not, so it gets no leading padding.
+    let (mut word, mut pad_start) = (Vec::new(), true);
     let mut characters = pattern.chars();
     while let Some(c) = characters.next() {
         interrupt::checkpoint();
@@ -66,42 +68,42 @@ pub fn of_pattern(pattern: &str) -> BTreeSet<Trigram> {
             word.push(lower(c));
             continue;
         }
-        of_word(&std::mem::take(&mut word), begins, !is_wild, &mut found);
-        begins = !is_wild;
+        push_word_trigrams(&std::mem::take(&mut word), pad_start, !is_wild, &mut out);
+        pad_start = !is_wild;
     }
     if !word.is_empty() {
-        of_word(&word, begins, true, &mut found);
+        push_word_trigrams(&word, pad_start, true, &mut out);
     }
-    found.into_iter().filter(|trigram| trigram.iter().any(|c| *c != ' ')).collect()
+    out.into_iter().filter(|trigram| trigram.iter().any(|c| *c != ' ')).collect()
 }
 
-fn share(common: usize, a: usize, b: usize) -> f32 {
+fn jaccard(common: usize, a: usize, b: usize) -> f32 {
     let all = a + b - common;
     if all == 0 { 0.0 } else { common as f32 / all as f32 }
 }
 
 fn similarity(args: &[Datum]) -> f32 {
     let (a, b) = (trigrams(text(&args[0])), trigrams(text(&args[1])));
-    share(a.intersection(&b).count(), a.len(), b.len())
+    jaccard(a.intersection(&b).count(), a.len(), b.len())
 }
 
-/// The greatest similarity of a text to what begins and ends with one of the pieces of another one.
-fn greatest(c: &EvalContext, wanted: &BTreeSet<Trigram>, pieces: &[&[Trigram]]) -> Result<f32> {
+/// Returns the greatest similarity between `query` and any contiguous run of `pieces`.
+fn best_extent_similarity(c: &EvalContext, query: &BTreeSet<Trigram>, pieces: &[&[Trigram]]) -> Result<f32> {
     let mut best = 0.0f32;
     for (from, first) in pieces.iter().enumerate() {
-        if !first.iter().any(|trigram| wanted.contains(trigram)) {
+        if !first.iter().any(|trigram| query.contains(trigram)) {
             continue;
         }
         c.check_cancel()?;
-        let (mut part, mut common) = (BTreeSet::new(), 0);
+        let (mut extent, mut common) = (BTreeSet::new(), 0);
         for piece in &pieces[from..] {
             for trigram in *piece {
                 interrupt::checkpoint();
-                common += usize::from(part.insert(*trigram) && wanted.contains(trigram));
+                common += usize::from(extent.insert(*trigram) && query.contains(trigram));
             }
-            best = best.max(share(common, wanted.len(), part.len()));
-            // Whatever follows, a longer part has less in common.
-            if wanted.len() as f32 <= best * part.len() as f32 {
+            best = best.max(jaccard(common, query.len(), extent.len()));
+            // Stop once the extent is so large that even a full match could not beat `best`.
+            if query.len() as f32 <= best * extent.len() as f32 {
                 break;
             }
         }
@@ -109,51 +111,57 @@ fn greatest(c: &EvalContext, wanted: &BTreeSet<Trigram>, pieces: &[&[Trigram]]) 
     Ok(best)
 }
 
-/// The greatest similarity of the first text to a part of the second one.
-fn word_similarity(c: &EvalContext, wanted: &Datum, all: &Datum) -> Result<f32> {
-    let all = sequence(text(all));
-    greatest(c, &trigrams(text(wanted)), &all.chunks(1).collect::<Vec<_>>())
+/// Returns the greatest similarity between `query` and any contiguous extent of the trigrams of the
+/// second text.
+fn word_similarity(c: &EvalContext, query: &Datum, all: &Datum) -> Result<f32> {
+    let all = trigram_sequence(text(all));
+    best_extent_similarity(c, &trigrams(text(query)), &all.chunks(1).collect::<Vec<_>>())
 }
 
-/// The same to whole words of it.
-fn strict_word_similarity(c: &EvalContext, wanted: &Datum, all: &Datum) -> Result<f32> {
+/// Like `word_similarity`, but the extent must consist of whole words.
+fn strict_word_similarity(c: &EvalContext, query: &Datum, all: &Datum) -> Result<f32> {
     let of_word = |word: Vec<char>| {
-        let mut found = Vec::new();
-        of_word(&word, true, true, &mut found);
-        found
+        let mut out = Vec::new();
+        push_word_trigrams(&word, true, true, &mut out);
+        out
     };
     let all: Vec<Vec<Trigram>> = words(text(all)).map(of_word).collect();
-    greatest(c, &trigrams(text(wanted)), &all.iter().map(Vec::as_slice).collect::<Vec<_>>())
+    best_extent_similarity(c, &trigrams(text(query)), &all.iter().map(Vec::as_slice).collect::<Vec<_>>())
 }
 
-fn reaches(c: &EvalContext, similarity: f32, (setting, default): Threshold) -> Datum {
-    let given = c.session.setting(setting).and_then(|value| value.parse().ok());
-    Datum::Bool(similarity >= given.unwrap_or(default))
+fn meets_threshold(c: &EvalContext, similarity: f32, (setting, default): Threshold) -> Datum {
+    let configured = c.session.setting(setting).and_then(|value| value.parse().ok());
+    Datum::Bool(similarity >= configured.unwrap_or(default))
 }
 
 fn distance(similarity: f32) -> Datum {
     Datum::Float4(1.0 - similarity)
 }
 
-/// An operator between texts.
+/// Defines a stable operator on two `text` operands.
 const fn operator(name: &'static str, symbol: &'static str, result: TypeKind, body: Body) -> Builtin {
     Builtin::new(name, &[Text, Text], result, body).operator(symbol).stable()
 }
 
 static OPERATORS: &[Builtin] = &[
-    operator("similarity_op", "%", Bool, Body::Context(|c, a| Ok(reaches(c, similarity(a), WHOLE)))),
+    operator(
+        "similarity_op",
+        "%",
+        Bool,
+        Body::Context(|c, a| Ok(meets_threshold(c, similarity(a), SIMILARITY_THRESHOLD))),
+    ),
     operator("similarity_dist", "<->", Float4, Body::Plain(|a| Ok(distance(similarity(a))))),
     operator(
         "word_similarity_op",
         "<%",
         Bool,
-        Body::Context(|c, a| Ok(reaches(c, word_similarity(c, &a[0], &a[1])?, PART))),
+        Body::Context(|c, a| Ok(meets_threshold(c, word_similarity(c, &a[0], &a[1])?, WORD_THRESHOLD))),
     ),
     operator(
         "word_similarity_commutator_op",
         "%>",
         Bool,
-        Body::Context(|c, a| Ok(reaches(c, word_similarity(c, &a[1], &a[0])?, PART))),
+        Body::Context(|c, a| Ok(meets_threshold(c, word_similarity(c, &a[1], &a[0])?, WORD_THRESHOLD))),
     ),
     operator(
         "word_similarity_dist_op",
@@ -171,13 +179,17 @@ static OPERATORS: &[Builtin] = &[
         "strict_word_similarity_op",
         "<<%",
         Bool,
-        Body::Context(|c, a| Ok(reaches(c, strict_word_similarity(c, &a[0], &a[1])?, WORDS))),
+        Body::Context(|c, a| {
+            Ok(meets_threshold(c, strict_word_similarity(c, &a[0], &a[1])?, STRICT_WORD_THRESHOLD))
+        }),
     ),
     operator(
         "strict_word_similarity_commutator_op",
         "%>>",
         Bool,
-        Body::Context(|c, a| Ok(reaches(c, strict_word_similarity(c, &a[1], &a[0])?, WORDS))),
+        Body::Context(|c, a| {
+            Ok(meets_threshold(c, strict_word_similarity(c, &a[1], &a[0])?, STRICT_WORD_THRESHOLD))
+        }),
     ),
     operator(
         "strict_word_similarity_dist_op",

@@ -1,7 +1,8 @@
-//! Letters without their accents, as the extension unaccent has them.
+//! The `unaccent` extension, which removes diacritics.
 //!
-//! What Unicode takes apart into plain letters and marks loses the marks, in the blocks where the extension's rules say so. Its
-//! other rules are in a table, and so is what it leaves as it is though Unicode would not.
+//! To avoid embedding all of `unaccent.rules`, most rules are derived from Unicode: characters in
+//! the listed blocks are decomposed (NFKD) and their combining marks dropped. Tables hold the
+//! remaining rules, and the characters that the extension leaves unchanged although they decompose.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -16,11 +17,11 @@ use crate::types::Datum;
 use crate::types::builtin::Text;
 use crate::{Result, SqlError, SqlState};
 
-/// Marks that go by themselves.
+/// Combining marks, which are deleted.
 const MARKS: std::ops::RangeInclusive<char> = '\u{300}'..='\u{362}';
 
-/// Blocks, or parts of them, whose characters are taken apart.
-const TAKEN_APART: [std::ops::RangeInclusive<u32>; 12] = [
+/// Code point ranges whose characters are decomposed.
+const DECOMPOSED_RANGES: [std::ops::RangeInclusive<u32>; 12] = [
     0xc0..=0x233,
     0x386..=0x3ce,
     0x1e00..=0x1ffc,
@@ -35,8 +36,8 @@ const TAKEN_APART: [std::ops::RangeInclusive<u32>; 12] = [
     0x1_f100..=0x1_f129,
 ];
 
-/// Those there that stay.
-const KEPT: [u32; 56] = [
+/// Code points in those ranges that are left unchanged.
+const UNCHANGED: [u32; 56] = [
     0x1e9b, 0x1f71, 0x1f73, 0x1f75, 0x1f77, 0x1f79, 0x1f7b, 0x1f7d, 0x1fbb, 0x1fbe, 0x1fc9, 0x1fcb, 0x1fd3,
     0x1fdb, 0x1fe3, 0x1feb, 0x1fef, 0x1ff9, 0x1ffb, 0x2120, 0x2122, 0x2126, 0x212a, 0x212b, 0x213c, 0x213d,
     0x213e, 0x213f, 0x3378, 0x3379, 0x3382, 0x338c, 0x338d, 0x3395, 0x3396, 0x3397, 0x3398, 0x339b, 0x339f,
@@ -44,7 +45,7 @@ const KEPT: [u32; 56] = [
     0xfe34, 0xfe4d, 0xfe4e, 0xfe4f,
 ];
 
-/// A character and what takes its place, behind each semicolon.
+/// Explicit rules, separated by semicolons. Each is one character followed by its replacement.
 static TABLE: &str = "\
     ¡!;©(C);«<<;\u{ad}-;®(R);±+/-;»>>;¼1/4;½1/2;¾3/4;¿?;ÆAE;ÐD;×*;ØO;ÞTH;ßss;æae;ðd;÷/;øo;þth;ĐD;đd;ĦH;ħh;\
     ıi;ĸq;ĿL;ŀl;ŁL;łl;ŉ'n;ŊN;ŋn;ŒOE;œoe;ŦT;ŧt;ƀb;ƁB;ƂB;ƃb;ƇC;ƈc;ƉD;ƊD;ƋD;ƌd;ƐE;ƑF;ƒf;ƓG;ƕhv;ƖI;ƗI;ƘK;ƙk;ƚl;\
@@ -67,7 +68,7 @@ static RULES: LazyLock<BTreeMap<char, &'static str>> = LazyLock::new(|| {
     rules.map(|(from, rule)| (from, &rule[from.len_utf8()..])).collect()
 });
 
-fn put(c: char, out: &mut String) {
+fn push_unaccented(c: char, out: &mut String) {
     if c.is_ascii() {
         return out.push(c);
     }
@@ -78,14 +79,14 @@ fn put(c: char, out: &mut String) {
         return out.push_str(rule);
     }
     let code = u32::from(c);
-    if !TAKEN_APART.iter().any(|block| block.contains(&code)) || KEPT.contains(&code) {
+    if !DECOMPOSED_RANGES.iter().any(|block| block.contains(&code)) || UNCHANGED.contains(&code) {
         return out.push(c);
     }
     let is_greek = |c: char| matches!(c, '\u{391}'..='\u{3a9}' | '\u{3b1}'..='\u{3c9}');
     let start = out.len();
     out.extend(std::iter::once(c).nfkd().filter(|part| !is_combining_mark(*part)));
-    let made = &out[start..];
-    if made.is_empty() || !made.chars().all(|part| part.is_ascii_graphic() || is_greek(part)) {
+    let decomposed = &out[start..];
+    if decomposed.is_empty() || !decomposed.chars().all(|part| part.is_ascii_graphic() || is_greek(part)) {
         out.truncate(start);
         out.push(c);
     }
@@ -96,12 +97,12 @@ fn unaccent(text: &str) -> Datum {
         return Datum::text(text);
     }
     let mut out = String::with_capacity(text.len());
-    text.chars().interruptible().for_each(|c| put(c, &mut out));
+    text.chars().interruptible().for_each(|c| push_unaccented(c, &mut out));
     Datum::text(out)
 }
 
-/// By a dictionary, of which there is one.
-fn by_dictionary(args: &[Datum]) -> Result<Datum> {
+/// The two-argument form. `unaccent` is the only valid dictionary.
+fn unaccent_with_dictionary(args: &[Datum]) -> Result<Datum> {
     let name = text(&args[0]);
     if name.rsplit('.').next() != Some("unaccent") {
         let message = format!("text search dictionary \"{name}\" does not exist");
@@ -112,5 +113,5 @@ fn by_dictionary(args: &[Datum]) -> Result<Datum> {
 
 pub(super) static LISTS: &[&[Builtin]] = &[&[
     Builtin::new("unaccent", &[Text], Text, Body::Plain(|a| Ok(unaccent(text(&a[0]))))).stable(),
-    Builtin::new("unaccent", &[Text, Text], Text, Body::Plain(by_dictionary)).stable(),
+    Builtin::new("unaccent", &[Text, Text], Text, Body::Plain(unaccent_with_dictionary)).stable(),
 ]];

@@ -1,65 +1,70 @@
-//! Functions that wait: for a lock, or for a time to pass.
+//! Functions that may block: advisory locks, `pg_sleep`, and functions that contact another node.
 //!
-//! Expressions are evaluated without waiting. A call of such a function is planned as a subquery, which runs when
-//! evaluation comes to it, for each row anew; what it does is the session's business
-//! ([`SessionView::wait`](crate::expr::SessionView::wait)).
+//! Expression evaluation is synchronous. A call to one of these functions is therefore planned as a
+//! subquery, which runs for each row when evaluation reaches it. The session performs the operation
+//! in [`SessionView::wait`](crate::expr::SessionView::wait).
 
-use super::large_object::ObjectCall;
+use super::large_object::LargeObjectOp;
 use super::{Body, Builtin};
 use crate::types::TypeKind;
 use crate::types::builtin::{Bool, Float8, Int4, Int4Array, Int8, Interval, Text, TimestampTz, Void};
 
-/// What a function waits for.
+/// The operation that an asynchronous builtin performs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wait {
-    /// An advisory lock.
+pub enum AsyncOp {
+    /// Acquires an advisory lock.
     Lock {
-        /// It coexists with its like.
+        /// Shared instead of exclusive mode.
         shared: bool,
-        /// It ends with the transaction.
-        of_transaction: bool,
-        /// Rather than waiting, the function says that it could not be had.
-        tries: bool,
+        /// The lock is released at the end of the transaction.
+        transaction_level: bool,
+        /// Return false instead of waiting if the lock is not available.
+        nowait: bool,
     },
-    /// Nobody: an advisory lock goes.
+    /// Releases a session-level advisory lock.
     Unlock {
-        /// A shared one.
+        /// Shared instead of exclusive mode.
         shared: bool,
     },
-    /// Nobody: all of the session's advisory locks go.
+    /// Releases all session-level advisory locks.
     UnlockAll,
-    /// So many seconds, or an interval, or until a time.
+    /// Sleeps for a number of seconds, for an interval, or until a timestamp.
     Sleep,
-    /// The leaseholder, which draws the snapshot that the function names.
-    Snapshot,
-    /// The leaseholder, which says whom a session waits for.
-    Blockers,
-    /// The same: whether it waits for one of some sessions.
+    /// `pg_export_snapshot`: acquires a snapshot from the leaseholder and returns its identifier.
+    ExportSnapshot,
+    /// `pg_blocking_pids`: asks the leaseholder which sessions block a given session.
+    BlockingPids,
+    /// Asks the leaseholder whether a session is blocked by any of the given sessions.
     IsBlocked,
-    /// The transaction, which has large objects.
-    Object(ObjectCall),
-    /// The node that has a session, which is to end, or what it runs.
+    /// Accesses a large object through the transaction.
+    LargeObject(LargeObjectOp),
+    /// Signals a session, which may be on another node.
     Signal {
-        /// The session is.
+        /// Terminate the session instead of canceling its current statement.
         terminates: bool,
     },
 }
 
-const fn waits(name: &'static str, args: &'static [TypeKind], result: TypeKind, wait: Wait) -> Builtin {
-    Builtin::new(name, args, result, Body::Waits(wait)).volatile()
+const fn async_builtin(
+    name: &'static str,
+    args: &'static [TypeKind],
+    result: TypeKind,
+    wait: AsyncOp,
+) -> Builtin {
+    Builtin::new(name, args, result, Body::Async(wait)).volatile()
 }
 
 macro_rules! of_locks {
     ($($name:literal $result:ident $wait:expr;)*) => {
         static LOCKS: &[Builtin] = &[$(
-            waits($name, &[Int8], $result, $wait),
-            waits($name, &[Int4, Int4], $result, $wait),
+            async_builtin($name, &[Int8], $result, $wait),
+            async_builtin($name, &[Int4, Int4], $result, $wait),
         )*];
     };
 }
 
-const fn lock(shared: bool, of_transaction: bool, tries: bool) -> Wait {
-    Wait::Lock { shared, of_transaction, tries }
+const fn lock(shared: bool, transaction_level: bool, nowait: bool) -> AsyncOp {
+    AsyncOp::Lock { shared, transaction_level, nowait }
 }
 
 of_locks! {
@@ -71,21 +76,21 @@ of_locks! {
     "pg_try_advisory_lock_shared" Bool lock(true, false, true);
     "pg_try_advisory_xact_lock" Bool lock(false, true, true);
     "pg_try_advisory_xact_lock_shared" Bool lock(true, true, true);
-    "pg_advisory_unlock" Bool Wait::Unlock { shared: false };
-    "pg_advisory_unlock_shared" Bool Wait::Unlock { shared: true };
+    "pg_advisory_unlock" Bool AsyncOp::Unlock { shared: false };
+    "pg_advisory_unlock_shared" Bool AsyncOp::Unlock { shared: true };
 }
 
 static OTHERS: &[Builtin] = &[
-    waits("pg_advisory_unlock_all", &[], Void, Wait::UnlockAll),
-    waits("pg_sleep", &[Float8], Void, Wait::Sleep),
-    waits("pg_sleep_for", &[Interval], Void, Wait::Sleep),
-    waits("pg_sleep_until", &[TimestampTz], Void, Wait::Sleep),
-    waits("pg_export_snapshot", &[], Text, Wait::Snapshot),
-    waits("pg_blocking_pids", &[Int4], Int4Array, Wait::Blockers),
-    waits("pg_cancel_backend", &[Int4], Bool, Wait::Signal { terminates: false }),
-    waits("pg_terminate_backend", &[Int4], Bool, Wait::Signal { terminates: true }),
-    waits("pg_terminate_backend", &[Int4, Int8], Bool, Wait::Signal { terminates: true }),
-    waits("pg_isolation_test_session_is_blocked", &[Int4, Int4Array], Bool, Wait::IsBlocked),
+    async_builtin("pg_advisory_unlock_all", &[], Void, AsyncOp::UnlockAll),
+    async_builtin("pg_sleep", &[Float8], Void, AsyncOp::Sleep),
+    async_builtin("pg_sleep_for", &[Interval], Void, AsyncOp::Sleep),
+    async_builtin("pg_sleep_until", &[TimestampTz], Void, AsyncOp::Sleep),
+    async_builtin("pg_export_snapshot", &[], Text, AsyncOp::ExportSnapshot),
+    async_builtin("pg_blocking_pids", &[Int4], Int4Array, AsyncOp::BlockingPids),
+    async_builtin("pg_cancel_backend", &[Int4], Bool, AsyncOp::Signal { terminates: false }),
+    async_builtin("pg_terminate_backend", &[Int4], Bool, AsyncOp::Signal { terminates: true }),
+    async_builtin("pg_terminate_backend", &[Int4, Int8], Bool, AsyncOp::Signal { terminates: true }),
+    async_builtin("pg_isolation_test_session_is_blocked", &[Int4, Int4Array], Bool, AsyncOp::IsBlocked),
 ];
 
 pub(super) static LISTS: &[&[Builtin]] = &[LOCKS, OTHERS];

@@ -1,45 +1,42 @@
-//! Window functions that are no aggregates.
+//! Signatures of the built-in window functions other than aggregates. The executor's window
+//! operator implements them.
 
 use crate::types::TypeKind;
 use crate::types::builtin::{AnyCompatible, AnyElement, Float8, Int4, Int8};
 
-/// What a window function tells of a row.
+/// The value that a window function computes for the current row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WindowKind {
-    /// Its number in the partition.
+    /// Number of the row within its partition, from 1.
     RowNumber,
-    /// How many are before it and not equal, and one.
+    /// 1 plus the number of rows before the row's first peer.
     Rank,
-    /// The same without gaps.
+    /// Rank without gaps, counting peer groups.
     DenseRank,
-    /// The part of the others that is before it.
+    /// `(rank - 1) / (partition rows - 1)`
     PercentRank,
-    /// The part of the partition that is not behind it.
+    /// Fraction of the partition's rows that precede the row or are its peers.
     CumeDist,
-    /// Which of some equal parts it is in.
+    /// Bucket number, when the partition is divided as equally as possible.
     NTile,
-    /// A value of a row before it.
+    /// Value at a given offset before the row.
     Lag,
-    /// A value of a row behind it.
+    /// Value at a given offset after the row.
     Lead,
-    /// A value of the frame's first row.
+    /// Value at the first row of the frame.
     FirstValue,
-    /// A value of the frame's last row.
+    /// Value at the last row of the frame.
     LastValue,
-    /// A value of one of the frame's rows.
+    /// Value at the nth row of the frame.
     NthValue,
 }
 
-/// A window function of one signature.
+/// One overload of a window function.
 #[derive(Debug)]
 pub struct WindowFunction {
-    /// Name.
     pub name: &'static str,
-    /// Argument types.
     pub args: &'static [TypeKind],
-    /// Result type.
     pub result: TypeKind,
-    /// What it tells.
     pub kind: WindowKind,
 }
 
@@ -69,12 +66,11 @@ functions! {
     "nth_value"(AnyElement, Int4) -> AnyElement NthValue;
 }
 
-/// All window functions of a name.
+/// Returns all overloads of the window function `name`.
 pub fn lookup_window_function(name: &str) -> Vec<&'static WindowFunction> {
     FUNCTIONS.iter().filter(|function| function.name == name).collect()
 }
 
-/// All window functions.
 pub fn all_window_functions() -> impl Iterator<Item = &'static WindowFunction> {
     FUNCTIONS.iter()
 }

@@ -1,66 +1,61 @@
-//! Aggregates, operators and casts.
+//! AST for statements that define, alter and drop aggregates, operators and casts.
 
 use super::{Ident, ObjectName, OperatorName, RoleName, RoutineArg, RoutineName, TypeName};
 
-/// `name = value` in a definition.
+/// A `name = value` item in a definition list, like PostgreSQL's `DefElem`.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Attribute {
-    /// Name.
+pub struct DefElem {
     pub name: Ident,
-    /// Value; `None`: the name alone says it.
-    pub value: Option<AttributeValue>,
+    /// `None` if only the name was given.
+    pub value: Option<DefElemValue>,
 }
 
-/// A value in a definition.
+/// The value of a definition item.
 #[derive(Clone, Debug, PartialEq)]
-pub enum AttributeValue {
-    /// A type, a function or a word: only who asks knows.
+pub enum DefElemValue {
+    /// A type name, function name or keyword. The item's name determines which.
     Name(TypeName),
-    /// SETOF a type.
+    /// `SETOF type`.
     SetOf(TypeName),
-    /// An operator.
     Operator(OperatorName),
-    /// A string or a number.
+    /// A string or numeric literal.
     Text(String),
 }
 
 /// CREATE AGGREGATE.
 #[derive(Clone, Debug, PartialEq)]
 pub struct CreateAggregate {
-    /// Name.
     pub name: ObjectName,
     /// OR REPLACE.
     pub replace: bool,
-    /// Arguments; `None`: an attribute says the type of the only one.
+    /// `None` in the old syntax, where a definition item gives the single argument type.
     pub args: Option<AggregateArgs>,
-    /// What it is made of.
-    pub attributes: Vec<Attribute>,
+    /// The definition list: SFUNC, STYPE and so on.
+    pub attributes: Vec<DefElem>,
 }
 
-/// The arguments of an aggregate; none: `(*)`.
+/// The arguments of an aggregate. An empty list means `(*)`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct AggregateArgs {
-    /// All of them.
+    /// The direct arguments, followed by the aggregated ones.
     pub args: Vec<RoutineArg>,
-    /// How many stand before ORDER BY.
+    /// Number of direct arguments (those before ORDER BY) of an ordered-set aggregate.
     pub direct: Option<usize>,
 }
 
 /// CREATE OPERATOR.
 #[derive(Clone, Debug, PartialEq)]
 pub struct CreateOperator {
-    /// Name.
     pub name: OperatorName,
-    /// What it is made of.
-    pub attributes: Vec<Attribute>,
+    /// The definition list: FUNCTION, LEFTARG and so on.
+    pub attributes: Vec<DefElem>,
 }
 
-/// An operator as DROP and ALTER name it.
+/// Identifies an operator in DROP and ALTER.
 #[derive(Clone, Debug, PartialEq)]
 pub struct OperatorSignature {
-    /// Name.
     pub name: OperatorName,
-    /// Type of the left operand; `None`: NONE.
+    /// Type of the left operand. `None` (written NONE) for a prefix operator.
     pub left: Option<TypeName>,
     /// Type of the right operand.
     pub right: TypeName,
@@ -69,76 +64,64 @@ pub struct OperatorSignature {
 /// ALTER OPERATOR.
 #[derive(Clone, Debug, PartialEq)]
 pub struct AlterOperator {
-    /// Which.
     pub operator: OperatorSignature,
-    /// What changes.
     pub change: OperatorChange,
 }
 
-/// What ALTER OPERATOR changes.
+/// The action of ALTER OPERATOR.
 #[derive(Clone, Debug, PartialEq)]
 #[allow(missing_docs)]
 pub enum OperatorChange {
     OwnerTo(RoleName),
     SetSchema(Ident),
-    Set(Vec<Attribute>),
+    Set(Vec<DefElem>),
 }
 
 /// DROP OPERATOR.
 #[derive(Clone, Debug, PartialEq)]
 pub struct DropOperator {
-    /// Which.
     pub operators: Vec<OperatorSignature>,
-    /// IF EXISTS.
     pub if_exists: bool,
-    /// CASCADE.
     pub cascade: bool,
 }
 
 /// CREATE CAST.
 #[derive(Clone, Debug, PartialEq)]
 pub struct CreateCast {
-    /// The type that is converted.
     pub from: TypeName,
-    /// What it becomes.
     pub to: TypeName,
-    /// How.
-    pub by: CastBy,
-    /// Where it applies without being written.
+    pub method: CastMethodSpec,
+    /// The contexts in which the cast is applied automatically (AS ASSIGNMENT, AS IMPLICIT).
     pub context: CastContext,
 }
 
-/// How a cast is done.
+/// How a cast converts its input.
 #[derive(Clone, Debug, PartialEq)]
-pub enum CastBy {
+pub enum CastMethodSpec {
     /// WITH FUNCTION.
     Function(RoutineName),
     /// WITHOUT FUNCTION.
-    Nothing,
+    Binary,
     /// WITH INOUT.
-    Text,
+    InOut,
 }
 
 /// DROP CAST.
 #[derive(Clone, Debug, PartialEq)]
 pub struct DropCast {
-    /// The type that is converted.
     pub from: TypeName,
-    /// What it becomes.
     pub to: TypeName,
-    /// IF EXISTS.
     pub if_exists: bool,
-    /// CASCADE.
     pub cascade: bool,
 }
 
-/// The least explicit context in which a cast applies.
+/// The least explicit context in which a cast may be applied (`pg_cast.castcontext`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum CastContext {
-    /// Anywhere.
+    /// In any expression.
     Implicit,
-    /// When storing into a column, and explicitly.
+    /// In assignments to a column and in explicit casts.
     Assignment,
-    /// Only where written.
+    /// Only in explicit casts.
     Explicit,
 }

@@ -1,4 +1,4 @@
-//! Event triggers.
+//! AST for the event trigger statements.
 
 use super::{Ident, ObjectName, RoleName, TriggerState};
 
@@ -14,41 +14,38 @@ pub enum EventTriggerStatement {
 /// CREATE EVENT TRIGGER.
 #[derive(Clone, Debug, PartialEq)]
 pub struct CreateEventTrigger {
-    /// Name.
     pub name: Ident,
-    /// ON.
+    /// The event named after ON.
     pub event: Ident,
-    /// WHEN: variables with their values.
+    /// The WHEN clause: each filter variable with its list of values.
     pub filters: Vec<(Ident, Vec<String>)>,
-    /// The function.
     pub function: ObjectName,
 }
 
-/// ALTER EVENT TRIGGER.
+/// The action of ALTER EVENT TRIGGER.
 #[derive(Clone, Debug, PartialEq)]
 #[allow(missing_docs)]
 pub enum EventTriggerChange {
-    Switch(TriggerState),
+    SetEnabled(TriggerState),
     RenameTo(Ident),
     OwnerTo(RoleName),
 }
 
-/// What event triggers run for.
+/// An event on which event triggers fire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CommandEvent {
-    /// A schema change begins.
+    /// `ddl_command_start`
     Start,
-    /// It is done.
+    /// `ddl_command_end`
     End,
-    /// It has dropped something.
+    /// `sql_drop`
     Drop,
 }
 
 impl CommandEvent {
-    /// All of them.
     pub const ALL: [CommandEvent; 3] = [CommandEvent::Start, CommandEvent::End, CommandEvent::Drop];
 
-    /// As CREATE EVENT TRIGGER has it.
+    /// Returns the name used in CREATE EVENT TRIGGER.
     pub fn name(self) -> &'static str {
         match self {
             CommandEvent::Start => "ddl_command_start",

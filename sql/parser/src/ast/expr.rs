@@ -1,13 +1,12 @@
-//! Expressions.
+//! AST for value expressions, function calls and window specifications.
 
 use super::{Ident, ObjectName, OrderItem, Query, TypeName};
 
 /// An expression.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Expr {
-    /// What it is.
     pub kind: ExprKind,
-    /// Where errors about it point: the operator of an operation, the first token of the rest.
+    /// Byte offset that errors point to: the operator of an operation, otherwise the first token.
     pub position: usize,
 }
 
@@ -16,157 +15,119 @@ pub struct Expr {
 pub enum ExprKind {
     /// A column, possibly qualified: `a`, `t.a`, `s.t.a`.
     Column(Vec<Ident>),
-    /// A whole row of a relation: `t.*` (valid in few places).
+    /// A whole-row reference, `t.*`. Valid only in some contexts.
     Wildcard(Vec<Ident>),
     /// A constant.
     Literal(Literal),
-    /// `$n`, from 0.
+    /// The parameter `$n`, as a 0-based index.
     Param(usize),
     /// A prefix operator.
     Unary {
-        /// Operator.
         operator: OperatorName,
-        /// Operand.
         operand: Box<Expr>,
     },
     /// Left-associative binary operators of one precedence: `a + b - c`.
     Chain {
-        /// Leftmost operand.
         first: Box<Expr>,
-        /// Operators with their right operands.
+        /// Each following operator with its right operand.
         rest: Vec<ChainLink>,
     },
-    /// Conjunction of two or more.
+    /// Conjunction of two or more operands.
     And(Vec<Expr>),
-    /// Disjunction of two or more.
+    /// Disjunction of two or more operands.
     Or(Vec<Expr>),
-    /// `NOT`.
     Not(Box<Expr>),
     /// `IS [NOT] NULL`.
     IsNull {
-        /// Operand.
         operand: Box<Expr>,
         /// `IS NOT NULL`.
         negated: bool,
     },
     /// `IS [NOT] TRUE | FALSE | UNKNOWN`.
     IsBool {
-        /// Operand.
         operand: Box<Expr>,
-        /// The truth value asked for; `None`: UNKNOWN.
+        /// The truth value to test for. `None` is UNKNOWN.
         value: Option<bool>,
         /// `IS NOT`.
         negated: bool,
     },
     /// `IS [NOT] DISTINCT FROM`.
     IsDistinct {
-        /// Left.
         left: Box<Expr>,
-        /// Right.
         right: Box<Expr>,
         /// `IS NOT DISTINCT FROM`.
         negated: bool,
     },
     /// `[NOT] BETWEEN [SYMMETRIC] low AND high`.
     Between {
-        /// Operand.
         operand: Box<Expr>,
-        /// Low.
         low: Box<Expr>,
-        /// High.
         high: Box<Expr>,
-        /// NOT.
         negated: bool,
-        /// SYMMETRIC.
         symmetric: bool,
     },
     /// `[NOT] IN (list)`.
     InList {
-        /// Left.
         left: Box<Expr>,
-        /// Items.
         items: Vec<Expr>,
-        /// NOT.
         negated: bool,
     },
     /// `[NOT] IN (subquery)`.
     InSubquery {
-        /// Left.
         left: Box<Expr>,
-        /// Subquery.
         query: Box<Query>,
-        /// NOT.
         negated: bool,
     },
     /// `[NOT] LIKE | ILIKE | SIMILAR TO pattern [ESCAPE escape]`.
     Like {
-        /// Left.
         left: Box<Expr>,
-        /// Pattern.
         pattern: Box<Expr>,
-        /// ESCAPE.
         escape: Option<Box<Expr>>,
-        /// Which.
         kind: LikeKind,
-        /// NOT.
         negated: bool,
     },
     /// `left op ANY|ALL (array)`.
     QuantifiedArray {
-        /// Left.
         left: Box<Expr>,
-        /// Operator.
         operator: OperatorName,
-        /// ALL.
+        /// True for ALL, false for ANY.
         all: bool,
-        /// Array.
         array: Box<Expr>,
     },
     /// `left op ANY|ALL (subquery)`.
     QuantifiedSubquery {
-        /// Left.
         left: Box<Expr>,
-        /// Operator.
         operator: OperatorName,
-        /// ALL.
+        /// True for ALL, false for ANY.
         all: bool,
-        /// Subquery.
         query: Box<Query>,
     },
     /// A function call.
     Function(Box<FunctionCall>),
     /// `CAST(x AS type)`, `x::type`, `type 'literal'`.
     Cast {
-        /// Operand.
         operand: Box<Expr>,
-        /// Type.
         ty: TypeName,
     },
     /// `x COLLATE name`.
     Collate {
-        /// Operand.
         operand: Box<Expr>,
-        /// Collation.
         collation: ObjectName,
     },
-    /// `CASE`.
     Case {
-        /// The simple form's operand.
+        /// The operand of a simple CASE. `None` for a searched CASE.
         operand: Option<Box<Expr>>,
         /// WHEN … THEN ….
         whens: Vec<(Expr, Expr)>,
         /// ELSE.
         otherwise: Option<Box<Expr>>,
     },
-    /// `COALESCE`.
     Coalesce(Vec<Expr>),
-    /// `NULLIF`.
     NullIf(Box<Expr>, Box<Expr>),
-    /// `GREATEST` or `LEAST`.
+    /// `GREATEST` or `MIN_BASE_LOAD`.
     MinMax {
-        /// GREATEST.
+        /// True for GREATEST, false for LEAST.
         greatest: bool,
-        /// Arguments.
         args: Vec<Expr>,
     },
     /// A scalar subquery.
@@ -185,35 +146,32 @@ pub enum ExprKind {
     Field {
         /// Composite value.
         operand: Box<Expr>,
-        /// Name.
         name: Ident,
     },
-    /// `(x).*` (valid in few places).
+    /// Expansion of all fields, `(x).*`. Valid only in some contexts.
     Fields(Box<Expr>),
-    /// `(x[…])` in front of brackets: these are of its value.
+    /// A parenthesized subscript that is subscripted again, as in `(x[1])[2]`. The outer subscript
+    /// applies to the result instead of adding a dimension.
     Grouped(Box<Expr>),
     /// `x[index]`.
     Subscript {
-        /// Array.
         array: Box<Expr>,
-        /// Index.
         index: Box<Expr>,
     },
     /// `x[low:high]`.
     Slice {
-        /// Array.
         array: Box<Expr>,
         /// Lower bound.
         low: Option<Box<Expr>>,
         /// Upper bound.
         high: Option<Box<Expr>>,
     },
-    /// `DEFAULT`, in VALUES of INSERT and in SET of UPDATE.
+    /// `DEFAULT`, in the VALUES of an INSERT or the SET clause of an UPDATE.
     Default,
 }
 
 impl Expr {
-    /// The expressions directly below, but none of subqueries.
+    /// Returns the direct subexpressions, without descending into subqueries.
     pub fn children(&self) -> Vec<&Expr> {
         use ExprKind as K;
         match &self.kind {
@@ -267,36 +225,33 @@ impl Expr {
     }
 }
 
-/// An operator with its right operand.
+/// An operator and its right operand in an [`ExprKind::Chain`].
 #[derive(Clone, Debug, PartialEq)]
 pub struct ChainLink {
-    /// Operator.
     pub operator: OperatorName,
-    /// Right operand.
     pub operand: Expr,
     /// Byte position of the operator.
     pub position: usize,
 }
 
-/// An operator as written.
+/// An unresolved operator name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OperatorName {
-    /// Schema, of `OPERATOR(pg_catalog.~)`.
+    /// The schema in `OPERATOR(pg_catalog.~)`.
     pub schema: Option<String>,
-    /// Symbol; `!=` is `<>`.
+    /// The symbol. `!=` is normalized to `<>`.
     pub symbol: String,
 }
 
-/// A constant as written.
+/// A literal constant.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Literal {
-    /// NULL
     Null,
     /// TRUE or FALSE
     Bool(bool),
-    /// Digits only: int4, int8 or numeric by size.
+    /// An integer, which becomes int4, int8 or numeric depending on its magnitude.
     Integer(String),
-    /// A number with a point or exponent.
+    /// A number with a decimal point or an exponent.
     Numeric(String),
     /// A string, of unknown type.
     String(String),
@@ -316,19 +271,17 @@ pub enum LikeKind {
 /// A function call.
 #[derive(Clone, Debug, PartialEq)]
 pub struct FunctionCall {
-    /// Name.
     pub name: ObjectName,
-    /// Arguments.
     pub args: Vec<Expr>,
-    /// Names of the last ones, where given: `f(1, b => 2)`.
+    /// Names of the trailing arguments that use named notation, as in `f(1, b => 2)`.
     pub names: Vec<Ident>,
     /// `f(*)`.
     pub star: bool,
     /// `f(DISTINCT …)`.
     pub distinct: bool,
-    /// `f(… ORDER BY …)`, or of WITHIN GROUP.
+    /// The ORDER BY inside the call, or the one in WITHIN GROUP.
     pub order_by: Vec<OrderItem>,
-    /// The order stands in `WITHIN GROUP (…)`.
+    /// True if `order_by` comes from `WITHIN GROUP (...)`.
     pub within_group: bool,
     /// `FILTER (WHERE …)`.
     pub filter: Option<Expr>,
@@ -339,7 +292,7 @@ pub struct FunctionCall {
 }
 
 impl FunctionCall {
-    /// A call with nothing but arguments.
+    /// Creates a call with only positional arguments.
     pub fn plain(name: ObjectName, args: Vec<Expr>) -> FunctionCall {
         FunctionCall {
             name,
@@ -355,80 +308,72 @@ impl FunctionCall {
         }
     }
 
-    /// `f(relation)`, which may be written like a column: `relation.f`.
-    pub fn of_row(parts: &[Ident], position: usize) -> FunctionCall {
-        let (last, relation) = parts.split_last().expect("a name has parts");
+    /// Builds the call `f(relation)` from its attribute notation, `relation.f`.
+    pub fn from_attribute_notation(parts: &[Ident], position: usize) -> FunctionCall {
+        let (last, relation) = parts.split_last().expect("name has at least one part");
         let name = ObjectName { name: last.name.clone(), position, ..ObjectName::default() };
-        // Notes know expressions by their places.
+        // The binder identifies expressions by position, so the argument needs a different one than
+        // the call.
         let row = Expr { kind: ExprKind::Column(relation.to_vec()), position: last.position };
         FunctionCall::plain(name, vec![row])
     }
 
-    /// Arguments, what they are sorted by, and FILTER.
+    /// Iterates over the arguments, the ORDER BY expressions and the FILTER condition.
     pub fn exprs(&self) -> impl Iterator<Item = &Expr> {
         self.args.iter().chain(self.order_by.iter().map(|item| &item.expr)).chain(&self.filter)
     }
 }
 
-/// The rows that a window function sees.
+/// A window specification.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Window {
-    /// A window of the WINDOW clause that this one goes on from.
+    /// The window from the WINDOW clause that this one refines.
     pub base: Option<Ident>,
-    /// It is just that one: `OVER w` without parentheses.
+    /// True for `OVER w` without parentheses, which uses `base` unchanged.
     pub is_base: bool,
-    /// PARTITION BY.
     pub partition_by: Vec<Expr>,
-    /// ORDER BY.
     pub order_by: Vec<OrderItem>,
-    /// ROWS, RANGE or GROUPS.
+    /// The frame clause (ROWS, RANGE or GROUPS).
     pub frame: Option<Frame>,
-    /// Byte position.
     pub position: usize,
 }
 
-/// The rows of a partition that a window function sees from a row; `T`: how distances are given.
+/// A window frame. `T` is the representation of the PRECEDING and FOLLOWING offsets.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Frame<T = Box<Expr>> {
-    /// What is counted.
     pub unit: FrameUnit,
-    /// Where it begins.
     pub start: FrameBound<T>,
-    /// Where it ends.
     pub end: FrameBound<T>,
-    /// What is left out.
-    pub exclusion: Exclusion,
-    /// Its end was said, by BETWEEN.
+    pub exclusion: FrameExclusion,
+    /// True if the end bound was given explicitly with BETWEEN.
     pub is_between: bool,
-    /// Byte position.
     pub position: usize,
 }
 
 impl<T> Frame<T> {
-    /// The distances.
-    pub fn distances(&self) -> impl Iterator<Item = &T> {
+    /// Iterates over the PRECEDING and FOLLOWING offsets.
+    pub fn offsets(&self) -> impl Iterator<Item = &T> {
         [&self.start, &self.end].into_iter().filter_map(|bound| match bound {
-            FrameBound::Preceding(distance) | FrameBound::Following(distance) => Some(distance),
+            FrameBound::Preceding(offset) | FrameBound::Following(offset) => Some(offset),
             FrameBound::Unbounded | FrameBound::CurrentRow => None,
         })
     }
 
-    /// The same, to change them.
-    pub fn distances_mut(&mut self) -> impl Iterator<Item = &mut T> {
+    pub fn offsets_mut(&mut self) -> impl Iterator<Item = &mut T> {
         [&mut self.start, &mut self.end].into_iter().filter_map(|bound| match bound {
-            FrameBound::Preceding(distance) | FrameBound::Following(distance) => Some(distance),
+            FrameBound::Preceding(offset) | FrameBound::Following(offset) => Some(offset),
             FrameBound::Unbounded | FrameBound::CurrentRow => None,
         })
     }
 
-    /// The frame with its distances in another form.
+    /// Converts the offsets to another representation.
     pub fn try_map<U, E>(&self, mut map: impl FnMut(&T) -> Result<U, E>) -> Result<Frame<U>, E> {
         let mut bound = |bound: &FrameBound<T>| {
             Ok(match bound {
                 FrameBound::Unbounded => FrameBound::Unbounded,
-                FrameBound::Preceding(distance) => FrameBound::Preceding(map(distance)?),
+                FrameBound::Preceding(offset) => FrameBound::Preceding(map(offset)?),
                 FrameBound::CurrentRow => FrameBound::CurrentRow,
-                FrameBound::Following(distance) => FrameBound::Following(map(distance)?),
+                FrameBound::Following(offset) => FrameBound::Following(map(offset)?),
             })
         };
         let Frame { unit, exclusion, is_between, position, .. } = *self;
@@ -437,20 +382,19 @@ impl<T> Frame<T> {
     }
 }
 
-/// What a frame's bounds count.
+/// The frame mode, which defines the unit of the offsets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FrameUnit {
-    /// Rows.
+    /// Offsets count rows.
     Rows,
-    /// Differences of the value that the rows are sorted by.
+    /// Offsets are differences in the ORDER BY value.
     Range,
-    /// Groups of rows that are equal in the order.
+    /// Offsets count peer groups.
     Groups,
 }
 
 impl FrameUnit {
-    /// The keyword.
-    pub fn word(self) -> &'static str {
+    pub fn keyword(self) -> &'static str {
         match self {
             FrameUnit::Rows => "ROWS",
             FrameUnit::Range => "RANGE",
@@ -459,28 +403,27 @@ impl FrameUnit {
     }
 }
 
-/// A bound of a frame.
+/// The start or end of a window frame.
 #[derive(Clone, Debug, PartialEq)]
 pub enum FrameBound<T = Box<Expr>> {
-    /// The partition's beginning, or of an end bound its end.
+    /// UNBOUNDED PRECEDING as the start, or UNBOUNDED FOLLOWING as the end.
     Unbounded,
-    /// So far before the current row.
+    /// `offset PRECEDING`.
     Preceding(T),
-    /// The current row.
     CurrentRow,
-    /// So far behind it.
+    /// `offset FOLLOWING`.
     Following(T),
 }
 
-/// What a frame leaves out.
+/// The EXCLUDE option of a window frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Exclusion {
-    /// Nothing.
+pub enum FrameExclusion {
+    /// Excludes nothing.
     NoOthers,
-    /// The current row.
+    /// Excludes the current row.
     CurrentRow,
-    /// The current row and those equal to it.
+    /// Excludes the current row and its peers.
     Group,
-    /// Those equal to the current row.
+    /// Excludes the peers of the current row, but not the row itself.
     Ties,
 }

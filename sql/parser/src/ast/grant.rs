@@ -1,12 +1,12 @@
-//! GRANT, REVOKE, COMMENT, and what belongs to roles.
+//! AST for GRANT and REVOKE on objects, default privileges, REASSIGN and DROP OWNED, and COMMENT.
 
 use super::{Ident, ObjectName, OperatorSignature, RoleName, RoutineKind, RoutineName, TypeName};
 
-/// Kinds of objects as statements name them.
+/// The kind of object that a statement names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum ObjectKind {
-    /// A table or whatever is used like one.
+    /// A table, or any other relation that the TABLE keyword accepts.
     Table,
     View,
     MaterializedView,
@@ -21,44 +21,40 @@ pub enum ObjectKind {
     Extension,
 }
 
-/// GRANT or REVOKE of rights on objects.
+/// GRANT or REVOKE of privileges on objects.
 #[derive(Clone, Debug, PartialEq)]
-pub struct GrantRights {
-    /// GRANT rather than REVOKE.
-    pub grants: bool,
-    /// The rights in upper case, each with its columns, where some are named; empty: ALL.
-    pub rights: Vec<(String, Vec<Ident>)>,
-    /// Of ALL: its columns.
+pub struct GrantPrivileges {
+    /// True for GRANT, false for REVOKE.
+    pub is_grant: bool,
+    /// Upper-case privilege names, each with its optional column list. Empty means ALL.
+    pub privileges: Vec<(String, Vec<Ident>)>,
+    /// The column list of ALL.
     pub columns: Vec<Ident>,
-    /// What they are rights on.
     pub objects: GrantObjects,
-    /// Who gets or loses them; `None`: PUBLIC.
+    /// `None` stands for PUBLIC.
     pub grantees: Vec<Option<RoleName>>,
-    /// WITH GRANT OPTION; of REVOKE: GRANT OPTION FOR.
-    pub option: bool,
-    /// CASCADE.
+    /// WITH GRANT OPTION in a GRANT, or GRANT OPTION FOR in a REVOKE.
+    pub grant_option: bool,
     pub cascade: bool,
     /// GRANTED BY.
     pub grantor: Option<RoleName>,
 }
 
-/// What GRANT is about.
+/// The objects of a GRANT or REVOKE.
 #[derive(Clone, Debug, PartialEq)]
 pub struct GrantObjects {
-    /// Kind.
     pub kind: ObjectKind,
-    /// Names.
     pub names: Vec<ObjectName>,
-    /// ALL … IN SCHEMA: the names are those of schemas.
+    /// True for `ALL ... IN SCHEMA`, in which case `names` lists schemas.
     pub in_schemas: bool,
-    /// Of which kind routines are.
+    /// Whether the statement says FUNCTION, PROCEDURE or ROUTINE.
     pub routine_kind: RoutineKind,
-    /// Routines, which are named with their arguments.
+    /// The routines, which are identified by name and argument types.
     pub routines: Vec<RoutineName>,
 }
 
 impl GrantObjects {
-    /// Objects that names are enough for.
+    /// Creates a list of objects that are identified by name alone.
     pub fn named(kind: ObjectKind, names: Vec<ObjectName>) -> GrantObjects {
         let (routine_kind, routines) = (RoutineKind::Function, Vec::new());
         GrantObjects { kind, names, in_schemas: false, routine_kind, routines }
@@ -67,42 +63,40 @@ impl GrantObjects {
 
 /// ALTER DEFAULT PRIVILEGES.
 #[derive(Clone, Debug, PartialEq)]
-pub struct DefaultRights {
-    /// Who makes the objects; empty: the current role.
-    pub by: Vec<RoleName>,
-    /// In which schemas; empty: in all.
+pub struct AlterDefaultPrivileges {
+    /// FOR ROLE: the roles whose future objects are affected. Empty means the current role.
+    pub for_roles: Vec<RoleName>,
+    /// IN SCHEMA. Empty means all schemas.
     pub schemas: Vec<Ident>,
-    /// The GRANT or REVOKE, which names no objects.
-    pub grant: GrantRights,
+    /// The GRANT or REVOKE, with an empty object list.
+    pub grant: GrantPrivileges,
 }
 
-/// REASSIGN OWNED, or DROP OWNED.
+/// REASSIGN OWNED or DROP OWNED.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Owned {
-    /// Whose objects.
-    pub by: Vec<RoleName>,
-    /// To whom they go; `None`: they are dropped.
-    pub to: Option<RoleName>,
-    /// CASCADE.
+pub struct ReassignOrDropOwned {
+    /// The current owners.
+    pub owners: Vec<RoleName>,
+    /// The new owner, or `None` for DROP OWNED.
+    pub new_owner: Option<RoleName>,
     pub cascade: bool,
 }
 
 /// COMMENT.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Comment {
-    /// What it is on.
-    pub on: Commented,
-    /// `None`: NULL.
+    pub target: CommentTarget,
+    /// `None` for IS NULL, which removes the comment.
     pub text: Option<String>,
 }
 
-/// What COMMENT is on.
+/// The object of COMMENT ON.
 #[derive(Clone, Debug, PartialEq)]
 #[allow(missing_docs)]
-pub enum Commented {
+pub enum CommentTarget {
     Object(ObjectKind, ObjectName),
     Column(ObjectName, Ident),
-    /// Of a table, or of a domain.
+    /// A table constraint or a domain constraint.
     Constraint {
         name: Ident,
         on: ObjectName,
@@ -118,6 +112,6 @@ pub enum Commented {
     },
     Role(RoleName),
     Operator(Box<OperatorSignature>),
-    /// From a type to another.
+    /// The source type and the target type.
     Cast(Box<[TypeName; 2]>),
 }

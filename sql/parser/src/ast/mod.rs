@@ -1,11 +1,10 @@
-//! Cairn's own abstract syntax.
+//! The abstract syntax tree (AST) of SQL statements.
 //!
-//! What [`crate::parse`] makes of a statement's text and [`crate::bind`] resolves. Every part that an
-//! error may point at carries its byte position in the whole query string. Chains of operators are
-//! flat (see [`ExprKind::Chain`], [`ExprKind::And`]): the tree is only as deep as the text is nested,
-//! which the parser limits, so that walking and dropping it by recursion is safe.
+//! [`crate::parse`] produces the tree and [`crate::bind`] resolves it. Every node that an error can
+//! point to carries its byte offset in the whole query string. Operator chains are stored flat (see
+//! [`ExprKind::Chain`] and [`ExprKind::And`]), so the tree is only as deep as the text is nested.
+//! The parser limits that nesting, which makes it safe to walk and drop the tree recursively.
 
-mod absent;
 mod define;
 mod event_trigger;
 mod expr;
@@ -19,9 +18,9 @@ mod role;
 mod routine;
 mod rule;
 mod statement;
+mod unsupported;
 mod user_type;
 
-pub use absent::*;
 pub use define::*;
 pub use event_trigger::*;
 pub use expr::*;
@@ -35,27 +34,24 @@ pub use role::*;
 pub use routine::*;
 pub use rule::*;
 pub use statement::*;
+pub use unsupported::*;
 pub use user_type::*;
 
-/// An identifier: case-folded unless it was quoted.
+/// An identifier, folded to lower case unless it was quoted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ident {
-    /// Name.
     pub name: String,
-    /// Byte position.
     pub position: usize,
 }
 
-/// A name that may be qualified by a schema.
+/// An optionally schema-qualified name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ObjectName {
-    /// Schema, where given.
     pub schema: Option<String>,
-    /// Name.
     pub name: String,
-    /// Byte position of its first part.
+    /// Byte offset of the first part of the name.
     pub position: usize,
-    /// ONLY: of a table, without those that inherit from it.
+    /// ONLY was specified: exclude the table's inheritance children.
     pub only: bool,
 }
 
@@ -68,18 +64,16 @@ impl std::fmt::Display for ObjectName {
     }
 }
 
-/// A type as written.
+/// An unresolved type name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TypeName {
-    /// Schema, where given.
     pub schema: Option<String>,
-    /// Name in PostgreSQL's internal spelling (`int4` for `integer`), or as written when it is not a
-    /// keyword of the grammar.
+    /// The internal name if the type was written with SQL keywords (`int4` for `integer`),
+    /// otherwise the name as written.
     pub name: String,
-    /// Modifiers: `(10, 2)`.
+    /// Type modifier arguments, such as `(10, 2)`.
     pub modifiers: Vec<i32>,
-    /// `[]` was written.
+    /// True if the name is followed by `[]`.
     pub array: bool,
-    /// Byte position.
     pub position: usize,
 }

@@ -1,30 +1,27 @@
-//! Statements about schemas and databases.
+//! AST for statements on schemas and databases, and for ALTER LARGE OBJECT.
 
 use super::{Ident, RoleName, Statement};
 
 /// CREATE SCHEMA.
 #[derive(Clone, Debug, PartialEq)]
 pub struct CreateSchema {
-    /// Name; absent: the owner's.
+    /// If omitted, the schema is named after its owner.
     pub name: Option<Ident>,
     /// AUTHORIZATION.
     pub owner: Option<RoleName>,
-    /// IF NOT EXISTS.
     pub if_not_exists: bool,
-    /// What is made along with it.
+    /// Statements that are nested in the CREATE SCHEMA.
     pub elements: Vec<Statement>,
 }
 
 /// ALTER SCHEMA.
 #[derive(Clone, Debug, PartialEq)]
 pub struct AlterSchema {
-    /// Name.
     pub name: Ident,
-    /// What changes.
     pub change: NamespaceChange,
 }
 
-/// What ALTER SCHEMA changes, and ALTER DATABASE like it.
+/// An action that ALTER SCHEMA and ALTER DATABASE have in common.
 #[derive(Clone, Debug, PartialEq)]
 #[allow(missing_docs)]
 pub enum NamespaceChange {
@@ -35,37 +32,29 @@ pub enum NamespaceChange {
 /// CREATE DATABASE.
 #[derive(Clone, Debug, PartialEq)]
 pub struct CreateDatabase {
-    /// Name.
     pub name: Ident,
-    /// OWNER.
     pub owner: Option<RoleName>,
-    /// TEMPLATE.
     pub template: Option<String>,
-    /// The others that are recorded.
     pub options: DatabaseOptions,
 }
 
-/// What databases allow; `None`: not said.
+/// Options of CREATE and ALTER DATABASE. `None` means not specified.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct DatabaseOptions {
-    /// IS_TEMPLATE.
     pub is_template: Option<bool>,
     /// ALLOW_CONNECTIONS.
     pub allows_connections: Option<bool>,
-    /// CONNECTION LIMIT.
     pub connection_limit: Option<i32>,
 }
 
 /// ALTER DATABASE.
 #[derive(Clone, Debug, PartialEq)]
 pub struct AlterDatabase {
-    /// Name.
     pub name: Ident,
-    /// What changes.
     pub change: DatabaseChange,
 }
 
-/// What ALTER DATABASE changes.
+/// The action of ALTER DATABASE.
 #[derive(Clone, Debug, PartialEq)]
 #[allow(missing_docs)]
 pub enum DatabaseChange {
@@ -74,31 +63,28 @@ pub enum DatabaseChange {
     Setting(SettingDefault),
 }
 
-/// SET or RESET of what sessions begin with.
+/// SET or RESET of a setting's default value for new sessions.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SettingDefault {
-    /// The setting in lower case; `None`: RESET ALL.
+    /// The setting's lower-case name, or `None` for RESET ALL.
     pub name: Option<String>,
-    /// Values as text; `None`: RESET.
+    /// The values as text, or `None` for RESET.
     pub value: Option<Vec<String>>,
 }
 
 /// DROP DATABASE.
 #[derive(Clone, Debug, PartialEq)]
 pub struct DropDatabase {
-    /// Name.
     pub name: Ident,
-    /// IF EXISTS.
     pub if_exists: bool,
-    /// FORCE: sessions in it end.
+    /// FORCE: terminate the sessions that are connected to the database.
     pub force: bool,
 }
 
 /// ALTER LARGE OBJECT … OWNER TO.
 #[derive(Clone, Debug, PartialEq)]
 pub struct AlterLargeObject {
-    /// Its OID.
+    /// OID of the large object.
     pub object: u32,
-    /// The new owner.
     pub owner: RoleName,
 }

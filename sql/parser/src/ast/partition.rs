@@ -1,4 +1,4 @@
-//! Partitions.
+//! AST for the partitioning clauses of CREATE TABLE and ALTER TABLE.
 
 use super::{Expr, Ident, IndexItem};
 
@@ -7,41 +7,39 @@ use super::{Expr, Ident, IndexItem};
 pub struct PartitionBy {
     /// LIST, RANGE or HASH.
     pub strategy: Ident,
-    /// What the key is made of.
+    /// The columns and expressions of the partition key.
     pub columns: Vec<IndexItem>,
 }
 
-/// FOR VALUES, or DEFAULT.
+/// A partition bound: FOR VALUES or DEFAULT.
 #[derive(Clone, Debug, PartialEq)]
-pub struct ForValues {
-    /// Which rows of its parent the partition has.
+pub struct PartitionBoundSpec {
     pub values: PartitionValues,
-    /// Byte position.
     pub position: usize,
 }
 
-/// Which rows of its parent a partition has.
+/// The values of a partition bound.
 #[derive(Clone, Debug, PartialEq)]
 #[allow(missing_docs)]
 pub enum PartitionValues {
     Default,
-    /// IN
+    /// `FOR VALUES IN (...)`.
     List(Vec<Expr>),
-    /// MINVALUE and MAXVALUE are like names of columns.
+    /// `FOR VALUES FROM (...) TO (...)`. MINVALUE and MAXVALUE are parsed as column references.
     Range {
         from: Vec<Expr>,
         to: Vec<Expr>,
     },
-    /// WITH
+    /// `FOR VALUES WITH (MODULUS m, REMAINDER r)`.
     Hash {
         modulus: i64,
         remainder: i64,
     },
 }
 
-impl ForValues {
-    /// Byte positions of the values; of a range those where it begins.
-    pub fn places(&self) -> Vec<usize> {
+impl PartitionBoundSpec {
+    /// Returns the byte offsets of the list values, or of the lower bound's values for a range.
+    pub fn value_positions(&self) -> Vec<usize> {
         match &self.values {
             PartitionValues::List(values) | PartitionValues::Range { from: values, .. } => {
                 values.iter().map(|value| value.position).collect()

@@ -1,21 +1,19 @@
-//! Policies on rows.
+//! AST for row-level security policies.
 
 use super::{Expr, Ident, ObjectName, RoleName};
 
 /// CREATE POLICY.
 #[derive(Clone, Debug, PartialEq)]
 pub struct CreatePolicy {
-    /// Name.
     pub name: Ident,
     /// ON.
     pub table: ObjectName,
-    /// AS PERMISSIVE rather than RESTRICTIVE.
+    /// True for AS PERMISSIVE, false for AS RESTRICTIVE.
     pub is_permissive: bool,
     /// FOR.
     pub command: PolicyCommand,
-    /// TO; `None`: PUBLIC.
+    /// The TO list. `None` stands for PUBLIC.
     pub roles: Vec<Option<RoleName>>,
-    /// USING.
     pub using: Option<Expr>,
     /// WITH CHECK.
     pub check: Option<Expr>,
@@ -24,24 +22,20 @@ pub struct CreatePolicy {
 /// ALTER POLICY.
 #[derive(Clone, Debug, PartialEq)]
 pub struct AlterPolicy {
-    /// Name.
     pub name: Ident,
     /// ON.
     pub table: ObjectName,
-    /// What changes.
     pub change: PolicyChange,
 }
 
-/// A change of ALTER POLICY.
+/// The action of ALTER POLICY.
 #[derive(Clone, Debug, PartialEq)]
 pub enum PolicyChange {
-    /// RENAME TO.
     RenameTo(Ident),
-    /// What is said anew.
+    /// Replaces the clauses that are given.
     Set {
         /// TO.
         roles: Option<Vec<Option<RoleName>>>,
-        /// USING.
         using: Option<Expr>,
         /// WITH CHECK.
         check: Option<Expr>,
@@ -51,24 +45,22 @@ pub enum PolicyChange {
 /// DROP POLICY.
 #[derive(Clone, Debug, PartialEq)]
 pub struct DropPolicy {
-    /// Name.
     pub name: Ident,
     /// ON.
     pub table: ObjectName,
-    /// IF EXISTS.
     pub if_exists: bool,
 }
 
-/// What ALTER TABLE says of ROW LEVEL SECURITY.
+/// The ROW LEVEL SECURITY actions of ALTER TABLE.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RowSecurity {
-    /// ENABLE, or DISABLE.
+    /// ENABLE (true) or DISABLE (false).
     Enabled(bool),
-    /// FORCE, or NO FORCE.
+    /// FORCE (true) or NO FORCE (false).
     Forced(bool),
 }
 
-/// What a policy is for.
+/// The command to which a policy applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum PolicyCommand {
@@ -80,8 +72,8 @@ pub enum PolicyCommand {
 }
 
 impl PolicyCommand {
-    /// All of them, as `pg_policy.polcmd` and as people call them.
-    pub const NAMED: [(PolicyCommand, u8, &str); 5] = [
+    /// Each command with its `pg_policy.polcmd` letter and its keyword.
+    pub const NAMES: [(PolicyCommand, u8, &str); 5] = [
         (PolicyCommand::All, b'*', "ALL"),
         (PolicyCommand::Select, b'r', "SELECT"),
         (PolicyCommand::Insert, b'a', "INSERT"),
@@ -89,29 +81,26 @@ impl PolicyCommand {
         (PolicyCommand::Delete, b'd', "DELETE"),
     ];
 
-    fn named(self) -> (u8, &'static str) {
-        let found = PolicyCommand::NAMED.iter().find(|(command, ..)| *command == self);
-        found.map_or((0, ""), |(_, letter, word)| (*letter, word))
+    fn letter_and_keyword(self) -> (u8, &'static str) {
+        let found = PolicyCommand::NAMES.iter().find(|(command, ..)| *command == self);
+        found.map_or((0, ""), |(_, letter, keyword)| (*letter, keyword))
     }
 
-    /// As `pg_policy.polcmd` has it.
+    /// Returns the value of `pg_policy.polcmd`.
     pub fn letter(self) -> u8 {
-        self.named().0
+        self.letter_and_keyword().0
     }
 
-    /// `SELECT`
-    pub fn word(self) -> &'static str {
-        self.named().1
+    pub fn keyword(self) -> &'static str {
+        self.letter_and_keyword().1
     }
 
-    /// The command of a letter.
-    pub fn of_letter(letter: u8) -> Option<PolicyCommand> {
-        PolicyCommand::NAMED.iter().find(|(_, own, _)| *own == letter).map(|(command, ..)| *command)
+    pub fn from_letter(letter: u8) -> Option<PolicyCommand> {
+        PolicyCommand::NAMES.iter().find(|(_, entry, _)| *entry == letter).map(|(command, ..)| *command)
     }
 
-    /// The command of a word.
-    pub fn of_word(word: &str) -> Option<PolicyCommand> {
-        let mut all = PolicyCommand::NAMED.iter();
-        all.find(|(.., own)| own.eq_ignore_ascii_case(word)).map(|(command, ..)| *command)
+    pub fn from_keyword(keyword: &str) -> Option<PolicyCommand> {
+        let mut all = PolicyCommand::NAMES.iter();
+        all.find(|(.., entry)| entry.eq_ignore_ascii_case(keyword)).map(|(command, ..)| *command)
     }
 }

@@ -1,44 +1,36 @@
-//! Queries.
+//! AST for queries: SELECT, VALUES, set operations, FROM items, CTEs and locking clauses.
 
 use super::{Expr, FunctionCall, Ident, ObjectName, Statement, TypeName, Window};
 
-/// A query with what surrounds its body.
+/// A query body with its WITH, ORDER BY, LIMIT and locking clauses.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Query {
-    /// WITH.
-    pub with: Vec<CommonTable>,
-    /// Body.
+    pub with: Vec<CommonTableExpr>,
     pub body: QueryBody,
-    /// ORDER BY.
     pub order_by: Vec<OrderItem>,
     /// LIMIT or FETCH FIRST.
     pub limit: Option<Expr>,
     /// FETCH FIRST … WITH TIES.
     pub with_ties: bool,
-    /// OFFSET.
     pub offset: Option<Expr>,
-    /// Of a cursor, which rows are changed by (WHERE CURRENT OF).
+    /// True for the query of a cursor, whose rows may be updated or deleted with WHERE CURRENT OF.
     pub is_cursor: bool,
-    /// FOR UPDATE and so on.
-    pub locking: Vec<Locking>,
+    /// The locking clauses, such as FOR UPDATE.
+    pub locking: Vec<LockingClause>,
     /// AS OF SYSTEM TIME.
     pub as_of: Option<Expr>,
-    /// Byte position.
     pub position: usize,
 }
 
 /// The body of a query.
 #[derive(Clone, Debug, PartialEq)]
 pub enum QueryBody {
-    /// SELECT.
     Select(Box<Select>),
-    /// VALUES.
     Values(Vec<Vec<Expr>>),
     /// Left-associative set operations of one precedence.
     Set {
-        /// Leftmost input.
         first: Box<QueryBody>,
-        /// Operators with their right inputs.
+        /// Each following operator with its right input.
         rest: Vec<SetLink>,
     },
     /// A query in parentheses.
@@ -48,11 +40,8 @@ pub enum QueryBody {
 /// A set operation with its right input.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SetLink {
-    /// Operator.
     pub operator: SetOperator,
-    /// ALL.
     pub all: bool,
-    /// Right input.
     pub body: QueryBody,
     /// Byte position of the operator.
     pub position: usize,
@@ -70,30 +59,25 @@ pub enum SetOperator {
 /// A SELECT.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Select {
-    /// DISTINCT.
     pub distinct: Distinct,
     /// Select list.
     pub items: Vec<SelectItem>,
-    /// FROM.
     pub from: Vec<TableRef>,
     /// WHERE.
     pub filter: Option<Expr>,
-    /// GROUP BY.
     pub group_by: Vec<GroupItem>,
     /// GROUP BY DISTINCT.
     pub group_distinct: bool,
-    /// HAVING.
     pub having: Option<Expr>,
     /// WINDOW.
     pub windows: Vec<(Ident, Window)>,
-    /// Byte position.
     pub position: usize,
 }
 
 /// An item of GROUP BY.
 #[derive(Clone, Debug, PartialEq)]
 pub enum GroupItem {
-    /// What is grouped by together; nothing: all rows are one group.
+    /// Expressions that are grouped as a unit. An empty list is the empty grouping set.
     Exprs(Vec<Expr>),
     /// `ROLLUP (…)`
     Rollup(Vec<Vec<Expr>>),
@@ -103,12 +87,12 @@ pub enum GroupItem {
     Sets(Vec<GroupItem>),
 }
 
-/// Duplicates of a SELECT.
+/// The DISTINCT clause of a SELECT.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Distinct {
-    /// Kept.
+    /// Duplicates are kept.
     All,
-    /// Removed.
+    /// Duplicates are removed.
     Distinct,
     /// DISTINCT ON.
     On(Vec<Expr>),
@@ -117,106 +101,66 @@ pub enum Distinct {
 /// An item of a select list or of RETURNING.
 #[derive(Clone, Debug, PartialEq)]
 pub enum SelectItem {
-    /// `*`
+    /// `*`, with its byte offset.
     Star(usize),
     /// An expression (or `t.*`, as [`super::ExprKind::Wildcard`]) and its alias.
-    Expr {
-        /// Expression.
-        expr: Expr,
-        /// Alias.
-        alias: Option<Ident>,
-    },
+    Expr { expr: Expr, alias: Option<Ident> },
 }
 
 /// An item of ORDER BY.
 #[derive(Clone, Debug, PartialEq)]
 pub struct OrderItem {
-    /// Expression.
     pub expr: Expr,
     /// DESC.
     pub descending: bool,
-    /// NULLS FIRST, where said.
+    /// NULLS FIRST (true) or NULLS LAST (false), if specified.
     pub nulls_first: Option<bool>,
-    /// `USING ~<~` or `~>~`: texts in the order of their bytes.
+    /// True for `USING ~<~` or `USING ~>~`, which sort text bytewise.
     pub by_bytes: bool,
 }
 
 /// An item of FROM.
 #[derive(Clone, Debug, PartialEq)]
 pub enum TableRef {
-    /// A table, view or common table.
-    Table {
-        /// Name.
-        name: ObjectName,
-        /// Alias.
-        alias: Option<Alias>,
-    },
+    /// A table, view or CTE.
+    Table { name: ObjectName, alias: Option<Alias> },
     /// A subquery.
-    Subquery {
-        /// Query.
-        query: Box<Query>,
-        /// Alias.
-        alias: Option<Alias>,
-        /// LATERAL.
-        lateral: bool,
-        /// Byte position.
-        position: usize,
-    },
-    /// A function, or several of ROWS FROM.
+    Subquery { query: Box<Query>, alias: Option<Alias>, lateral: bool, position: usize },
+    /// A function call, or several calls in ROWS FROM.
     Functions {
-        /// Calls.
         calls: Vec<FunctionCall>,
         /// WITH ORDINALITY.
         ordinality: bool,
-        /// Alias.
         alias: Option<Alias>,
-        /// Types of the alias's column list, where given (`AS t(a int)`).
+        /// The types in a column definition list, as in `AS t(a int)`.
         column_types: Vec<TypeName>,
     },
-    /// `TABLESAMPLE method (arguments)` of a table.
+    /// A table with `TABLESAMPLE method (arguments)`.
     Sampled {
-        /// Table.
         table: Box<TableRef>,
-        /// Method.
         method: ObjectName,
-        /// Its arguments.
         args: Vec<Expr>,
         /// REPEATABLE.
         seed: Option<Expr>,
     },
-    /// A join in parentheses with a name of its own.
-    Renamed {
-        /// Join.
-        table: Box<TableRef>,
-        /// Alias.
-        alias: Alias,
-    },
+    /// A parenthesized join with an alias.
+    AliasedJoin { table: Box<TableRef>, alias: Alias },
     /// Joins, left-associative.
-    Joined {
-        /// Leftmost input.
-        first: Box<TableRef>,
-        /// Joins.
-        joins: Vec<JoinClause>,
-    },
+    Joined { first: Box<TableRef>, joins: Vec<JoinClause> },
 }
 
 /// An alias with optional column names.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Alias {
-    /// Name.
     pub name: Ident,
-    /// Column names.
     pub columns: Vec<Ident>,
 }
 
 /// A join with its right input.
 #[derive(Clone, Debug, PartialEq)]
 pub struct JoinClause {
-    /// Kind.
     pub kind: JoinType,
-    /// Right input.
     pub right: TableRef,
-    /// Condition.
     pub condition: JoinCondition,
     /// Byte position of the join's keyword.
     pub position: usize,
@@ -238,88 +182,78 @@ pub enum JoinType {
 pub enum JoinCondition {
     /// CROSS JOIN.
     None,
-    /// ON.
     On(Expr),
-    /// USING, with a name for the columns.
+    /// The USING columns, and the optional join alias (`USING (...) AS alias`).
     Using(Vec<Ident>, Option<Ident>),
-    /// NATURAL.
     Natural,
 }
 
-/// A common table of WITH.
+/// A common table expression (CTE) in a WITH clause.
 #[derive(Clone, Debug, PartialEq)]
-pub struct CommonTable {
+pub struct CommonTableExpr {
     /// Name and columns.
     pub alias: Alias,
-    /// AS MATERIALIZED (true) or AS NOT MATERIALIZED.
+    /// AS MATERIALIZED (true) or AS NOT MATERIALIZED (false), if specified.
     pub materialized: Option<bool>,
-    /// It may refer to itself.
+    /// True under WITH RECURSIVE, where the CTE may refer to itself.
     pub recursive: bool,
-    /// What makes its rows: a query, or a change with RETURNING.
+    /// A query or a data-modifying statement.
     pub statement: Box<Statement>,
-    /// SEARCH.
     pub search: Option<SearchClause>,
-    /// CYCLE.
     pub cycle: Option<CycleClause>,
 }
 
-/// `SEARCH … FIRST BY … SET …`: a column that orders what a recursive table finds.
+/// `SEARCH ... FIRST BY ... SET ...`: adds a column that gives the search order of a recursive CTE.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SearchClause {
-    /// BREADTH rather than DEPTH.
+    /// True for BREADTH FIRST, false for DEPTH FIRST.
     pub breadth_first: bool,
-    /// Columns.
     pub columns: Vec<Ident>,
-    /// The new column.
+    /// Name of the added ordering column.
     pub sequence: Ident,
-    /// Byte position.
     pub position: usize,
 }
 
-/// `CYCLE … SET … USING …`: a recursive table does not go on from rows that it came from.
+/// `CYCLE ... SET ... USING ...`: stops a recursive CTE from expanding a row that is already on its
+/// path.
 #[derive(Clone, Debug, PartialEq)]
 pub struct CycleClause {
-    /// Columns.
     pub columns: Vec<Ident>,
-    /// The new column that marks a cycle.
+    /// Name of the added column that marks a cycle.
     pub mark: Ident,
-    /// Its values for a cycle and for none, where given.
+    /// The mark values for "cycle" (TO) and "no cycle" (DEFAULT), if given.
     pub values: Option<(Expr, Expr)>,
-    /// The new column with the way there.
+    /// Name of the added column that holds the path.
     pub path: Ident,
-    /// Byte position.
     pub position: usize,
 }
 
-/// A locking clause.
+/// A locking clause, such as FOR UPDATE.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Locking {
-    /// How it says what it does, for messages.
-    pub words: &'static str,
-    /// How rows are locked.
+pub struct LockingClause {
+    /// The clause's keywords, for error messages.
+    pub keywords: &'static str,
     pub strength: RowLock,
     /// OF.
     pub tables: Vec<Ident>,
-    /// What to do about locked rows.
     pub wait: LockWait,
-    /// Byte position.
     pub position: usize,
 }
 
-/// How a row is locked, weakest first.
+/// Row-level lock modes, from weakest to strongest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RowLock {
-    /// The row stays, with its key.
+    /// Blocks deletion of the row and updates of its key.
     KeyShare,
-    /// The row stays as it is.
+    /// Blocks all updates and deletion of the row.
     Share,
-    /// Nobody else changes the row, or relies on its values.
+    /// Like `Share`, but also conflicts with `Share` and with itself.
     NoKeyUpdate,
-    /// Nor on its being there.
+    /// Conflicts with all modes, including `KeyShare`.
     Update,
 }
 
-/// What to do about locked rows.
+/// What a locking clause does when a row is already locked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum LockWait {

@@ -1,8 +1,9 @@
-//! Statements about roles.
+//! AST for statements on roles and role membership.
 
 use super::{Ident, SettingDefault};
 
-/// CREATE, ALTER, DROP of roles, users and groups (which are the same), GRANT and REVOKE of membership.
+/// CREATE, ALTER and DROP of a role (USER and GROUP are synonyms), and GRANT and REVOKE of
+/// membership.
 #[derive(Clone, Debug, PartialEq)]
 #[allow(missing_docs)]
 pub enum RoleStatement {
@@ -24,12 +25,13 @@ pub enum RoleStatement {
     },
     Grant(GrantRole),
     Revoke(GrantRole),
-    /// ALTER GROUP … ADD USER, which is a GRANT, and DROP USER, a REVOKE.
+    /// ALTER GROUP with ADD USER (a GRANT) or DROP USER (a REVOKE).
     AlterGroup {
         adds: bool,
         members: GrantRole,
     },
-    /// SET and RESET of what sessions of a role (`None`: of all) begin with, in a database or in each.
+    /// ALTER ROLE ... SET or RESET of a session default. A `role` of `None` means all roles, and a
+    /// `database` of `None` means all databases.
     Setting {
         role: Option<RoleName>,
         database: Option<Ident>,
@@ -39,51 +41,44 @@ pub enum RoleStatement {
     System(SettingDefault),
 }
 
-/// A role as statements name it.
+/// A role specification.
 #[derive(Clone, Debug, PartialEq)]
 #[allow(missing_docs)]
 pub enum RoleName {
     Named(Ident),
-    /// CURRENT_USER, or CURRENT_ROLE.
+    /// CURRENT_USER or CURRENT_ROLE.
     CurrentUser,
     SessionUser,
 }
 
-/// Roles whose members others become, or no longer are.
+/// The arguments of a GRANT or REVOKE of role membership.
 #[derive(Clone, Debug, PartialEq)]
 pub struct GrantRole {
-    /// The roles.
+    /// The roles in which membership is granted or revoked.
     pub roles: Vec<Ident>,
-    /// The members.
+    /// The roles that gain or lose membership.
     pub members: Vec<RoleName>,
-    /// WITH ADMIN OPTION; of REVOKE: ADMIN OPTION FOR.
+    /// WITH ADMIN OPTION in a GRANT, or ADMIN OPTION FOR in a REVOKE.
     pub admin: bool,
     /// GRANTED BY.
     pub grantor: Option<RoleName>,
 }
 
-/// What CREATE ROLE and ALTER ROLE say of a role; `None`, or empty: nothing.
+/// Options of CREATE ROLE and ALTER ROLE. `None` means not specified.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct RoleOptions {
-    /// SUPERUSER.
     pub superuser: Option<bool>,
-    /// INHERIT.
     pub inherit: Option<bool>,
-    /// CREATEROLE.
     pub create_role: Option<bool>,
     /// CREATEDB.
     pub create_database: Option<bool>,
-    /// LOGIN.
     pub login: Option<bool>,
-    /// REPLICATION.
     pub replication: Option<bool>,
     /// BYPASSRLS.
     pub bypass_policies: Option<bool>,
-    /// CONNECTION LIMIT.
     pub connection_limit: Option<i64>,
-    /// PASSWORD; `Some(None)`: NULL.
+    /// `Some(None)` for PASSWORD NULL.
     pub password: Option<Option<Password>>,
-    /// VALID UNTIL.
     pub valid_until: Option<String>,
     /// IN ROLE.
     pub in_roles: Option<Vec<RoleName>>,
@@ -93,11 +88,11 @@ pub struct RoleOptions {
     pub admins: Option<Vec<RoleName>>,
 }
 
-/// A password as it was written: plain, or already made into what is kept of it.
+/// A password as given in the statement, either in plain text or already hashed.
 #[derive(Clone, PartialEq)]
 pub struct Password(pub String);
 
-/// Not for logs.
+/// Redacts the password so that it cannot appear in logs.
 impl std::fmt::Debug for Password {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Password")

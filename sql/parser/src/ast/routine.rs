@@ -1,19 +1,17 @@
-//! Functions, procedures and triggers.
+//! AST for statements on functions, procedures and triggers, and for DO blocks.
 
 use super::{Expr, Ident, ObjectName, RoleName, TypeName};
 
 /// CREATE FUNCTION or PROCEDURE.
 #[derive(Clone, Debug, PartialEq)]
 pub struct CreateRoutine {
-    /// Name.
     pub name: ObjectName,
     /// PROCEDURE.
     pub is_procedure: bool,
     /// OR REPLACE.
     pub replace: bool,
-    /// Arguments.
     pub args: Vec<RoutineArg>,
-    /// RETURNS; columns of TABLE are among the arguments.
+    /// The RETURNS clause. The columns of RETURNS TABLE are in `args`.
     pub returns: Option<ReturnType>,
     /// Options, as far as they were given.
     pub options: RoutineOptions,
@@ -21,23 +19,18 @@ pub struct CreateRoutine {
     pub body: Option<RoutineBody>,
 }
 
-/// An argument as written.
+/// An argument declaration.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RoutineArg {
-    /// Name, where given.
     pub name: Option<Ident>,
-    /// Mode.
     pub mode: ArgMode,
-    /// Type.
     pub ty: RoutineType,
-    /// DEFAULT.
     pub default: Option<Expr>,
 }
 
-/// A type where `table.column%TYPE` may stand.
+/// The type of an argument or result, which may use `%TYPE`.
 #[derive(Clone, Debug, PartialEq)]
 pub enum RoutineType {
-    /// A type's name.
     Named(TypeName),
     /// `table.column%TYPE`
     OfColumn(ObjectName, Ident),
@@ -46,41 +39,34 @@ pub enum RoutineType {
 /// RETURNS.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ReturnType {
-    /// A type; SETOF.
+    /// The type, and whether it is SETOF.
     Type(RoutineType, bool),
-    /// TABLE.
     Table,
 }
 
-/// Options of a routine; `None`: not said.
+/// Options of a routine. `None` means not specified.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct RoutineOptions {
-    /// LANGUAGE.
     pub language: Option<Ident>,
     /// IMMUTABLE, STABLE or VOLATILE, in lower case.
     pub volatility: Option<&'static str>,
-    /// STRICT.
     pub strict: Option<bool>,
-    /// LEAKPROOF.
     pub leakproof: Option<bool>,
     /// SECURITY DEFINER.
     pub is_definer: Option<bool>,
-    /// PARALLEL.
     pub parallel: Option<Ident>,
-    /// COST.
     pub cost: Option<f64>,
-    /// ROWS.
     pub rows: Option<f64>,
-    /// SET name (`None` as value: FROM CURRENT), RESET name (`None` as a whole).
+    /// The SET and RESET clauses by setting name. A value of `None` means RESET.
     pub settings: Vec<(String, Option<SettingValue>)>,
     /// WINDOW.
     pub is_window: bool,
 }
 
-/// What SET gives a setting while a routine runs.
+/// The value that a routine's SET clause assigns while the routine runs.
 #[derive(Clone, Debug, PartialEq)]
 pub enum SettingValue {
-    /// TO.
+    /// `TO value, ...`.
     Given(Vec<String>),
     /// FROM CURRENT.
     Current,
@@ -89,22 +75,22 @@ pub enum SettingValue {
 /// A routine's body.
 #[derive(Clone, Debug, PartialEq)]
 pub enum RoutineBody {
-    /// AS: the text, and where it begins in the statement, if it stands there as it is.
+    /// `AS 'text'`. The second field is the text's byte offset in the statement, if it appears
+    /// there verbatim.
     Source(String, Option<usize>),
-    /// BEGIN ATOMIC or RETURN as written, and its byte offset in the statement.
+    /// The source of a BEGIN ATOMIC or RETURN body, and its byte offset in the statement.
     Sql(String, usize),
 }
 
-/// Routines as DROP and ALTER name them.
+/// Identifies a routine in DROP, ALTER and similar statements.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RoutineName {
-    /// Name.
     pub name: ObjectName,
-    /// Types of the arguments; `None`: not said, for a name that is unique.
+    /// The argument types. `None` if they were omitted, which requires the name to be unique.
     pub args: Option<Vec<(ArgMode, TypeName)>>,
 }
 
-/// Which routines a statement is for.
+/// The keyword with which a statement refers to routines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum RoutineKind {
@@ -117,28 +103,22 @@ pub enum RoutineKind {
 /// DROP FUNCTION, PROCEDURE, ROUTINE or AGGREGATE.
 #[derive(Clone, Debug, PartialEq)]
 pub struct DropRoutine {
-    /// Which kind.
     pub kind: RoutineKind,
-    /// Which.
     pub routines: Vec<RoutineName>,
-    /// IF EXISTS.
     pub if_exists: bool,
-    /// CASCADE.
     pub cascade: bool,
 }
 
 /// ALTER FUNCTION, PROCEDURE, ROUTINE or AGGREGATE.
 #[derive(Clone, Debug, PartialEq)]
 pub struct AlterRoutine {
-    /// Which kind.
     pub kind: RoutineKind,
-    /// Which.
     pub routine: RoutineName,
-    /// What changes.
     pub change: RoutineChange,
 }
 
-/// What ALTER FUNCTION, and other statements that say which one by its arguments, change.
+/// The action of ALTER FUNCTION, or of another statement that identifies a routine by its
+/// signature.
 #[derive(Clone, Debug, PartialEq)]
 #[allow(missing_docs)]
 pub enum RoutineChange {
@@ -153,9 +133,7 @@ pub enum RoutineChange {
 /// DO.
 #[derive(Clone, Debug, PartialEq)]
 pub struct DoBlock {
-    /// LANGUAGE.
     pub language: Option<Ident>,
-    /// The text.
     pub source: String,
     /// As in [`RoutineBody::Source`].
     pub source_position: Option<usize>,
@@ -164,23 +142,19 @@ pub struct DoBlock {
 /// CREATE TRIGGER.
 #[derive(Clone, Debug, PartialEq)]
 pub struct CreateTrigger {
-    /// Name.
     pub name: Ident,
     /// OR REPLACE.
     pub replace: bool,
     /// CONSTRAINT.
     pub is_constraint: bool,
-    /// When.
     pub timing: TriggerTiming,
-    /// INSERT, UPDATE, DELETE, TRUNCATE.
+    /// Flags for INSERT, UPDATE, DELETE and TRUNCATE, in that order.
     pub events: [bool; 4],
     /// UPDATE OF.
     pub columns: Vec<Ident>,
-    /// Table.
     pub table: ObjectName,
     /// FROM.
     pub referenced: Option<ObjectName>,
-    /// DEFERRABLE.
     pub deferrable: bool,
     /// INITIALLY DEFERRED.
     pub deferred: bool,
@@ -188,30 +162,25 @@ pub struct CreateTrigger {
     pub old_table: Option<Ident>,
     /// REFERENCING NEW TABLE AS.
     pub new_table: Option<Ident>,
-    /// FOR EACH ROW.
     pub for_each_row: bool,
     /// WHEN.
     pub condition: Option<Expr>,
-    /// The function.
     pub function: ObjectName,
-    /// Its arguments.
+    /// The arguments for the trigger function.
     pub arguments: Vec<String>,
 }
 
 /// DROP TRIGGER.
 #[derive(Clone, Debug, PartialEq)]
 pub struct DropTrigger {
-    /// Name.
     pub name: Ident,
-    /// Table.
     pub table: ObjectName,
-    /// IF EXISTS.
     pub if_exists: bool,
-    /// CASCADE: nothing depends on a trigger.
+    /// Has no effect, because no object can depend on a trigger.
     pub cascade: bool,
 }
 
-/// Which triggers ALTER TABLE … ENABLE and DISABLE are for.
+/// The triggers that ALTER TABLE ... ENABLE or DISABLE TRIGGER applies to.
 #[derive(Clone, Debug, PartialEq)]
 #[allow(missing_docs)]
 pub enum TriggerSelection {
@@ -220,16 +189,13 @@ pub enum TriggerSelection {
     User,
 }
 
-/// ALTER TABLE … ENABLE TRIGGER.
+/// ALTER TABLE ... ENABLE or DISABLE TRIGGER.
 #[derive(Clone, Debug, PartialEq)]
-pub struct SwitchTriggers {
-    /// Which.
-    pub which: TriggerSelection,
-    /// Their state from now on.
+pub struct SetTriggerState {
+    pub triggers: TriggerSelection,
     pub state: TriggerState,
 }
 
-/// Which way an argument goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum ArgMode {
@@ -242,7 +208,7 @@ pub enum ArgMode {
 }
 
 impl ArgMode {
-    /// As `pg_proc` has it.
+    /// Returns the letter used in `pg_proc.proargmodes`.
     pub fn letter(self) -> u8 {
         match self {
             ArgMode::In => b'i',
@@ -253,18 +219,15 @@ impl ArgMode {
         }
     }
 
-    /// Whether callers give it.
-    pub fn goes_in(self) -> bool {
+    pub fn is_input(self) -> bool {
         matches!(self, ArgMode::In | ArgMode::InOut | ArgMode::Variadic)
     }
 
-    /// Whether it is part of the result.
-    pub fn comes_out(self) -> bool {
+    pub fn is_output(self) -> bool {
         matches!(self, ArgMode::Out | ArgMode::InOut | ArgMode::Table)
     }
 }
 
-/// When a trigger runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum TriggerTiming {
@@ -273,21 +236,21 @@ pub enum TriggerTiming {
     InsteadOf,
 }
 
-/// Whether a trigger runs, by what `session_replication_role` is.
+/// Determines under which `session_replication_role` a trigger fires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum TriggerState {
-    /// Unless it is `replica`.
+    /// Fires unless the role is `replica`.
     Enabled,
     Disabled,
-    /// ENABLE REPLICA: if it is `replica`.
+    /// ENABLE REPLICA: fires only if the role is `replica`.
     Replica,
     /// ENABLE ALWAYS.
     Always,
 }
 
 impl TriggerState {
-    /// As `pg_trigger.tgenabled` has it.
+    /// Returns the value of `pg_trigger.tgenabled`.
     pub fn letter(self) -> u8 {
         match self {
             TriggerState::Enabled => b'O',
@@ -297,14 +260,14 @@ impl TriggerState {
         }
     }
 
-    /// The state of a letter.
-    pub fn of_letter(letter: u8) -> Option<TriggerState> {
+    pub fn from_letter(letter: u8) -> Option<TriggerState> {
         use TriggerState::{Always, Disabled, Enabled, Replica};
         [Enabled, Disabled, Replica, Always].into_iter().find(|state| state.letter() == letter)
     }
 
-    /// Whether it runs in a session whose role is `replica`, or another one.
-    pub fn runs(self, is_replica: bool) -> bool {
+    /// Returns whether the trigger fires. `is_replica` is true if `session_replication_role` is
+    /// `replica`.
+    pub fn fires(self, is_replica: bool) -> bool {
         match self {
             TriggerState::Enabled => !is_replica,
             TriggerState::Disabled => false,

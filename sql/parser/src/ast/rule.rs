@@ -1,11 +1,10 @@
-//! CREATE RULE.
+//! AST for CREATE and DROP RULE, and for renaming rules and triggers.
 
 use super::{Ident, ObjectName};
 
 /// CREATE RULE.
 #[derive(Clone, Debug, PartialEq)]
 pub struct CreateRule {
-    /// Name.
     pub name: Ident,
     /// OR REPLACE.
     pub replace: bool,
@@ -13,39 +12,33 @@ pub struct CreateRule {
     pub event: RuleEvent,
     /// TO.
     pub table: ObjectName,
-    /// INSTEAD rather than ALSO.
+    /// True for DO INSTEAD, false for DO ALSO.
     pub is_instead: bool,
-    /// WHERE, as it is written.
+    /// Source text of the WHERE condition.
     pub condition: Option<String>,
-    /// Commands, as they are written; none: NOTHING.
+    /// Source text of each command. Empty for NOTHING.
     pub actions: Vec<String>,
 }
 
-/// ALTER TRIGGER and ALTER RULE … RENAME TO.
+/// ALTER TRIGGER or ALTER RULE ... RENAME TO.
 #[derive(Clone, Debug, PartialEq)]
-pub struct RenameMember {
-    /// It is a rule, not a trigger.
+pub struct RenameTriggerOrRule {
+    /// True for a rule, false for a trigger.
     pub is_rule: bool,
-    /// Name.
     pub name: Ident,
-    /// Its relation.
     pub table: ObjectName,
-    /// The new name.
     pub to: Ident,
 }
 
 /// DROP RULE.
 #[derive(Clone, Debug, PartialEq)]
 pub struct DropRule {
-    /// Name.
     pub name: Ident,
-    /// Its relation.
     pub table: ObjectName,
-    /// IF EXISTS.
     pub if_exists: bool,
 }
 
-/// What rules are for.
+/// The command to which a rule applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum RuleEvent {
@@ -55,7 +48,7 @@ pub enum RuleEvent {
 }
 
 impl RuleEvent {
-    /// As `pg_rewrite.ev_type` has it.
+    /// Returns the value of `pg_rewrite.ev_type`.
     pub fn letter(self) -> u8 {
         match self {
             RuleEvent::Update => b'2',
@@ -64,13 +57,11 @@ impl RuleEvent {
         }
     }
 
-    /// The event of a letter.
-    pub fn of_letter(letter: u8) -> Option<RuleEvent> {
+    pub fn from_letter(letter: u8) -> Option<RuleEvent> {
         [RuleEvent::Update, RuleEvent::Insert, RuleEvent::Delete].into_iter().find(|e| e.letter() == letter)
     }
 
-    /// The word for it.
-    pub fn word(self) -> &'static str {
+    pub fn keyword(self) -> &'static str {
         match self {
             RuleEvent::Update => "UPDATE",
             RuleEvent::Insert => "INSERT",

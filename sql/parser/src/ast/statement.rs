@@ -1,15 +1,17 @@
-//! Statements.
+//! The [`Statement`] enum, and the AST for DML, table and index DDL, transaction control and
+//! utility statements.
 
 use cairn_txn_types::LockStrength;
 
 use super::{
-    Alias, AlterDatabase, AlterExtension, AlterLargeObject, AlterOperator, AlterPolicy, AlterRoutine,
-    AlterSchema, AlterType, Comment, CommonTable, CreateAggregate, CreateCast, CreateDatabase, CreateDomain,
-    CreateExtension, CreateOperator, CreatePolicy, CreateRoutine, CreateRule, CreateSchema, CreateTrigger,
-    CreateType, DefaultRights, DoBlock, DropAbsent, DropCast, DropDatabase, DropExtension, DropOperator,
-    DropPolicy, DropRoutine, DropRule, DropTrigger, EventTriggerStatement, Expr, ForValues, FunctionCall,
-    GrantRights, Ident, ObjectName, OrderItem, Owned, PartitionBy, Query, RenameMember, RoleName,
-    RoleStatement, RowSecurity, SelectItem, SwitchTriggers, TableRef, TypeName,
+    Alias, AlterDatabase, AlterDefaultPrivileges, AlterExtension, AlterLargeObject, AlterOperator,
+    AlterPolicy, AlterRoutine, AlterSchema, AlterType, Comment, CommonTableExpr, CreateAggregate, CreateCast,
+    CreateDatabase, CreateDomain, CreateExtension, CreateOperator, CreatePolicy, CreateRoutine, CreateRule,
+    CreateSchema, CreateTrigger, CreateType, DoBlock, DropCast, DropDatabase, DropExtension, DropOperator,
+    DropPolicy, DropRoutine, DropRule, DropTrigger, DropUnsupported, EventTriggerStatement, Expr,
+    FunctionCall, GrantPrivileges, Ident, ObjectName, OrderItem, PartitionBoundSpec, PartitionBy, Query,
+    ReassignOrDropOwned, RenameTriggerOrRule, RoleName, RoleStatement, RowSecurity, SelectItem,
+    SetTriggerState, TableRef, TypeName,
 };
 
 /// A statement.
@@ -22,27 +24,20 @@ pub enum Statement {
     Delete(Box<Delete>),
     Merge(Box<Merge>),
     CreateTable(Box<CreateTable>),
-    /// DROP TABLE.
     DropTable(Drop),
     CreateView(Box<CreateView>),
-    /// DROP VIEW.
     DropView(Drop),
-    /// DROP MATERIALIZED VIEW.
     DropMaterializedView(Drop),
     RefreshView(RefreshView),
     CreateIndex(Box<CreateIndex>),
-    /// DROP INDEX.
     DropIndex(Drop),
     CreateSequence(Box<CreateSequence>),
     AlterSequence(Box<AlterSequence>),
-    /// DROP SEQUENCE.
     DropSequence(Drop),
     CreateType(Box<CreateType>),
     AlterType(Box<AlterType>),
-    /// DROP TYPE.
     DropType(Drop),
     CreateDomain(Box<CreateDomain>),
-    /// DROP DOMAIN.
     DropDomain(Drop),
     CreateRoutine(Box<CreateRoutine>),
     AlterRoutine(Box<AlterRoutine>),
@@ -57,33 +52,29 @@ pub enum Statement {
     DropTrigger(DropTrigger),
     CreateRule(Box<CreateRule>),
     DropRule(DropRule),
-    RenameMember(RenameMember),
-    DropAbsent(DropAbsent),
+    RenameTriggerOrRule(RenameTriggerOrRule),
+    DropUnsupported(DropUnsupported),
     CreatePolicy(Box<CreatePolicy>),
     AlterPolicy(Box<AlterPolicy>),
     DropPolicy(DropPolicy),
-    /// DO.
     Do(Box<DoBlock>),
-    /// CALL.
     Call(Box<FunctionCall>),
     CreateExtension(CreateExtension),
     AlterExtension(AlterExtension),
     DropExtension(DropExtension),
     CreateSchema(CreateSchema),
     AlterSchema(AlterSchema),
-    /// DROP SCHEMA.
     DropSchema(Drop),
     CreateDatabase(Box<CreateDatabase>),
     AlterDatabase(Box<AlterDatabase>),
     /// CREATE, ALTER and DROP EVENT TRIGGER.
     EventTrigger(Box<EventTriggerStatement>),
-    /// ALTER LARGE OBJECT.
     AlterLargeObject(AlterLargeObject),
     DropDatabase(DropDatabase),
-    GrantRights(Box<GrantRights>),
-    DefaultRights(Box<DefaultRights>),
+    GrantPrivileges(Box<GrantPrivileges>),
+    AlterDefaultPrivileges(Box<AlterDefaultPrivileges>),
     Comment(Box<Comment>),
-    Owned(Owned),
+    ReassignOrDropOwned(ReassignOrDropOwned),
     Truncate(Truncate),
     Reindex(Reindex),
     AlterTable(Box<AlterTable>),
@@ -99,7 +90,6 @@ pub enum Statement {
     Savepoint(Ident),
     Release(Ident),
     RollbackTo(Ident),
-    /// SET TRANSACTION.
     SetTransaction(TransactionModes),
     /// SET TRANSACTION SNAPSHOT.
     SetSnapshot(String),
@@ -107,10 +97,10 @@ pub enum Statement {
     SetSessionCharacteristics(TransactionModes),
     SetConstraints(SetConstraints),
     Set(Set),
-    /// SHOW; `None`: ALL.
+    /// `None` for SHOW ALL.
     Show(Option<String>),
-    ShowRanges(KeysOf),
-    /// RESET; `None`: ALL.
+    ShowRanges(TableOrIndex),
+    /// `None` for RESET ALL.
     Reset(Option<String>),
     Explain(Box<Explain>),
     Analyze(Analyze),
@@ -119,20 +109,18 @@ pub enum Statement {
     Prepare(Box<Prepare>),
     Execute(Execute),
     CreateTableAsExecute(Box<CreateTable>, Execute),
-    /// DEALLOCATE; `None`: ALL.
+    /// `None` for DEALLOCATE ALL.
     Deallocate(Option<Ident>),
     Declare(Box<Declare>),
     Fetch(Fetch),
-    /// CLOSE; `None`: ALL.
+    /// `None` for CLOSE ALL.
     Close(Option<Ident>),
     Discard(DiscardTarget),
-    /// CHECKPOINT.
     Checkpoint,
-    /// LISTEN.
     Listen(Ident),
-    /// UNLISTEN; `None`: all channels.
+    /// `None` for `UNLISTEN *`.
     Unlisten(Option<Ident>),
-    /// NOTIFY with its payload.
+    /// The channel and the payload.
     Notify(Ident, String),
     LockTable(LockTable),
     Role(Box<RoleStatement>),
@@ -141,81 +129,70 @@ pub enum Statement {
 /// INSERT.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Insert {
-    /// WITH.
-    pub with: Vec<CommonTable>,
-    /// Table.
+    pub with: Vec<CommonTableExpr>,
     pub table: ObjectName,
-    /// Alias.
     pub alias: Option<Ident>,
-    /// Column list; empty: all.
+    /// The target columns. Empty means all columns.
     pub columns: Vec<Ident>,
-    /// For each of them the part that is set; `None`: all of it.
-    pub parts: Vec<Option<Expr>>,
-    /// OVERRIDING.
+    /// For each target column, the subscript or field that is assigned. `None` assigns the whole
+    /// column.
+    pub indirections: Vec<Option<Expr>>,
     pub overriding: Option<Overriding>,
-    /// Source; `None`: DEFAULT VALUES.
+    /// The VALUES list or query. `None` for DEFAULT VALUES.
     pub source: Option<Box<Query>>,
-    /// ON CONFLICT.
     pub on_conflict: Option<OnConflict>,
-    /// RETURNING.
     pub returning: Vec<SelectItem>,
 }
 
-/// Whose values identity columns get.
+/// The OVERRIDING clause, which applies to identity columns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Overriding {
-    /// SYSTEM VALUE: those of the statement, also where they are GENERATED ALWAYS.
+    /// OVERRIDING SYSTEM VALUE: use the statement's values, even for GENERATED ALWAYS columns.
     System,
-    /// USER VALUE: their own in any case.
+    /// OVERRIDING USER VALUE: ignore the statement's values and generate new ones.
     User,
 }
 
 /// MERGE.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Merge {
-    /// WITH.
-    pub with: Vec<CommonTable>,
-    /// Table that is changed.
+    pub with: Vec<CommonTableExpr>,
+    /// The target table.
     pub table: ObjectName,
-    /// Alias.
     pub alias: Option<Alias>,
     /// USING.
     pub source: TableRef,
     /// ON.
     pub condition: Expr,
-    /// WHEN, in order.
+    /// The WHEN clauses, in order.
     pub clauses: Vec<MergeClause>,
 }
 
-/// A WHEN of MERGE.
+/// A WHEN clause of MERGE.
 #[derive(Clone, Debug, PartialEq)]
 pub struct MergeClause {
-    /// MATCHED rather than NOT MATCHED.
+    /// True for WHEN MATCHED, false for WHEN NOT MATCHED.
     pub matched: bool,
     /// AND.
     pub condition: Option<Expr>,
     /// THEN.
     pub action: MergeAction,
-    /// Byte position.
     pub position: usize,
 }
 
-/// What MERGE does to a row.
+/// The action of a WHEN clause in MERGE.
 #[derive(Clone, Debug, PartialEq)]
 pub enum MergeAction {
     /// DO NOTHING
     Nothing,
     /// UPDATE SET
     Update(Vec<Assignment>),
-    /// DELETE
     Delete,
-    /// INSERT
     Insert {
-        /// Column list; empty: all.
+        /// The target columns. Empty means all columns.
         columns: Vec<Ident>,
-        /// OVERRIDING.
         overriding: Option<Overriding>,
-        /// VALUES; `None`: DEFAULT VALUES.
+        /// `None` for DEFAULT VALUES.
         values: Option<Vec<Expr>>,
     },
 }
@@ -223,110 +200,94 @@ pub enum MergeAction {
 /// ON CONFLICT.
 #[derive(Clone, Debug, PartialEq)]
 pub struct OnConflict {
-    /// Where conflicts are looked for.
     pub target: ConflictTarget,
-    /// DO UPDATE SET; `None`: DO NOTHING.
+    /// The assignments of DO UPDATE, or `None` for DO NOTHING.
     pub update: Option<Vec<Assignment>>,
-    /// WHERE of DO UPDATE.
+    /// The WHERE condition of DO UPDATE.
     pub filter: Option<Expr>,
-    /// Byte position.
     pub position: usize,
 }
 
-/// Target of ON CONFLICT.
+/// The conflict target of ON CONFLICT.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ConflictTarget {
-    /// None given.
+    /// No target was given.
     Any,
-    /// What the unique indexes are over, and WHERE, of which partial ones cover all.
+    /// Unique index inference: the index columns or expressions, and a predicate that allows
+    /// partial indexes to be inferred.
     Key(Vec<IndexItem>, Option<Expr>),
     /// ON CONSTRAINT.
     Constraint(Ident),
 }
 
-/// `column = value` of SET.
+/// A `column = value` item in a SET clause.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Assignment {
-    /// Columns; several: `(a, b) = …`.
+    /// The target columns. There are several in `(a, b) = ...`.
     pub columns: Vec<Ident>,
-    /// The part of the column that is set: `a[1]['b'] = …`, `a.b = …`; `None`: all of it.
-    pub part: Option<Expr>,
-    /// Value.
+    /// The subscript or field that is assigned, as in `a[1]['b'] = ...` or `a.b = ...`. `None`
+    /// assigns the whole column.
+    pub indirection: Option<Expr>,
     pub value: Expr,
 }
 
 /// UPDATE.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Update {
-    /// WITH.
-    pub with: Vec<CommonTable>,
-    /// Table.
+    pub with: Vec<CommonTableExpr>,
     pub table: ObjectName,
-    /// Alias.
     pub alias: Option<Alias>,
     /// SET.
     pub assignments: Vec<Assignment>,
-    /// FROM.
     pub from: Vec<TableRef>,
     /// WHERE.
     pub filter: Option<Expr>,
-    /// WHERE CURRENT OF, instead of a condition.
+    /// The cursor of WHERE CURRENT OF, which replaces `filter`.
     pub current_of: Option<Ident>,
-    /// RETURNING.
     pub returning: Vec<SelectItem>,
 }
 
 /// DELETE.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Delete {
-    /// WITH.
-    pub with: Vec<CommonTable>,
-    /// Table.
+    pub with: Vec<CommonTableExpr>,
     pub table: ObjectName,
-    /// Alias.
     pub alias: Option<Alias>,
-    /// USING.
     pub using: Vec<TableRef>,
     /// WHERE.
     pub filter: Option<Expr>,
-    /// WHERE CURRENT OF, instead of a condition.
+    /// The cursor of WHERE CURRENT OF, which replaces `filter`.
     pub current_of: Option<Ident>,
-    /// RETURNING.
     pub returning: Vec<SelectItem>,
 }
 
 /// CREATE TABLE.
 #[derive(Clone, Debug, PartialEq)]
 pub struct CreateTable {
-    /// Name.
     pub name: ObjectName,
-    /// UNLOGGED.
     pub unlogged: bool,
-    /// TEMPORARY.
     pub temporary: bool,
-    /// ON COMMIT.
     pub on_commit: OnCommit,
-    /// IF NOT EXISTS.
     pub if_not_exists: bool,
-    /// Columns.
     pub columns: Vec<ColumnDef>,
     /// LIKE.
-    pub likes: Vec<Like>,
-    /// OF: columns are those of a composite type; `columns` says more of some.
-    pub of: Option<TypeName>,
-    /// INHERITS.
+    pub likes: Vec<TableLikeClause>,
+    /// The composite type of a typed table. `columns` then holds only options for some of its
+    /// columns.
+    pub of_type: Option<TypeName>,
     pub inherits: Vec<ObjectName>,
-    /// PARTITION OF: `columns` says more of some of the parent's.
-    pub partition_of: Option<(ObjectName, ForValues)>,
+    /// The parent and bound of PARTITION OF. `columns` then holds only options for some of the
+    /// parent's columns.
+    pub partition_of: Option<(ObjectName, PartitionBoundSpec)>,
     /// PARTITION BY.
     pub partitioned: Option<PartitionBy>,
-    /// It is a materialized view.
+    /// True for CREATE MATERIALIZED VIEW.
     pub materialized: bool,
-    /// Column names before AS.
+    /// The column names of CREATE TABLE AS.
     pub names: Vec<Ident>,
     /// Table constraints.
     pub constraints: Vec<Constraint>,
-    /// AS query.
+    /// The query of CREATE TABLE AS.
     pub query: Option<Box<Query>>,
     /// WITH NO DATA.
     pub no_data: bool,
@@ -335,7 +296,7 @@ pub struct CreateTable {
 }
 
 impl CreateTable {
-    /// A table of which nothing but the name is said.
+    /// Creates a statement with only a table name.
     pub fn named(name: ObjectName) -> CreateTable {
         CreateTable {
             name,
@@ -345,7 +306,7 @@ impl CreateTable {
             if_not_exists: false,
             columns: Vec::new(),
             likes: Vec::new(),
-            of: None,
+            of_type: None,
             inherits: Vec::new(),
             partition_of: None,
             partitioned: None,
@@ -359,13 +320,13 @@ impl CreateTable {
     }
 }
 
-/// `LIKE table …`: columns as another table has them.
+/// `LIKE table ...`: copies the column definitions of another table.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Like {
-    /// The other table.
+pub struct TableLikeClause {
+    /// The source table.
     pub table: ObjectName,
-    /// How many columns stand before it.
-    pub at: usize,
+    /// Number of column definitions that precede this clause.
+    pub column_index: usize,
     /// INCLUDING DEFAULTS.
     pub defaults: bool,
     /// INCLUDING CONSTRAINTS.
@@ -387,36 +348,29 @@ pub struct Like {
 /// REFRESH MATERIALIZED VIEW.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RefreshView {
-    /// Name.
     pub name: ObjectName,
-    /// CONCURRENTLY.
     pub concurrently: bool,
     /// WITH NO DATA.
     pub no_data: bool,
 }
 
-/// What becomes of a temporary table's rows when a transaction commits.
+/// What happens to a temporary table when a transaction commits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OnCommit {
-    /// They stay.
     #[default]
     PreserveRows,
-    /// They go.
     DeleteRows,
-    /// The table goes.
+    /// The table is dropped.
     Drop,
 }
 
 /// CREATE VIEW.
 #[derive(Clone, Debug, PartialEq)]
 pub struct CreateView {
-    /// Name.
     pub name: ObjectName,
-    /// OR REPLACE.
     pub or_replace: bool,
-    /// TEMPORARY.
     pub temporary: bool,
-    /// Column names; of the others the query decides.
+    /// Names for the leading columns. The remaining columns take their names from the query.
     pub names: Vec<Ident>,
     /// WITH (…).
     pub options: StorageOptions,
@@ -427,30 +381,26 @@ pub struct CreateView {
 /// A column's definition.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ColumnDef {
-    /// Name.
     pub name: Ident,
-    /// Type.
     pub ty: TypeName,
-    /// COLLATE, where it is not the type's own.
+    /// The COLLATE clause, if it differs from the type's default collation.
     pub collation: Option<Ident>,
-    /// NOT NULL.
     pub not_null: bool,
-    /// DEFAULT.
     pub default: Option<Expr>,
     /// GENERATED … AS IDENTITY.
     pub identity: Option<IdentityDef>,
     /// GENERATED ALWAYS AS (…) STORED.
     pub generated: Option<Expr>,
-    /// PRIMARY KEY, UNIQUE and CHECK of the column.
+    /// The column constraints, such as PRIMARY KEY, UNIQUE and CHECK.
     pub constraints: Vec<Constraint>,
 }
 
 /// GENERATED … AS IDENTITY.
 #[derive(Clone, Debug, PartialEq)]
 pub struct IdentityDef {
-    /// ALWAYS rather than BY DEFAULT.
+    /// True for ALWAYS, false for BY DEFAULT.
     pub always: bool,
-    /// Of its sequence.
+    /// Options of the identity sequence.
     pub options: SequenceOptions,
 }
 
@@ -459,9 +409,7 @@ pub struct IdentityDef {
 pub enum Constraint {
     /// PRIMARY KEY or UNIQUE.
     Key(KeyConstraint),
-    /// CHECK.
     Check(CheckConstraint),
-    /// FOREIGN KEY.
     ForeignKey(ForeignKey),
     /// EXCLUDE.
     Exclusion(Box<ExclusionConstraint>),
@@ -470,48 +418,39 @@ pub enum Constraint {
 /// CHECK.
 #[derive(Clone, Debug, PartialEq)]
 pub struct CheckConstraint {
-    /// Name, where given.
     pub name: Option<Ident>,
-    /// What rows must not make false.
+    /// A row violates the constraint if this evaluates to false.
     pub condition: Expr,
-    /// NO INHERIT.
     pub no_inherit: bool,
-    /// NOT VALID: rows that are there are not looked at.
+    /// NOT VALID: existing rows are not checked.
     pub not_valid: bool,
-    /// Byte position.
     pub position: usize,
 }
 
 /// FOREIGN KEY.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ForeignKey {
-    /// Name, where given.
     pub name: Option<Ident>,
-    /// Columns.
+    /// The referencing columns.
     pub columns: Vec<Ident>,
-    /// The table that they refer to.
+    /// The referenced table.
     pub table: ObjectName,
-    /// Its columns; empty: its primary key.
+    /// The referenced columns. Empty means the primary key.
     pub referenced: Vec<Ident>,
-    /// MATCH FULL rather than SIMPLE.
+    /// True for MATCH FULL, false for MATCH SIMPLE.
     pub full: bool,
-    /// ON UPDATE.
     pub on_update: ReferentialAction,
-    /// ON DELETE.
     pub on_delete: ReferentialAction,
-    /// Columns of ON DELETE SET NULL or SET DEFAULT; empty: all.
+    /// The column list of ON DELETE SET NULL or SET DEFAULT. Empty means all referencing columns.
     pub set_columns: Vec<Ident>,
-    /// DEFERRABLE.
     pub deferrable: bool,
     /// INITIALLY DEFERRED.
     pub deferred: bool,
-    /// NOT VALID.
     pub not_valid: bool,
-    /// Byte position.
     pub position: usize,
 }
 
-/// What becomes of rows that refer to one that goes or gets another key.
+/// What happens to referencing rows when the referenced row is deleted or its key changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum ReferentialAction {
@@ -524,7 +463,6 @@ pub enum ReferentialAction {
 }
 
 impl ReferentialAction {
-    /// As it is written.
     pub fn as_sql(self) -> &'static str {
         match self {
             ReferentialAction::NoAction => "NO ACTION",
@@ -539,36 +477,29 @@ impl ReferentialAction {
 /// PRIMARY KEY or UNIQUE.
 #[derive(Clone, Debug, PartialEq)]
 pub struct KeyConstraint {
-    /// Name, where given.
     pub name: Option<Ident>,
-    /// PRIMARY KEY rather than UNIQUE.
+    /// True for PRIMARY KEY, false for UNIQUE.
     pub primary_key: bool,
-    /// Columns.
     pub columns: Vec<Ident>,
     /// INCLUDE.
     pub included: Vec<Ident>,
-    /// NULLS NOT DISTINCT.
     pub nulls_not_distinct: bool,
     /// WITH.
     pub options: StorageOptions,
-    /// USING INDEX.
     pub using_index: Option<Ident>,
-    /// DEFERRABLE.
     pub deferrable: bool,
     /// INITIALLY DEFERRED.
     pub deferred: bool,
-    /// Byte position.
     pub position: usize,
 }
 
 /// EXCLUDE.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ExclusionConstraint {
-    /// Its index, whose name is the constraint's.
+    /// The underlying index, which has the same name as the constraint.
     pub index: CreateIndex,
-    /// WITH, by part of the key.
-    pub conflicts: Vec<Conflict>,
-    /// DEFERRABLE.
+    /// The WITH operator of each index column.
+    pub conflicts: Vec<ExclusionOp>,
     pub deferrable: bool,
     /// INITIALLY DEFERRED.
     pub deferred: bool,
@@ -577,86 +508,70 @@ pub struct ExclusionConstraint {
 /// DROP of objects of one kind.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Drop {
-    /// Names.
     pub names: Vec<ObjectName>,
-    /// IF EXISTS.
     pub if_exists: bool,
-    /// CASCADE.
     pub cascade: bool,
-    /// CONCURRENTLY (of indexes).
+    /// Applies only to DROP INDEX.
     pub concurrently: bool,
 }
 
 /// CREATE INDEX.
 #[derive(Clone, Debug, PartialEq)]
 pub struct CreateIndex {
-    /// Name, where given.
     pub name: Option<Ident>,
-    /// Table.
     pub table: ObjectName,
-    /// UNIQUE.
     pub unique: bool,
-    /// IF NOT EXISTS.
     pub if_not_exists: bool,
-    /// CONCURRENTLY.
     pub concurrently: bool,
     /// USING.
     pub method: Option<Ident>,
-    /// Its key.
+    /// The key columns and expressions.
     pub columns: Vec<IndexItem>,
     /// INCLUDE.
     pub included: Vec<IndexItem>,
-    /// NULLS NOT DISTINCT.
     pub nulls_not_distinct: bool,
     /// WITH.
     pub options: StorageOptions,
     /// WHERE.
     pub filter: Option<Expr>,
-    /// It is made like another index, whose expressions it has as the catalog keeps them.
+    /// True if the definition was copied from another index. Its expressions are then in the form
+    /// stored in the catalog.
     pub is_copy: bool,
 }
 
 /// Storage parameters: names and values.
 pub type StorageOptions = Vec<(String, String)>;
 
-/// A part of an index's key.
+/// A key column or expression of an index.
 #[derive(Clone, Debug, PartialEq)]
 pub struct IndexItem {
-    /// Column or expression, and order.
+    /// The column or expression, with its sort order.
     pub order: OrderItem,
     /// COLLATE.
     pub collation: Option<ObjectName>,
-    /// Operator class, where given.
+    /// The operator class.
     pub class: Option<Ident>,
 }
 
 /// CREATE SEQUENCE.
 #[derive(Clone, Debug, PartialEq)]
 pub struct CreateSequence {
-    /// Name.
     pub name: ObjectName,
-    /// UNLOGGED.
     pub unlogged: bool,
-    /// TEMPORARY.
     pub temporary: bool,
-    /// IF NOT EXISTS.
     pub if_not_exists: bool,
-    /// Options.
     pub options: SequenceOptions,
 }
 
 /// ALTER SEQUENCE.
 #[derive(Clone, Debug, PartialEq)]
 pub struct AlterSequence {
-    /// Name.
     pub name: ObjectName,
-    /// IF EXISTS.
     pub if_exists: bool,
-    /// What changes.
     pub change: SequenceChange,
 }
 
-/// What ALTER SEQUENCE changes.
+/// The action of ALTER SEQUENCE.
 #[derive(Clone, Debug, PartialEq)]
 #[allow(missing_docs)]
 pub enum SequenceChange {
@@ -667,54 +582,47 @@ pub enum SequenceChange {
     SetSchema(Ident),
 }
 
-/// Options of a sequence; `None`: not said.
+/// Options of a sequence. `None` means not specified.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct SequenceOptions {
     /// START WITH.
     pub start: Option<i64>,
     /// INCREMENT BY.
     pub increment: Option<i64>,
-    /// MINVALUE; `Some(None)`: NO MINVALUE.
+    /// `Some(None)` for NO MINVALUE.
     pub min: Option<Option<i64>>,
-    /// MAXVALUE, likewise.
+    /// `Some(None)` for NO MAXVALUE.
     pub max: Option<Option<i64>>,
-    /// CACHE.
     pub cache: Option<i64>,
-    /// CYCLE, or NO CYCLE.
+    /// CYCLE (true) or NO CYCLE (false).
     pub cycle: Option<bool>,
     /// AS type.
     pub ty: Option<TypeName>,
-    /// OWNED BY table.column; `Some(None)`: NONE.
+    /// OWNED BY table.column. `Some(None)` for OWNED BY NONE.
     pub owned_by: Option<Option<(ObjectName, Ident)>>,
-    /// RESTART; `Some(None)`: at START's value.
+    /// `Some(None)` for RESTART without a value, which restarts at the start value.
     pub restart: Option<Option<i64>>,
-    /// SEQUENCE NAME, of an identity column's.
+    /// SEQUENCE NAME, for the sequence of an identity column.
     pub name: Option<ObjectName>,
 }
 
 /// TRUNCATE.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Truncate {
-    /// Tables.
     pub tables: Vec<ObjectName>,
-    /// RESTART IDENTITY.
     pub restart_identity: bool,
-    /// CASCADE.
     pub cascade: bool,
 }
 
 /// REINDEX.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Reindex {
-    /// What has the indexes.
-    pub what: ReindexTarget,
-    /// Its name.
+    pub target: ReindexTarget,
     pub name: ObjectName,
-    /// CONCURRENTLY.
     pub concurrently: bool,
 }
 
-/// What REINDEX is for.
+/// The kind of object whose indexes REINDEX rebuilds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum ReindexTarget {
@@ -728,56 +636,50 @@ pub enum ReindexTarget {
 /// ALTER TABLE, ALTER VIEW and ALTER INDEX.
 #[derive(Clone, Debug, PartialEq)]
 pub struct AlterTable {
-    /// Table.
     pub name: ObjectName,
-    /// IF EXISTS.
     pub if_exists: bool,
-    /// What it was said to be.
-    pub word: AlterWord,
-    /// Actions.
+    pub object_kind: AlterObjectKind,
     pub actions: Vec<AlterAction>,
 }
 
-/// What stands behind ALTER.
+/// The object keyword that follows ALTER.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
-pub enum AlterWord {
+pub enum AlterObjectKind {
     Table,
     Index,
     View,
     MaterializedView,
-    /// It was CLUSTER.
+    /// A CLUSTER statement, which is represented as an ALTER TABLE.
     Cluster,
 }
 
-/// Whose keys are meant: a table's rows, or an index.
+/// The table or index whose key span a range statement refers to.
 #[derive(Clone, Debug, PartialEq)]
-pub struct KeysOf {
-    /// Its name.
+pub struct TableOrIndex {
     pub name: ObjectName,
-    /// It was written INDEX.
-    pub index: bool,
+    /// True if the statement says INDEX.
+    pub is_index: bool,
 }
 
 /// ALTER TABLE and ALTER INDEX … SPLIT AT and MERGE AT.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SplitAt {
-    /// What is split.
-    pub of: KeysOf,
-    /// The first columns of keys, each the first of a range.
+    pub target: TableOrIndex,
+    /// The split points. Each row gives leading key columns of the first key of a range.
     pub rows: Vec<Vec<Expr>>,
-    /// Ranges that begin there are to become a part of the ones before.
-    pub merges: bool,
-    /// Each range that begins there is to have a lease of its own.
-    pub apart: bool,
+    /// True for MERGE AT, which merges each range that starts at these keys into its predecessor.
+    pub is_merge: bool,
+    /// WITH NEW SHARD: each range that starts at these keys gets its own shard and lease.
+    pub new_shard: bool,
 }
 
 /// ALTER RANGE … RELOCATE LEASE TO.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RelocateLease {
-    /// One of the ranges that the lease stands for.
+    /// ID of any range in the shard whose lease is transferred.
     pub range: i64,
-    /// Who is to have it.
+    /// ID of the node that receives the lease.
     pub node: i64,
 }
 
@@ -787,7 +689,7 @@ pub struct RelocateLease {
 pub enum AlterAction {
     AddConstraint(Constraint),
     ValidateConstraint(Ident),
-    /// When a foreign key is looked at.
+    /// Changes the deferrability of a foreign key.
     AlterConstraint {
         name: Ident,
         deferrable: bool,
@@ -835,7 +737,7 @@ pub enum AlterAction {
         column: Ident,
         identity: IdentityDef,
     },
-    /// SET GENERATED, where it is said, and changes of the sequence.
+    /// SET GENERATED, if given, and changes to the identity sequence.
     SetIdentity {
         column: Ident,
         always: Option<bool>,
@@ -855,13 +757,13 @@ pub enum AlterAction {
     },
     SetOptions(StorageOptions),
     ResetOptions(Vec<String>),
-    /// CLUSTER ON an index, or SET WITHOUT CLUSTER.
+    /// CLUSTER ON an index, or `None` for SET WITHOUT CLUSTER.
     ClusterOn(Option<Ident>),
-    /// CLUSTER, by an index or by the one that was named before.
+    /// The CLUSTER statement. `None` uses the index that was set earlier.
     Cluster(Option<Ident>),
     /// SET UNLOGGED (true) or SET LOGGED (false).
     SetUnlogged(bool),
-    SwitchTriggers(SwitchTriggers),
+    SetTriggerState(SetTriggerState),
     RowSecurity(RowSecurity),
     ReplicaIdentity(ReplicaIdentity),
     OwnerTo(RoleName),
@@ -870,7 +772,7 @@ pub enum AlterAction {
     NoInherit(ObjectName),
     AttachPartition {
         name: ObjectName,
-        values: ForValues,
+        values: PartitionBoundSpec,
     },
     DetachPartition {
         name: ObjectName,
@@ -881,7 +783,7 @@ pub enum AlterAction {
     AttachIndex(ObjectName),
 }
 
-/// How a column is stored and analyzed in PostgreSQL, which is only shown.
+/// PostgreSQL's per-column storage and statistics options. Cairn only records and displays them.
 #[derive(Clone, Debug, PartialEq)]
 #[allow(missing_docs)]
 pub enum ColumnStorage {
@@ -905,9 +807,9 @@ pub enum ReplicaIdentity {
 /// SET CONSTRAINTS.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SetConstraints {
-    /// Names; empty: ALL.
+    /// Empty means ALL.
     pub names: Vec<ObjectName>,
-    /// DEFERRED rather than IMMEDIATE.
+    /// True for DEFERRED, false for IMMEDIATE.
     pub deferred: bool,
 }
 
@@ -918,11 +820,10 @@ pub struct TransactionModes {
     pub isolation: Option<Isolation>,
     /// READ ONLY or READ WRITE.
     pub read_only: Option<bool>,
-    /// DEFERRABLE.
     pub deferrable: Option<bool>,
     /// AS OF SYSTEM TIME.
     pub as_of: Option<Expr>,
-    /// Spelled START TRANSACTION, which its command tag repeats.
+    /// True if written as START TRANSACTION, which has its own command tag.
     pub start: bool,
 }
 
@@ -936,12 +837,12 @@ pub enum Isolation {
     Serializable,
 }
 
-/// SET of a setting.
+/// SET of a configuration parameter.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Set {
-    /// Setting, in lower case.
+    /// The parameter's lower-case name.
     pub name: String,
-    /// Values as text; `None`: DEFAULT.
+    /// The values as text, or `None` for DEFAULT.
     pub value: Option<Vec<String>>,
     /// SET LOCAL.
     pub local: bool,
@@ -950,91 +851,71 @@ pub struct Set {
 /// EXPLAIN.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Explain {
-    /// Statement.
     pub statement: Statement,
-    /// ANALYZE.
     pub analyze: bool,
-    /// VERBOSE.
     pub verbose: bool,
-    /// COSTS.
     pub costs: bool,
-    /// TIMING.
     pub timing: bool,
-    /// SUMMARY: how long it took.
+    /// SUMMARY: include the elapsed time.
     pub summary: bool,
-    /// FORMAT, unless it is TEXT.
-    pub document: Option<DocumentFormat>,
+    /// The FORMAT option, or `None` for TEXT.
+    pub format: Option<ExplainFormat>,
 }
 
-/// How EXPLAIN writes a plan for programs.
+/// The machine-readable output formats of EXPLAIN.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
-pub enum DocumentFormat {
+pub enum ExplainFormat {
     Json,
     Yaml,
     Xml,
 }
 
-/// A table that VACUUM or ANALYZE names.
+/// A table in a VACUUM or ANALYZE statement.
 #[derive(Clone, Debug, PartialEq)]
-pub struct TendedTable {
-    /// Name.
+pub struct VacuumRelation {
     pub name: ObjectName,
-    /// The columns to analyze; empty: all.
+    /// The columns to analyze. Empty means all columns.
     pub columns: Vec<Ident>,
 }
 
 /// ANALYZE.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Analyze {
-    /// Tables; empty: all.
-    pub tables: Vec<TendedTable>,
-    /// VERBOSE.
+    /// Empty means all tables.
+    pub tables: Vec<VacuumRelation>,
     pub verbose: bool,
-    /// SKIP_LOCKED.
     pub skip_locked: bool,
 }
 
 /// VACUUM.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Vacuum {
-    /// Tables; empty: all.
-    pub tables: Vec<TendedTable>,
-    /// ANALYZE too.
+    /// Empty means all tables.
+    pub tables: Vec<VacuumRelation>,
     pub analyze: bool,
-    /// FULL.
     pub full: bool,
-    /// FREEZE.
     pub freeze: bool,
-    /// VERBOSE.
     pub verbose: bool,
-    /// SKIP_LOCKED.
     pub skip_locked: bool,
 }
 
 /// COPY.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Copy {
-    /// What is copied.
     pub source: CopySource,
-    /// FROM STDIN rather than TO STDOUT.
+    /// True for FROM STDIN, false for TO STDOUT.
     pub from: bool,
     /// WHERE.
     pub filter: Option<Expr>,
-    /// Options.
     pub options: CopyOptions,
 }
 
-/// What COPY copies.
+/// The table or query of a COPY.
 #[derive(Clone, Debug, PartialEq)]
 pub enum CopySource {
-    /// A table and its column list (empty: all).
-    Table {
-        /// Table.
-        name: ObjectName,
-        /// Columns.
-        columns: Vec<Ident>,
-    },
+    /// A table and its column list. An empty list means all columns.
+    Table { name: ObjectName, columns: Vec<Ident> },
     /// A query (or INSERT, UPDATE, DELETE with RETURNING).
     Query(Box<Statement>),
 }
@@ -1051,88 +932,68 @@ pub enum CopyFormat {
 /// Options of COPY. `None` stands for the format's default.
 #[derive(Clone, Debug, PartialEq)]
 pub struct CopyOptions {
-    /// FORMAT.
     pub format: CopyFormat,
-    /// FREEZE: it allows what Cairn does anyway.
+    /// Accepted for compatibility. It permits nothing that Cairn does not already do.
     pub freeze: bool,
-    /// DELIMITER.
     pub delimiter: Option<String>,
-    /// NULL.
     pub null: Option<String>,
-    /// HEADER.
     pub header: bool,
-    /// HEADER MATCH.
     pub header_match: bool,
-    /// QUOTE.
     pub quote: Option<String>,
-    /// ESCAPE.
     pub escape: Option<String>,
-    /// FORCE_QUOTE; `Some(empty)`: all.
+    /// An empty list stands for `FORCE_QUOTE *`.
     pub force_quote: Option<Vec<Ident>>,
-    /// FORCE_NOT_NULL.
     pub force_not_null: Vec<Ident>,
-    /// FORCE_NULL.
     pub force_null: Vec<Ident>,
-    /// ENCODING.
     pub encoding: Option<String>,
 }
 
 /// PREPARE.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Prepare {
-    /// Name.
     pub name: Ident,
     /// Parameter types.
     pub types: Vec<TypeName>,
-    /// Statement.
     pub statement: Statement,
 }
 
 /// EXECUTE.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Execute {
-    /// Name.
     pub name: Ident,
-    /// Arguments.
     pub args: Vec<Expr>,
 }
 
 /// DECLARE CURSOR.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Declare {
-    /// Name.
     pub name: Ident,
     /// WITH HOLD.
     pub hold: bool,
-    /// SCROLL, or NO SCROLL.
+    /// SCROLL (true) or NO SCROLL (false), if specified.
     pub scroll: Option<bool>,
-    /// BINARY.
     pub binary: bool,
-    /// Query.
     pub query: Box<Query>,
 }
 
 /// FETCH or MOVE.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Fetch {
-    /// Cursor.
     pub cursor: Ident,
-    /// Where to.
-    pub movement: Movement,
-    /// MOVE.
-    pub skip: bool,
+    pub direction: CursorDirection,
+    /// True for MOVE, which returns no rows.
+    pub is_move: bool,
 }
 
-/// Where a cursor moves to, and what it returns on the way.
+/// The direction and count of FETCH or MOVE.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Movement {
-    /// So many rows forward (negative: backward); `None`: all.
+pub enum CursorDirection {
+    /// Forward by this many rows, or backward if negative. `None` means all remaining rows.
     Forward(Option<i64>),
-    /// All rows backward.
     BackwardAll,
-    /// To a row counted from the first one, or (negative) from the last.
+    /// To this row number. A negative number counts from the last row.
     Absolute(i64),
-    /// To a row counted from the present one.
+    /// To the row at this offset from the current row.
     Relative(i64),
 }
 
@@ -1149,40 +1010,36 @@ pub enum DiscardTarget {
 /// LOCK TABLE.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LockTable {
-    /// Tables.
     pub tables: Vec<ObjectName>,
-    /// Mode.
     pub strength: LockStrength,
-    /// NOWAIT.
     pub nowait: bool,
 }
 
-/// When values of two rows stand in each other's way.
+/// The operator under which the values of two rows conflict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
-pub enum Conflict {
+pub enum ExclusionOp {
     Equal,
-    Different,
+    NotEqual,
     Overlapping,
     Adjacent,
 }
 
-impl Conflict {
-    /// The operator that says it.
+impl ExclusionOp {
     pub fn symbol(self) -> &'static str {
         match self {
-            Conflict::Equal => "=",
-            Conflict::Different => "<>",
-            Conflict::Overlapping => "&&",
-            Conflict::Adjacent => "-|-",
+            ExclusionOp::Equal => "=",
+            ExclusionOp::NotEqual => "<>",
+            ExclusionOp::Overlapping => "&&",
+            ExclusionOp::Adjacent => "-|-",
         }
     }
 
-    /// What an operator says.
-    pub fn of_symbol(symbol: &str) -> Option<Conflict> {
-        let all = [Conflict::Equal, Conflict::Different, Conflict::Overlapping, Conflict::Adjacent];
+    pub fn from_symbol(symbol: &str) -> Option<ExclusionOp> {
+        let all =
+            [ExclusionOp::Equal, ExclusionOp::NotEqual, ExclusionOp::Overlapping, ExclusionOp::Adjacent];
         all.into_iter().find(|conflict| {
-            conflict.symbol() == symbol || (*conflict, symbol) == (Conflict::Different, "!=")
+            conflict.symbol() == symbol || (*conflict, symbol) == (ExclusionOp::NotEqual, "!=")
         })
     }
 }

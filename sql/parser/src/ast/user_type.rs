@@ -1,28 +1,25 @@
-//! CREATE and ALTER of types.
+//! AST for CREATE and ALTER of types and domains.
 
 use super::{Expr, Ident, ObjectName, RoleName, TypeName};
 
 /// CREATE TYPE.
 #[derive(Clone, Debug, PartialEq)]
 pub struct CreateType {
-    /// Name.
     pub name: ObjectName,
-    /// What it is.
     pub definition: TypeDefinition,
 }
 
-/// What CREATE TYPE defines.
+/// The body of CREATE TYPE.
 #[derive(Clone, Debug, PartialEq)]
 pub enum TypeDefinition {
     /// AS ENUM, with its labels.
     Enum(Vec<String>),
-    /// AS, with its fields.
+    /// `AS (...)`, with the fields.
     Composite(Vec<(Ident, TypeName)>),
     /// AS RANGE.
     Range {
-        /// The type of the values.
-        of: TypeName,
-        /// The name of the type of several ranges; `None`: it is made of the range's.
+        subtype: TypeName,
+        /// Name of the multirange type. If `None`, it is derived from the range type's name.
         multirange: Option<ObjectName>,
     },
 }
@@ -30,41 +27,35 @@ pub enum TypeDefinition {
 /// CREATE DOMAIN.
 #[derive(Clone, Debug, PartialEq)]
 pub struct CreateDomain {
-    /// Name.
     pub name: ObjectName,
-    /// The type below.
+    /// The underlying type.
     pub base: TypeName,
     /// COLLATE.
     pub collation: Option<Ident>,
-    /// DEFAULT.
     pub default: Option<Expr>,
-    /// NOT NULL.
     pub not_null: bool,
-    /// NULL.
     pub null: bool,
-    /// CHECK, with the names given.
+    /// The CHECK constraints with their optional names.
     pub checks: Vec<(Option<Ident>, Expr)>,
 }
 
 /// ALTER TYPE.
 #[derive(Clone, Debug, PartialEq)]
 pub struct AlterType {
-    /// Name.
     pub name: ObjectName,
-    /// What changes.
     pub change: TypeChange,
-    /// ALTER DOMAIN was said.
+    /// True for ALTER DOMAIN.
     pub is_domain: bool,
 }
 
-/// What ALTER TYPE changes.
+/// The action of ALTER TYPE or ALTER DOMAIN.
 #[derive(Clone, Debug, PartialEq)]
 #[allow(missing_docs)]
 pub enum TypeChange {
     AddValue {
         label: String,
         if_not_exists: bool,
-        place: LabelPlace,
+        position: LabelPosition,
     },
     RenameValue {
         from: String,
@@ -73,16 +64,16 @@ pub enum TypeChange {
     RenameTo(Ident),
     OwnerTo(RoleName),
     SetSchema(Ident),
-    /// Of a composite type.
+    /// Changes to the fields of a composite type.
     Fields(Vec<FieldChange>),
-    /// Of a domain, as all that follow. `None`: DROP DEFAULT.
+    /// `None` for DROP DEFAULT. This and the following variants apply only to domains.
     SetDefault(Option<Expr>),
     DropNotNull,
     SetNotNull,
     AddConstraint {
         name: Option<Ident>,
         condition: Expr,
-        /// Not NOT VALID.
+        /// False for NOT VALID.
         validated: bool,
     },
     ValidateConstraint(Ident),
@@ -96,7 +87,7 @@ pub enum TypeChange {
     },
 }
 
-/// What ALTER TYPE changes about a composite type's fields.
+/// A change to a field of a composite type.
 #[derive(Clone, Debug, PartialEq)]
 #[allow(missing_docs)]
 pub enum FieldChange {
@@ -106,10 +97,10 @@ pub enum FieldChange {
     Drop { name: Ident, if_exists: bool },
 }
 
-/// Where a new label stands.
+/// Where ADD VALUE inserts the new enum label.
 #[derive(Clone, Debug, PartialEq)]
 #[allow(missing_docs)]
-pub enum LabelPlace {
+pub enum LabelPosition {
     Last,
     Before(String),
     After(String),

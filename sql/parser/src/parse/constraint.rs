@@ -1,29 +1,29 @@
-//! Constraints of tables and columns.
+//! Parses table and column constraints.
 
 use super::Parser;
 use crate::ast::{
-    AlterAction, CheckConstraint, Conflict, Constraint, CreateIndex, ExclusionConstraint, ForeignKey, Ident,
-    KeyConstraint, ObjectName, ReferentialAction,
+    AlterAction, CheckConstraint, Constraint, CreateIndex, ExclusionConstraint, ExclusionOp, ForeignKey,
+    Ident, KeyConstraint, ObjectName, ReferentialAction,
 };
 use crate::error::{Result, SqlError, SqlState};
 
-/// What may follow any constraint.
+/// The attributes that may follow a constraint (`ConstraintAttributeSpec` in PostgreSQL's grammar).
 #[derive(Default)]
-struct Attributes {
+struct ConstraintAttributes {
     deferrable: Option<bool>,
     deferred: Option<bool>,
     not_valid: bool,
     no_inherit: bool,
 }
 
-impl Attributes {
+impl ConstraintAttributes {
     fn is_deferrable(&self) -> bool {
         self.deferrable == Some(true) || self.deferred == Some(true)
     }
 }
 
-/// Refuses what a kind of constraint cannot be.
-fn refuse(kind: &str, marks: &[(bool, &str)]) -> Result<()> {
+/// Fails if an attribute that this kind of constraint does not allow is set.
+fn reject_attributes(kind: &str, marks: &[(bool, &str)]) -> Result<()> {
     match marks.iter().find(|(is_marked, _)| *is_marked) {
         None => Ok(()),
         Some((_, mark)) => {
@@ -34,14 +34,15 @@ fn refuse(kind: &str, marks: &[(bool, &str)]) -> Result<()> {
 }
 
 impl Parser<'_> {
-    /// Whether a table's constraint begins here. Columns may be called `exclude`, but none of the other words.
+    /// Returns true if a table constraint starts here. EXCLUDE needs lookahead because, unlike the
+    /// other keywords, it is a valid column name.
     pub(super) fn at_table_constraint(&mut self) -> Result<bool> {
         let is_exclusion =
             self.is_word("exclude") && (self.peek_is_word(1, "using")? || self.peek_is(1, "(")?);
         Ok(is_exclusion || self.is_any(&["constraint", "primary", "unique", "check", "foreign"]))
     }
 
-    /// A constraint behind a column's type, and behind CONSTRAINT and its name.
+    /// Parses a column constraint. The caller has consumed any `CONSTRAINT name` prefix.
     pub(super) fn column_constraint(
         &mut self,
         column: &Ident,
@@ -54,7 +55,7 @@ impl Parser<'_> {
         self.constraint(name, Some(column), position)
     }
 
-    /// A constraint among a table's columns.
+    /// Parses a table constraint, including any `CONSTRAINT name` prefix.
     pub(super) fn table_constraint(&mut self, table: &ObjectName) -> Result<Constraint> {
         let position = self.token.start;
         let name = if self.eat_word("constraint")? { Some(self.ident()?) } else { None };
@@ -68,7 +69,7 @@ impl Parser<'_> {
         self.constraint(name, None, position)
     }
 
-    /// PRIMARY KEY, UNIQUE and CHECK, of a column where one is given.
+    /// Parses PRIMARY KEY, UNIQUE or CHECK. `column` is set for a column constraint.
     fn constraint(
         &mut self,
         name: Option<Ident>,
@@ -79,9 +80,9 @@ impl Parser<'_> {
             self.expect("(")?;
             let condition = self.expr()?;
             self.expect(")")?;
-            let attributes = self.attributes(column.is_some())?;
-            refuse("CHECK", &[(attributes.is_deferrable(), "DEFERRABLE")])?;
-            let Attributes { no_inherit, not_valid, .. } = attributes;
+            let attributes = self.constraint_attributes(column.is_some())?;
+            reject_attributes("CHECK", &[(attributes.is_deferrable(), "DEFERRABLE")])?;
+            let ConstraintAttributes { no_inherit, not_valid, .. } = attributes;
             return Ok(Constraint::Check(CheckConstraint {
                 name,
                 condition,
@@ -121,20 +122,23 @@ impl Parser<'_> {
         if self.eat_words(&["using", "index", "tablespace"])? {
             self.tablespace_name()?;
         }
-        let attributes = self.attributes(column.is_some())?;
+        let attributes = self.constraint_attributes(column.is_some())?;
         let kind = if primary_key { "PRIMARY KEY" } else { "UNIQUE" };
-        refuse(kind, &[(attributes.not_valid, "NOT VALID"), (attributes.no_inherit, "NO INHERIT")])?;
+        reject_attributes(
+            kind,
+            &[(attributes.not_valid, "NOT VALID"), (attributes.no_inherit, "NO INHERIT")],
+        )?;
         (key.deferrable, key.deferred) = (attributes.is_deferrable(), attributes.deferred == Some(true));
         Ok(Constraint::Key(key))
     }
 
-    /// What follows EXCLUDE.
+    /// Parses an exclusion constraint after EXCLUDE.
     fn exclusion(&mut self, name: Option<Ident>, table: &ObjectName) -> Result<Constraint> {
         let method = if self.eat_word("using")? { Some(self.ident_if(|_| true)?) } else { None };
         let parts = self.parenthesized(|p| {
             let item = p.index_item()?;
             p.expect_word("with")?;
-            let Some(conflict) = Conflict::of_symbol(p.text()) else {
+            let Some(conflict) = ExclusionOp::from_symbol(p.text()) else {
                 let what = format!("operator {} in an exclusion constraint", p.text());
                 return Err(SqlError::unsupported(what).at(p.token.start));
             };
@@ -154,9 +158,9 @@ impl Parser<'_> {
             filter = Some(self.expr()?);
             self.expect(")")?;
         }
-        let attributes = self.attributes(false)?;
+        let attributes = self.constraint_attributes(false)?;
         let marks = [(attributes.not_valid, "NOT VALID"), (attributes.no_inherit, "NO INHERIT")];
-        refuse("EXCLUDE", &marks)?;
+        reject_attributes("EXCLUDE", &marks)?;
         let index = CreateIndex {
             name,
             table: table.clone(),
@@ -175,12 +179,12 @@ impl Parser<'_> {
         Ok(Constraint::Exclusion(Box::new(ExclusionConstraint { index, conflicts, deferrable, deferred })))
     }
 
-    /// REFERENCES, and what follows it.
+    /// Parses a REFERENCES clause.
     fn references(
         &mut self,
         name: Option<Ident>,
         columns: Vec<Ident>,
-        of_column: bool,
+        is_column_constraint: bool,
         position: usize,
     ) -> Result<Constraint> {
         self.expect_word("references")?;
@@ -217,8 +221,8 @@ impl Parser<'_> {
                 break;
             }
         }
-        let attributes = self.attributes(of_column)?;
-        refuse("FOREIGN KEY", &[(attributes.no_inherit, "NO INHERIT")])?;
+        let attributes = self.constraint_attributes(is_column_constraint)?;
+        reject_attributes("FOREIGN KEY", &[(attributes.no_inherit, "NO INHERIT")])?;
         Ok(Constraint::ForeignKey(ForeignKey {
             name,
             columns,
@@ -256,23 +260,23 @@ impl Parser<'_> {
         Ok((action, Vec::new()))
     }
 
-    /// ALTER CONSTRAINT, behind these words.
+    /// Parses the rest of ALTER CONSTRAINT.
     pub(super) fn alter_constraint(&mut self) -> Result<AlterAction> {
         let name = self.ident()?;
-        let attributes = self.attributes(false)?;
+        let attributes = self.constraint_attributes(false)?;
         let marks = [(attributes.not_valid, "NOT VALID"), (attributes.no_inherit, "NO INHERIT")];
-        refuse("FOREIGN KEY", &marks)?;
+        reject_attributes("FOREIGN KEY", &marks)?;
         let (deferrable, deferred) = (attributes.is_deferrable(), attributes.deferred == Some(true));
         Ok(AlterAction::AlterConstraint { name, deferrable, deferred })
     }
 
-    fn attributes(&mut self, of_column: bool) -> Result<Attributes> {
-        let mut found = Attributes::default();
+    fn constraint_attributes(&mut self, is_column_constraint: bool) -> Result<ConstraintAttributes> {
+        let mut found = ConstraintAttributes::default();
         loop {
             let position = self.token.start;
-            let refused =
+            let syntax_error =
                 |message: &'static str| Err(SqlError::new(SqlState::SYNTAX_ERROR, message).at(position));
-            let before = if self.eat_word("deferrable")? {
+            let previous = if self.eat_word("deferrable")? {
                 found.deferrable.replace(true)
             } else if self.eat_words(&["not", "deferrable"])? {
                 found.deferrable.replace(false)
@@ -282,7 +286,7 @@ impl Parser<'_> {
                 found.deferred.replace(false)
             } else if self.is_word("not") && self.peek_is_word(1, "valid")? {
                 self.advance()?;
-                if of_column {
+                if is_column_constraint {
                     return Err(self.unexpected());
                 }
                 self.advance()?;
@@ -294,11 +298,11 @@ impl Parser<'_> {
             } else {
                 return Ok(found);
             };
-            if before.is_some() {
-                return refused("conflicting constraint properties");
+            if previous.is_some() {
+                return syntax_error("conflicting constraint properties");
             }
             if found.deferrable == Some(false) && found.deferred == Some(true) {
-                return refused("constraint declared INITIALLY DEFERRED must be DEFERRABLE");
+                return syntax_error("constraint declared INITIALLY DEFERRED must be DEFERRABLE");
             }
         }
     }

@@ -1,11 +1,10 @@
-//! COPY, with the options of PostgreSQL 9 and later and of its elders.
+//! Parses COPY, with both the parenthesized option list and the syntax from before PostgreSQL 9.0.
 
 use super::{Parser, lex};
 use crate::ast::{Copy, CopyFormat, CopyOptions, CopySource, Ident, Statement};
 use crate::error::{Result, SqlError, SqlState};
 
 impl Parser<'_> {
-    /// COPY.
     pub(super) fn copy(&mut self) -> Result<Statement> {
         self.advance()?;
         let mut options = CopyOptions {
@@ -47,7 +46,7 @@ impl Parser<'_> {
         if self.is_word("program") || self.at_string() {
             return Err(SqlError::unsupported("COPY with a file or program").at(self.token.start));
         }
-        // Both words are accepted in both directions.
+        // Like PostgreSQL, accept STDIN and STDOUT in both directions.
         if !self.eat_word("stdin")? {
             self.expect_word("stdout")?;
         }
@@ -58,10 +57,10 @@ impl Parser<'_> {
         }
         self.eat_word("with")?;
         if self.is("(") {
-            let mut said = Vec::new();
-            self.parenthesized(|p| p.copy_option(&mut options, &mut said))?;
+            let mut seen = Vec::new();
+            self.parenthesized(|p| p.copy_option(&mut options, &mut seen))?;
         } else {
-            while self.old_copy_option(&mut options)? {}
+            while self.legacy_copy_option(&mut options)? {}
         }
         let position = self.token.start;
         let filter = if self.eat_word("where")? { Some(self.expr()?) } else { None };
@@ -72,15 +71,15 @@ impl Parser<'_> {
         Ok(Statement::Copy(Box::new(Copy { source, from, filter, options })))
     }
 
-    /// An option, which is none of those `said` before.
-    fn copy_option(&mut self, options: &mut CopyOptions, said: &mut Vec<String>) -> Result<()> {
+    /// Parses one option. `seen` tracks the option names so far, to reject duplicates.
+    fn copy_option(&mut self, options: &mut CopyOptions, seen: &mut Vec<String>) -> Result<()> {
         let position = self.token.start;
         let name = self.option_name()?;
-        if said.contains(&name) {
+        if seen.contains(&name) {
             let message = "conflicting or redundant options";
             return Err(SqlError::new(SqlState::SYNTAX_ERROR, message).at(position));
         }
-        said.push(name.clone());
+        seen.push(name.clone());
         match name.as_str() {
             "format" => {
                 options.format = match self.option_word()?.as_str() {
@@ -129,7 +128,7 @@ impl Parser<'_> {
         self.parenthesized(Parser::ident)
     }
 
-    fn old_copy_option(&mut self, options: &mut CopyOptions) -> Result<bool> {
+    fn legacy_copy_option(&mut self, options: &mut CopyOptions) -> Result<bool> {
         if self.eat_word("binary")? {
             options.format = CopyFormat::Binary;
         } else if self.eat_word("csv")? {

@@ -1,18 +1,20 @@
-//! CREATE, ALTER, DROP, TRUNCATE.
+//! Entry points for CREATE, ALTER and DROP, and their grammar for tables, indexes and sequences.
+//! Also parses TRUNCATE, REINDEX and CLUSTER. Other object kinds are handled by the sibling
+//! modules.
 
 use super::Parser;
-use super::lex::Kind;
+use super::lex::TokenKind;
 use crate::ast::{
-    ABSENT, AlterAction, AlterSequence, AlterTable, AlterWord, ColumnDef, ColumnStorage, CreateIndex,
-    CreateSequence, CreateTable, Drop, DropAbsent, Expr, ExprKind, Ident, IdentityDef, IndexItem, KeysOf,
-    Like, ObjectName, OnCommit, OrderItem, Reindex, ReindexTarget, RelocateLease, ReplicaIdentity,
-    SequenceChange, SequenceOptions, SplitAt, Statement, StorageOptions, Truncate, TypeName,
+    ABSENT, AlterAction, AlterObjectKind, AlterSequence, AlterTable, ColumnDef, ColumnStorage, CreateIndex,
+    CreateSequence, CreateTable, Drop, DropUnsupported, Expr, ExprKind, Ident, IdentityDef, IndexItem,
+    ObjectName, OnCommit, OrderItem, Reindex, ReindexTarget, RelocateLease, ReplicaIdentity, SequenceChange,
+    SequenceOptions, SplitAt, Statement, StorageOptions, TableLikeClause, TableOrIndex, Truncate, TypeName,
 };
 use crate::error::{Result, SqlError, SqlState};
 use crate::types::collation;
 
 impl Parser<'_> {
-    /// CREATE.
+    /// Parses any CREATE statement.
     pub(super) fn create(&mut self) -> Result<Statement> {
         let position = self.advance()?.start;
         let or_replace = self.eat_words(&["or", "replace"])?;
@@ -88,7 +90,7 @@ impl Parser<'_> {
         Err(self.unexpected().at(position))
     }
 
-    /// TEMPORARY, if it follows.
+    /// Consumes `[LOCAL | GLOBAL] TEMP[ORARY]`. Returns true if it was present.
     pub(super) fn temporary(&mut self) -> Result<bool> {
         if self.is_any(&["local", "global"])
             && (self.peek_is_word(1, "temp")? || self.peek_is_word(1, "temporary")?)
@@ -106,12 +108,12 @@ impl Parser<'_> {
             self.partition_of(&mut table)?;
         } else if self.eat_word("of")? {
             let ObjectName { schema, name, position, .. } = self.object_name()?;
-            table.of = Some(TypeName { schema, name, modifiers: Vec::new(), array: false, position });
+            table.of_type = Some(TypeName { schema, name, modifiers: Vec::new(), array: false, position });
             if self.is("(") {
                 self.parenthesized(|p| p.typed_element(&mut table))?;
             }
         } else if self.is("(") && (self.peek_is(2, ",")? || self.peek_is(2, ")")?) {
-            // Names without types: AS must follow.
+            // A list of column names without types, which is valid only in CREATE TABLE AS.
             self.advance()?;
             self.comma_separated(|p| {
                 table.names.push(p.ident()?);
@@ -124,7 +126,7 @@ impl Parser<'_> {
             }
             self.expect(")")?;
         }
-        if table.partition_of.is_none() && table.of.is_none() && self.eat_word("inherits")? {
+        if table.partition_of.is_none() && table.of_type.is_none() && self.eat_word("inherits")? {
             table.inherits = self.parenthesized(Parser::object_name)?;
         }
         table.partitioned = self.partition_by()?;
@@ -153,20 +155,20 @@ impl Parser<'_> {
                 self.with_data(&mut table)?;
                 return Ok(Statement::CreateTableAsExecute(Box::new(table), execute));
             }
-            self.query_of_table(&mut table)?;
+            self.create_as_query(&mut table)?;
         } else if !table.names.is_empty() {
             return Err(self.unexpected());
         }
         Ok(Statement::CreateTable(Box::new(table)))
     }
 
-    /// `query [WITH [NO] DATA]`
-    pub(super) fn query_of_table(&mut self, table: &mut CreateTable) -> Result<()> {
+    /// Parses `query [WITH [NO] DATA]`.
+    pub(super) fn create_as_query(&mut self, table: &mut CreateTable) -> Result<()> {
         table.query = Some(Box::new(self.query()?));
         self.with_data(table)
     }
 
-    /// `[WITH [NO] DATA]`
+    /// Parses `[WITH [NO] DATA]`.
     fn with_data(&mut self, table: &mut CreateTable) -> Result<()> {
         table.no_data = self.eat_words(&["with", "no", "data"])?;
         if !table.no_data {
@@ -175,7 +177,7 @@ impl Parser<'_> {
         Ok(())
     }
 
-    /// WITH (…).
+    /// Parses an optional `WITH (...)` list of storage parameters, or WITHOUT OIDS.
     pub(super) fn storage_options(&mut self) -> Result<StorageOptions> {
         if self.eat_words(&["without", "oids"])? || !self.is_word("with") || !self.peek_is(1, "(")? {
             return Ok(Vec::new());
@@ -184,7 +186,7 @@ impl Parser<'_> {
         self.storage_parameters()
     }
 
-    /// The name of a storage parameter, perhaps of what holds large values.
+    /// Parses a storage parameter name, which may have a prefix such as `toast.`.
     fn parameter_name(&mut self) -> Result<String> {
         let name = self.option_name()?;
         if self.eat(".")? { Ok(format!("{name}.{}", self.option_name()?)) } else { Ok(name) }
@@ -205,7 +207,7 @@ impl Parser<'_> {
         if self.eat_word("tablespace")? { self.tablespace_name() } else { Ok(()) }
     }
 
-    /// A tablespace: there is the one in which all lies by default.
+    /// Parses a tablespace name. Only `pg_default` is accepted.
     pub(super) fn tablespace_name(&mut self) -> Result<()> {
         let name = self.ident()?;
         match name.name.as_str() {
@@ -224,7 +226,7 @@ impl Parser<'_> {
     fn table_element(&mut self, table: &mut CreateTable) -> Result<()> {
         if self.eat_word("like")? {
             let at = table.columns.len();
-            let like = self.like(at)?;
+            let like = self.table_like_clause(at)?;
             table.likes.push(like);
             return Ok(());
         }
@@ -238,12 +240,12 @@ impl Parser<'_> {
         Ok(())
     }
 
-    /// What follows LIKE.
-    fn like(&mut self, at: usize) -> Result<Like> {
+    /// Parses a LIKE clause after the keyword.
+    fn table_like_clause(&mut self, column_index: usize) -> Result<TableLikeClause> {
         let table = self.object_name()?;
-        let mut like = Like {
+        let mut like = TableLikeClause {
             table,
-            at,
+            column_index,
             defaults: false,
             constraints: false,
             generated: false,
@@ -273,7 +275,7 @@ impl Parser<'_> {
                 "comments" => like.comments = including,
                 "storage" => like.storage = including,
                 "compression" => like.compression = including,
-                // No table has objects of CREATE STATISTICS.
+                // Nothing to copy: Cairn has no extended statistics objects.
                 "statistics" => {}
                 _ => return Err(self.unexpected()),
             }
@@ -281,7 +283,8 @@ impl Parser<'_> {
         }
     }
 
-    /// What the definition of a typed table says of a column, or a constraint.
+    /// Parses an element of a typed table or partition: a table constraint, or options for a
+    /// column.
     pub(super) fn typed_element(&mut self, table: &mut CreateTable) -> Result<()> {
         if self.at_table_constraint()? {
             let constraint = self.table_constraint(&table.name)?;
@@ -297,7 +300,7 @@ impl Parser<'_> {
             array: false,
             position: name.position,
         };
-        let column = self.defined_column(name, ty, &table.name)?;
+        let column = self.column_options(name, ty, &table.name)?;
         table.columns.push(column);
         Ok(())
     }
@@ -305,11 +308,11 @@ impl Parser<'_> {
     fn column(&mut self, table: &ObjectName) -> Result<ColumnDef> {
         let name = self.ident()?;
         let ty = self.type_name()?;
-        self.defined_column(name, ty, table)
+        self.column_options(name, ty, table)
     }
 
-    /// What follows a column's name and type.
-    fn defined_column(&mut self, name: Ident, ty: TypeName, table: &ObjectName) -> Result<ColumnDef> {
+    /// Parses the constraints and options after a column's name and type.
+    fn column_options(&mut self, name: Ident, ty: TypeName, table: &ObjectName) -> Result<ColumnDef> {
         let mut column = ColumnDef {
             name,
             ty,
@@ -320,11 +323,11 @@ impl Parser<'_> {
             generated: None,
             constraints: Vec::new(),
         };
-        let mut null_said = false;
+        let mut has_null_clause = false;
         loop {
             let position = self.token.start;
             let constraint_name = if self.eat_word("constraint")? { Some(self.ident()?) } else { None };
-            let refused = |what: &str, column: &ColumnDef| {
+            let column_error = |what: &str, column: &ColumnDef| {
                 let message =
                     format!("{what} for column \"{}\" of table \"{}\"", column.name.name, table.name);
                 Err(SqlError::new(SqlState::SYNTAX_ERROR, message).at(position))
@@ -332,17 +335,17 @@ impl Parser<'_> {
             if self.eat_words(&["not", "null"])? {
                 column.not_null = true;
             } else if self.eat_word("null")? {
-                null_said = true;
+                has_null_clause = true;
             } else if self.eat_word("default")? {
                 if column.default.replace(self.default_expr()?).is_some() {
-                    return refused("multiple default values specified", &column);
+                    return column_error("multiple default values specified", &column);
                 }
             } else if self.is_any(&["primary", "unique", "check", "references"]) {
                 let constraint = self.column_constraint(&column.name, constraint_name, position)?;
                 column.constraints.push(constraint);
             } else if self.eat_word("generated")? {
                 if let Some(what) = self.generated(&mut column)? {
-                    return refused(what, &column);
+                    return column_error(what, &column);
                 }
             } else if self.is_word("collate") {
                 column.collation = self.collation()?;
@@ -351,8 +354,8 @@ impl Parser<'_> {
             } else {
                 return Ok(column);
             }
-            let clash = match &column {
-                _ if null_said && (column.not_null || column.identity.is_some()) => {
+            let conflict = match &column {
+                _ if has_null_clause && (column.not_null || column.identity.is_some()) => {
                     "conflicting NULL/NOT NULL declarations"
                 }
                 ColumnDef { default: Some(_), identity: Some(_), .. } => {
@@ -366,11 +369,12 @@ impl Parser<'_> {
                 }
                 _ => continue,
             };
-            return refused(clash, &column);
+            return column_error(conflict, &column);
         }
     }
 
-    /// The collation of a column, if one is named that is not its type's own. All that there are have one order.
+    /// Parses an optional COLLATE clause of a column. Returns `None` if it is absent or names the
+    /// default collation. All supported collations have the same order.
     pub(super) fn collation(&mut self) -> Result<Option<Ident>> {
         let position = self.token.start;
         if !self.eat_word("collate")? {
@@ -378,26 +382,27 @@ impl Parser<'_> {
         }
         let name = self.ident_if(|_| true)?;
         let ObjectName { name, .. } = self.object_name_after(name)?;
-        match collation::named(&name) {
-            Some(own) if own.locale.is_some() => Ok(Some(Ident { name, position })),
+        match collation::by_name(&name) {
+            Some(found) if found.locale.is_some() => Ok(Some(Ident { name, position })),
             Some(_) => Ok(None),
             None => Err(SqlError::unsupported(format!("collation \"{name}\"")).at(position)),
         }
     }
 
-    /// The expression of DEFAULT, which ends before NOT NULL.
+    /// Parses a DEFAULT expression, stopping before a following NOT NULL.
     pub(super) fn default_expr(&mut self) -> Result<Expr> {
-        self.expr_above(super::expr::DEFAULT_OPERATORS)
+        self.expr_above(super::expr::DEFAULT_EXPR_PRECEDENCE)
     }
 
-    /// What follows GENERATED; returns what there is twice then.
+    /// Parses an identity or generation clause after GENERATED. Returns an error message if the
+    /// column already has such a clause.
     fn generated(&mut self, column: &mut ColumnDef) -> Result<Option<&'static str>> {
         let position = self.token.start;
         let always = self.generated_when()?;
         if self.eat_word("identity")? {
             let identity = IdentityDef { always, options: self.identity_options()? };
-            let is_second = column.identity.replace(identity).is_some();
-            return Ok(is_second.then_some("multiple identity specifications"));
+            let is_duplicate = column.identity.replace(identity).is_some();
+            return Ok(is_duplicate.then_some("multiple identity specifications"));
         }
         if !always {
             let message = "for a generated column, GENERATED ALWAYS must be specified";
@@ -407,11 +412,11 @@ impl Parser<'_> {
         let expr = self.expr()?;
         self.expect(")")?;
         self.expect_word("stored")?;
-        let is_second = column.generated.replace(expr).is_some();
-        Ok(is_second.then_some("multiple generation clauses specified"))
+        let is_duplicate = column.generated.replace(expr).is_some();
+        Ok(is_duplicate.then_some("multiple generation clauses specified"))
     }
 
-    /// ALWAYS AS, or BY DEFAULT AS.
+    /// Parses `ALWAYS AS` (true) or `BY DEFAULT AS` (false).
     fn generated_when(&mut self) -> Result<bool> {
         let always = !self.eat_words(&["by", "default"])?;
         if always {
@@ -421,7 +426,7 @@ impl Parser<'_> {
         Ok(always)
     }
 
-    /// The options of an identity column's sequence, in parentheses.
+    /// Parses the optional parenthesized sequence options of an identity column.
     fn identity_options(&mut self) -> Result<SequenceOptions> {
         if !self.eat("(")? {
             return Ok(SequenceOptions::default());
@@ -469,12 +474,13 @@ impl Parser<'_> {
         })))
     }
 
-    /// NULLS [NOT] DISTINCT.
+    /// Parses an optional `NULLS [NOT] DISTINCT`. Returns true for NOT DISTINCT.
     pub(super) fn nulls_not_distinct(&mut self) -> Result<bool> {
         Ok(!self.eat_words(&["nulls", "distinct"])? && self.eat_words(&["nulls", "not", "distinct"])?)
     }
 
-    /// A part of an index's key: a column, a function's call, or anything in parentheses.
+    /// Parses an index element: a column, function call or parenthesized expression, followed by
+    /// its options.
     pub(super) fn index_item(&mut self) -> Result<IndexItem> {
         let position = self.token.start;
         let expr = if self.is("(") {
@@ -574,11 +580,11 @@ impl Parser<'_> {
     }
 
     fn sequence_options(&mut self) -> Result<SequenceOptions> {
-        self.sequence_options_after(SequenceOptions::default())
+        self.more_sequence_options(SequenceOptions::default())
     }
 
-    /// Options that come after others.
-    fn sequence_options_after(&mut self, mut options: SequenceOptions) -> Result<SequenceOptions> {
+    /// Parses sequence options and adds them to `options`. Rejects duplicates.
+    fn more_sequence_options(&mut self, mut options: SequenceOptions) -> Result<SequenceOptions> {
         loop {
             let position = self.token.start;
             let is_new = if self.eat_word("as")? {
@@ -598,8 +604,9 @@ impl Parser<'_> {
                 self.eat_word("with")?;
                 options.start.replace(self.signed_integer()?).is_none()
             } else if self.eat_word("restart")? {
-                let is_valued = self.eat_word("with")? || self.token.kind == Kind::Integer || self.is("-");
-                let value = if is_valued { Some(self.signed_integer()?) } else { None };
+                let has_value =
+                    self.eat_word("with")? || self.token.kind == TokenKind::Integer || self.is("-");
+                let value = if has_value { Some(self.signed_integer()?) } else { None };
                 options.restart.replace(value).is_none()
             } else if self.eat_word("cache")? {
                 options.cache.replace(self.signed_integer()?).is_none()
@@ -622,7 +629,7 @@ impl Parser<'_> {
         }
     }
 
-    /// `table.column`, or NONE.
+    /// Parses the target of OWNED BY: `table.column` or NONE.
     fn owner_column(&mut self) -> Result<Option<(ObjectName, Ident)>> {
         if self.eat_word("none")? {
             return Ok(None);
@@ -631,7 +638,7 @@ impl Parser<'_> {
         while self.eat(".")? {
             parts.push(self.label()?);
         }
-        let column = parts.pop().expect("a name has a part");
+        let column = parts.pop().expect("name has at least one part");
         let Some(table) = parts.pop() else {
             return Err(SqlError::new(SqlState::SYNTAX_ERROR, "invalid OWNED BY option")
                 .hint("Specify OWNED BY table.column or OWNED BY NONE.")
@@ -641,7 +648,7 @@ impl Parser<'_> {
         Ok(Some((ObjectName { schema, name: table.name, position: table.position, only: false }, column)))
     }
 
-    /// DROP.
+    /// Parses any DROP statement.
     pub(super) fn drop_objects(&mut self) -> Result<Statement> {
         self.advance()?;
         if self.at_role()? {
@@ -682,7 +689,7 @@ impl Parser<'_> {
                 let if_exists = self.eat_words(&["if", "exists"])?;
                 let names = self.comma_separated(Parser::object_name)?;
                 self.cascade()?;
-                return Ok(Statement::DropAbsent(DropAbsent { kind, names, if_exists }));
+                return Ok(Statement::DropUnsupported(DropUnsupported { kind, names, if_exists }));
             }
         }
         let kind = match self.text().to_ascii_lowercase().as_str() {
@@ -716,7 +723,6 @@ impl Parser<'_> {
         Ok(cascade)
     }
 
-    /// TRUNCATE.
     pub(super) fn truncate(&mut self) -> Result<Statement> {
         self.advance()?;
         self.eat_word("table")?;
@@ -729,7 +735,6 @@ impl Parser<'_> {
         Ok(Statement::Truncate(Truncate { tables, restart_identity, cascade }))
     }
 
-    /// REINDEX.
     pub(super) fn reindex(&mut self) -> Result<Statement> {
         self.advance()?;
         let mut concurrently = false;
@@ -739,8 +744,8 @@ impl Parser<'_> {
                 match p.option_name()?.as_str() {
                     "concurrently" => concurrently = p.option_bool()?,
                     option @ ("verbose" | "tablespace") => {
-                        let what = format!("option {} of REINDEX", option.to_uppercase());
-                        return Err(SqlError::unsupported(what).at(position));
+                        let target = format!("option {} of REINDEX", option.to_uppercase());
+                        return Err(SqlError::unsupported(target).at(position));
                     }
                     option => {
                         let message = format!("unrecognized REINDEX option \"{option}\"");
@@ -750,7 +755,7 @@ impl Parser<'_> {
                 Ok(())
             })?;
         }
-        let what = if self.eat_word("table")? {
+        let target = if self.eat_word("table")? {
             ReindexTarget::Table
         } else if self.eat_word("schema")? {
             ReindexTarget::Schema
@@ -763,10 +768,10 @@ impl Parser<'_> {
             ReindexTarget::Index
         };
         concurrently |= self.eat_word("concurrently")?;
-        Ok(Statement::Reindex(Reindex { what, name: self.object_name()?, concurrently }))
+        Ok(Statement::Reindex(Reindex { target, name: self.object_name()?, concurrently }))
     }
 
-    /// ALTER TABLE, ALTER VIEW, ALTER SEQUENCE, ALTER TYPE and ALTER INDEX.
+    /// Parses any ALTER statement.
     pub(super) fn alter(&mut self) -> Result<Statement> {
         self.advance()?;
         if self.is_word("sequence") {
@@ -782,7 +787,7 @@ impl Parser<'_> {
             return self.alter_routine(kind);
         }
         if self.eat_word("default")? {
-            return self.default_rights();
+            return self.alter_default_privileges();
         }
         if self.eat_word("type")? {
             return self.alter_type();
@@ -799,7 +804,7 @@ impl Parser<'_> {
         if self.is_any(&["trigger", "rule"]) {
             let is_rule = self.is_word("rule");
             self.advance()?;
-            return self.rename_member(is_rule);
+            return self.rename_trigger_or_rule(is_rule);
         }
         if self.eat_word("range")? {
             let range = self.signed_integer()?;
@@ -821,34 +826,34 @@ impl Parser<'_> {
         if self.eat_words(&["event", "trigger"])? {
             return self.alter_event_trigger();
         }
-        let word = match self.text().to_ascii_lowercase().as_str() {
-            "table" => AlterWord::Table,
-            "index" => AlterWord::Index,
-            "view" => AlterWord::View,
+        let object_kind = match self.text().to_ascii_lowercase().as_str() {
+            "table" => AlterObjectKind::Table,
+            "index" => AlterObjectKind::Index,
+            "view" => AlterObjectKind::View,
             "materialized" if self.peek_is_word(1, "view")? => {
                 self.advance()?;
-                AlterWord::MaterializedView
+                AlterObjectKind::MaterializedView
             }
             _ => return Err(self.unexpected()),
         };
-        let index = word == AlterWord::Index;
+        let is_index = object_kind == AlterObjectKind::Index;
         self.advance()?;
         let if_exists = self.eat_words(&["if", "exists"])?;
         let name = self.relation_name()?;
         if self.is_any(&["split", "merge"]) && !if_exists {
-            return self.split_at(KeysOf { name, index });
+            return self.split_at(TableOrIndex { name, is_index });
         }
         let actions = if self.is_word("rename") {
-            vec![self.rename(index)?]
-        } else if index {
+            vec![self.rename(is_index)?]
+        } else if is_index {
             self.comma_separated(Parser::alter_index_action)?
         } else {
             self.comma_separated(|p| p.alter_action(&name))?
         };
-        Ok(Statement::AlterTable(Box::new(AlterTable { name, if_exists, word, actions })))
+        Ok(Statement::AlterTable(Box::new(AlterTable { name, if_exists, object_kind, actions })))
     }
 
-    /// CLUSTER of a table.
+    /// Parses CLUSTER, which must name a table.
     pub(super) fn cluster(&mut self) -> Result<Statement> {
         self.advance()?;
         if self.eat("(")? {
@@ -860,12 +865,12 @@ impl Parser<'_> {
         let name = self.object_name()?;
         let index = if self.eat_word("using")? { Some(self.ident()?) } else { None };
         let actions = vec![AlterAction::Cluster(index)];
-        let alter = AlterTable { name, if_exists: false, word: AlterWord::Cluster, actions };
+        let alter = AlterTable { name, if_exists: false, object_kind: AlterObjectKind::Cluster, actions };
         Ok(Statement::AlterTable(Box::new(alter)))
     }
 
-    fn split_at(&mut self, of: KeysOf) -> Result<Statement> {
-        let merges = self.is_word("merge");
+    fn split_at(&mut self, target: TableOrIndex) -> Result<Statement> {
+        let is_merge = self.is_word("merge");
         self.advance()?;
         for word in ["at", "values"] {
             if !self.eat_word(word)? {
@@ -873,8 +878,8 @@ impl Parser<'_> {
             }
         }
         let rows = self.comma_separated(|p| p.parenthesized(Parser::expr))?;
-        let apart = !merges && self.eat_word("apart")?;
-        Ok(Statement::SplitAt(SplitAt { of, rows, merges, apart }))
+        let new_shard = !is_merge && self.eat_word("apart")?;
+        Ok(Statement::SplitAt(SplitAt { target, rows, is_merge, new_shard }))
     }
 
     fn rename(&mut self, index: bool) -> Result<AlterAction> {
@@ -912,7 +917,7 @@ impl Parser<'_> {
         }
     }
 
-    /// SET (…) and RESET (…).
+    /// Parses `SET (...)` or `RESET (...)`, if present.
     fn set_or_reset(&mut self) -> Result<Option<AlterAction>> {
         if self.is_word("set") && self.peek_is(1, "(")? {
             self.advance()?;
@@ -991,7 +996,7 @@ impl Parser<'_> {
             return Ok(AlterAction::ClusterOn(None));
         }
         if self.eat_words(&["set", "without", "oids"])? {
-            // Tables have none since PostgreSQL 12.
+            // A no-op: tables have had no OID column since PostgreSQL 12.
             return Ok(AlterAction::ResetOptions(Vec::new()));
         }
         if self.eat_words(&["set", "logged"])? {
@@ -1013,7 +1018,7 @@ impl Parser<'_> {
             };
             return Ok(AlterAction::ReplicaIdentity(identity));
         }
-        if let Some(action) = self.switch_triggers()? {
+        if let Some(action) = self.set_trigger_state()? {
             return Ok(action);
         }
         if let Some(action) = self.inheritance_action()? {
@@ -1022,7 +1027,7 @@ impl Parser<'_> {
         if let Some(action) = self.row_security()? {
             return Ok(action);
         }
-        let others: &[&str] = match self.text().to_ascii_lowercase().as_str() {
+        let unsupported_words: &[&str] = match self.text().to_ascii_lowercase().as_str() {
             "set" => &["access", "tablespace"],
             "enable" | "disable" => &["always", "replica", "rule"],
             "not" => &["of"],
@@ -1030,18 +1035,18 @@ impl Parser<'_> {
             _ => &[],
         };
         let next = self.peek(1)?;
-        if others.iter().any(|other| self.text_of(next).eq_ignore_ascii_case(other)) {
+        if unsupported_words.iter().any(|other| self.text_of(next).eq_ignore_ascii_case(other)) {
             let action = format!("{} {}", self.text(), self.text_of(next)).to_uppercase();
             return Err(SqlError::unsupported(format!("ALTER TABLE … {action}")).at(position));
         }
         if self.is_any(&["set", "enable", "disable", "no", "cluster", "replica", "force"]) {
-            // What stands behind is wrong.
+            // The first keyword is valid, so report the error at the next token.
             self.advance()?;
         }
         Err(self.unexpected())
     }
 
-    /// What else ALTER COLUMN changes.
+    /// Parses the ALTER COLUMN actions other than those on DEFAULT and NOT NULL.
     fn alter_column(&mut self, column: Ident) -> Result<AlterAction> {
         if self.is_word("type") || self.eat_words(&["set", "data"])? {
             self.expect_word("type")?;
@@ -1084,14 +1089,14 @@ impl Parser<'_> {
         Ok(AlterAction::SetColumnStorage { column, storage })
     }
 
-    /// SET GENERATED, SET with an option of the sequence, and RESTART, one or more.
+    /// Parses one or more of SET GENERATED, SET with a sequence option, and RESTART.
     fn set_identity(&mut self, column: Ident) -> Result<AlterAction> {
         let (mut always, mut options) = (None, SequenceOptions::default());
         loop {
             if self.is_word("restart") || self.is_word("set") && !self.peek_is_word(1, "generated")? {
                 self.eat_word("set")?;
                 let before = options.clone();
-                options = self.sequence_options_after(options)?;
+                options = self.more_sequence_options(options)?;
                 if options == before {
                     return Err(self.unexpected());
                 }
@@ -1110,7 +1115,7 @@ impl Parser<'_> {
     }
 }
 
-/// Only identity columns name their sequences so.
+/// Rejects SEQUENCE NAME, which is valid only for identity columns.
 fn check_sequence_name(options: &SequenceOptions) -> Result<()> {
     match &options.name {
         None => Ok(()),

@@ -1,49 +1,50 @@
-//! CREATE, ALTER and DROP of aggregates, operators and casts.
+//! Parses CREATE, ALTER and DROP of aggregates, operators and casts.
 
 use super::Parser;
-use super::lex::Kind;
+use super::lex::TokenKind;
 use crate::ast::{
-    AggregateArgs, AlterOperator, ArgMode, Attribute, AttributeValue, CastBy, CastContext, CreateAggregate,
-    CreateCast, CreateOperator, DropCast, DropOperator, OperatorChange, OperatorName, OperatorSignature,
-    RoutineName, RoutineType, Statement, TypeName,
+    AggregateArgs, AlterOperator, ArgMode, CastContext, CastMethodSpec, CreateAggregate, CreateCast,
+    CreateOperator, DefElem, DefElemValue, DropCast, DropOperator, OperatorChange, OperatorName,
+    OperatorSignature, RoutineName, RoutineType, Statement, TypeName,
 };
 use crate::error::{Result, SqlError, SqlState};
 use crate::types::keyword;
 
 impl Parser<'_> {
-    /// `(name = value, …)`
-    fn definition(&mut self) -> Result<Vec<Attribute>> {
+    /// Parses a definition list: `(name = value, ...)`.
+    fn definition(&mut self) -> Result<Vec<DefElem>> {
         self.parenthesized(|p| {
             let name = p.label()?;
-            let value = if p.eat("=")? { Some(p.attribute_value()?) } else { None };
-            Ok(Attribute { name, value })
+            let value = if p.eat("=")? { Some(p.def_elem_value()?) } else { None };
+            Ok(DefElem { name, value })
         })
     }
 
-    fn attribute_value(&mut self) -> Result<AttributeValue> {
+    fn def_elem_value(&mut self) -> Result<DefElemValue> {
         if self.at_string() {
-            return self.string().map(AttributeValue::Text);
+            return self.string().map(DefElemValue::Text);
         }
-        if self.is("-") || matches!(self.token.kind, Kind::Integer | Kind::Numeric) {
+        if self.is("-") || matches!(self.token.kind, TokenKind::Integer | TokenKind::Numeric) {
             let sign = if self.eat("-")? { "-" } else { "" };
-            if !matches!(self.token.kind, Kind::Integer | Kind::Numeric) {
+            if !matches!(self.token.kind, TokenKind::Integer | TokenKind::Numeric) {
                 return Err(self.unexpected());
             }
             let text = format!("{sign}{}", self.text());
             self.advance()?;
-            return Ok(AttributeValue::Text(text));
+            return Ok(DefElemValue::Text(text));
         }
-        if self.token.kind == Kind::Operator || self.is_word("operator") && self.peek_is(1, "(")? {
-            return self.operator().map(AttributeValue::Operator);
+        if self.token.kind == TokenKind::Operator || self.is_word("operator") && self.peek_is(1, "(")? {
+            return self.operator().map(DefElemValue::Operator);
         }
         if self.eat_word("setof")? {
-            return self.type_name().map(AttributeValue::SetOf);
+            return self.type_name().map(DefElemValue::SetOf);
         }
         let (start, before) = (self.token, self.previous_end);
         if let Ok(name) = self.type_name() {
-            return Ok(AttributeValue::Name(name));
+            return Ok(DefElemValue::Name(name));
         }
-        // A word of the grammar, or a function with the types of its arguments, which are known without that.
+        // Not a type name, so it is a keyword or a function with argument types. The argument types
+        // are redundant and are discarded.
         self.rewind(start, before);
         let name = self.label()?;
         let name = self.object_name_after(name)?;
@@ -52,21 +53,21 @@ impl Parser<'_> {
         }
         let (schema, position) = (name.schema, name.position);
         let name = TypeName { schema, name: name.name, modifiers: Vec::new(), array: false, position };
-        Ok(AttributeValue::Name(name))
+        Ok(DefElemValue::Name(name))
     }
 
-    /// CREATE AGGREGATE, from that word on.
+    /// Parses CREATE AGGREGATE, starting at AGGREGATE.
     pub(super) fn create_aggregate(&mut self, replace: bool) -> Result<Statement> {
         self.advance()?;
         let name = self.ident_if(keyword::is_function_name)?;
         let name = self.object_name_after(name)?;
-        let says_type = self.is("(") && self.peek_is(2, "=")?;
-        let args = if says_type { None } else { Some(self.aggregate_args()?) };
+        let is_old_syntax = self.is("(") && self.peek_is(2, "=")?;
+        let args = if is_old_syntax { None } else { Some(self.aggregate_args()?) };
         let attributes = self.definition()?;
         Ok(Statement::CreateAggregate(Box::new(CreateAggregate { name, replace, args, attributes })))
     }
 
-    /// `(*)`, or the arguments of an aggregate.
+    /// Parses the argument list of an aggregate, or `(*)`.
     fn aggregate_args(&mut self) -> Result<AggregateArgs> {
         self.expect("(")?;
         let mut found = AggregateArgs::default();
@@ -80,11 +81,12 @@ impl Parser<'_> {
         let position = self.token.start;
         if self.eat_words(&["order", "by"])? {
             found.direct = Some(found.args.len());
-            let sorted = self.comma_separated(Parser::routine_arg)?;
-            // One that takes any number stands for those on both sides.
+            let aggregated = self.comma_separated(Parser::routine_arg)?;
+            // A VARIADIC direct argument also covers the aggregated arguments, so it is listed only
+            // once.
             match found.args.last().filter(|last| last.mode == ArgMode::Variadic) {
-                None => found.args.extend(sorted),
-                Some(last) if same_type(&sorted, &last.ty) => {}
+                None => found.args.extend(aggregated),
+                Some(last) if is_matching_variadic(&aggregated, &last.ty) => {}
                 Some(_) => {
                     let message = "an ordered-set aggregate with a VARIADIC direct argument must have one VARIADIC \
                                    aggregated argument of the same data type";
@@ -96,24 +98,26 @@ impl Parser<'_> {
         Ok(found)
     }
 
-    /// An aggregate as DROP and ALTER name it.
+    /// Parses an aggregate's signature in DROP and ALTER.
     pub(super) fn aggregate_name(&mut self) -> Result<RoutineName> {
         let name = self.ident_if(keyword::is_function_name)?;
         let name = self.object_name_after(name)?;
         let args = self.aggregate_args()?.args.into_iter().map(|arg| match arg.ty {
             RoutineType::Named(ty) => Ok((arg.mode, ty)),
-            RoutineType::OfColumn(table, _) => Err(SqlError::unsupported("%TYPE here").at(table.position)),
+            RoutineType::OfColumn(table, _) => {
+                Err(SqlError::unsupported("%TYPE in an aggregate signature").at(table.position))
+            }
         });
         Ok(RoutineName { name, args: Some(args.collect::<Result<_>>()?) })
     }
 
-    /// `schema.+`
+    /// Parses an optionally qualified operator, such as `schema.+`.
     fn operator_name(&mut self) -> Result<OperatorName> {
-        let schema = if self.token.kind == Kind::Operator { None } else { Some(self.ident()?.name) };
+        let schema = if self.token.kind == TokenKind::Operator { None } else { Some(self.ident()?.name) };
         if schema.is_some() {
             self.expect(".")?;
         }
-        if self.token.kind != Kind::Operator {
+        if self.token.kind != TokenKind::Operator {
             return Err(self.unexpected());
         }
         let symbol = if self.is("!=") { "<>" } else { self.text() }.to_owned();
@@ -121,8 +125,9 @@ impl Parser<'_> {
         Ok(OperatorName { schema, symbol })
     }
 
-    /// Whether CLASS or FAMILY follows OPERATOR, rather than an operator of a schema that is called so.
-    fn refuse_classes(&mut self) -> Result<()> {
+    /// Rejects OPERATOR CLASS and OPERATOR FAMILY. If a dot follows, the word is a schema name
+    /// instead.
+    fn reject_operator_class(&mut self) -> Result<()> {
         if self.is_any(&["class", "family"]) && !self.peek_is(1, ".")? {
             let what = format!("an operator {}", self.text().to_ascii_lowercase());
             return Err(SqlError::unsupported(what).at(self.token.start));
@@ -130,15 +135,15 @@ impl Parser<'_> {
         Ok(())
     }
 
-    /// CREATE OPERATOR, behind these words.
+    /// Parses the rest of CREATE OPERATOR.
     pub(super) fn create_operator(&mut self) -> Result<Statement> {
-        self.refuse_classes()?;
+        self.reject_operator_class()?;
         let name = self.operator_name()?;
         let attributes = self.definition()?;
         Ok(Statement::CreateOperator(Box::new(CreateOperator { name, attributes })))
     }
 
-    /// `+(integer, integer)`
+    /// Parses an operator signature, such as `+(integer, integer)`.
     pub(super) fn operator_signature(&mut self) -> Result<OperatorSignature> {
         let name = self.operator_name()?;
         self.expect("(")?;
@@ -160,9 +165,9 @@ impl Parser<'_> {
         Ok(OperatorSignature { name, left, right })
     }
 
-    /// ALTER OPERATOR, behind these words.
+    /// Parses the rest of ALTER OPERATOR.
     pub(super) fn alter_operator(&mut self) -> Result<Statement> {
-        self.refuse_classes()?;
+        self.reject_operator_class()?;
         let operator = self.operator_signature()?;
         let change = if self.eat_words(&["owner", "to"])? {
             OperatorChange::OwnerTo(self.role_name()?)
@@ -175,16 +180,16 @@ impl Parser<'_> {
         Ok(Statement::AlterOperator(Box::new(AlterOperator { operator, change })))
     }
 
-    /// DROP OPERATOR, behind these words.
+    /// Parses the rest of DROP OPERATOR.
     pub(super) fn drop_operator(&mut self) -> Result<Statement> {
-        self.refuse_classes()?;
+        self.reject_operator_class()?;
         let if_exists = self.eat_words(&["if", "exists"])?;
         let operators = self.comma_separated(Parser::operator_signature)?;
         let cascade = self.cascade()?;
         Ok(Statement::DropOperator(Box::new(DropOperator { operators, if_exists, cascade })))
     }
 
-    /// `(integer AS text)`
+    /// Parses `(source AS target)`.
     pub(super) fn cast_types(&mut self) -> Result<(TypeName, TypeName)> {
         self.expect("(")?;
         let from = self.type_name()?;
@@ -194,16 +199,16 @@ impl Parser<'_> {
         Ok((from, to))
     }
 
-    /// CREATE CAST, behind these words.
+    /// Parses the rest of CREATE CAST.
     pub(super) fn create_cast(&mut self) -> Result<Statement> {
         let (from, to) = self.cast_types()?;
-        let by = if self.eat_words(&["without", "function"])? {
-            CastBy::Nothing
+        let method = if self.eat_words(&["without", "function"])? {
+            CastMethodSpec::Binary
         } else if self.eat_words(&["with", "inout"])? {
-            CastBy::Text
+            CastMethodSpec::InOut
         } else {
             self.expect_words(&["with", "function"])?;
-            CastBy::Function(self.routine_name()?)
+            CastMethodSpec::Function(self.routine_name()?)
         };
         let context = if self.eat_words(&["as", "implicit"])? {
             CastContext::Implicit
@@ -212,10 +217,10 @@ impl Parser<'_> {
         } else {
             CastContext::Explicit
         };
-        Ok(Statement::CreateCast(Box::new(CreateCast { from, to, by, context })))
+        Ok(Statement::CreateCast(Box::new(CreateCast { from, to, method, context })))
     }
 
-    /// DROP CAST, behind these words.
+    /// Parses the rest of DROP CAST.
     pub(super) fn drop_cast(&mut self) -> Result<Statement> {
         let if_exists = self.eat_words(&["if", "exists"])?;
         let (from, to) = self.cast_types()?;
@@ -224,12 +229,12 @@ impl Parser<'_> {
     }
 }
 
-/// Whether the arguments behind ORDER BY are one that takes any number of values of a type.
-fn same_type(sorted: &[crate::ast::RoutineArg], ty: &RoutineType) -> bool {
-    match (sorted, ty) {
-        ([one], RoutineType::Named(other)) => {
-            one.mode == ArgMode::Variadic
-                && matches!(&one.ty, RoutineType::Named(ty) if (&ty.schema, &ty.name, ty.array) == (&other.schema, &other.name, other.array))
+/// Returns true if the aggregated arguments are a single VARIADIC argument of type `ty`.
+fn is_matching_variadic(aggregated: &[crate::ast::RoutineArg], ty: &RoutineType) -> bool {
+    match (aggregated, ty) {
+        ([arg], RoutineType::Named(other)) => {
+            arg.mode == ArgMode::Variadic
+                && matches!(&arg.ty, RoutineType::Named(ty) if (&ty.schema, &ty.name, ty.array) == (&other.schema, &other.name, other.array))
         }
         _ => false,
     }

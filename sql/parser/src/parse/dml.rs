@@ -1,33 +1,34 @@
-//! INSERT, UPDATE, DELETE and MERGE.
+//! Parses INSERT, UPDATE, DELETE and MERGE.
 
 use super::Parser;
 use crate::ast::{
-    Alias, Assignment, CommonTable, ConflictTarget, Delete, Expr, ExprKind, Ident, Insert, Merge,
+    Alias, Assignment, CommonTableExpr, ConflictTarget, Delete, Expr, ExprKind, Ident, Insert, Merge,
     MergeAction, MergeClause, OnConflict, Overriding, SelectItem, Statement, Update,
 };
 use crate::error::{Result, SqlError, SqlState};
 
 impl Parser<'_> {
-    /// Whether a query or a change of rows begins here.
-    pub(super) fn at_query_or_change(&self) -> bool {
+    /// Returns true if a query or a data-modifying statement starts here.
+    pub(super) fn at_query_or_dml(&self) -> bool {
         self.is("(") || self.at_query() || self.is_any(&["insert", "update", "delete", "merge"])
     }
 
-    /// A statement that begins with WITH, INSERT, UPDATE, DELETE or MERGE.
-    pub(super) fn change_or_query(&mut self) -> Result<Statement> {
+    /// Parses a statement that starts with WITH, INSERT, UPDATE, DELETE or MERGE.
+    pub(super) fn dml_or_query(&mut self) -> Result<Statement> {
         if self.is_word("with") {
             let position = self.token.start;
             let with = self.with()?;
             if !self.is_any(&["insert", "update", "delete", "merge"]) {
-                // It is not parsed again: of one within another that would take twice the time for each.
-                return Ok(Statement::Query(Box::new(self.query_behind(with, position)?)));
+                // Reuse the parsed WITH clause. Backtracking would double the time at each level of
+                // nested CTEs.
+                return Ok(Statement::Query(Box::new(self.query_after_with(with, position)?)));
             }
-            return self.change(with);
+            return self.dml_statement(with);
         }
-        self.change(Vec::new())
+        self.dml_statement(Vec::new())
     }
 
-    fn change(&mut self, with: Vec<CommonTable>) -> Result<Statement> {
+    fn dml_statement(&mut self, with: Vec<CommonTableExpr>) -> Result<Statement> {
         if self.eat_word("insert")? {
             self.insert(with)
         } else if self.eat_word("update")? {
@@ -40,13 +41,13 @@ impl Parser<'_> {
         }
     }
 
-    fn insert(&mut self, with: Vec<CommonTable>) -> Result<Statement> {
+    fn insert(&mut self, with: Vec<CommonTableExpr>) -> Result<Statement> {
         self.expect_word("into")?;
         let table = self.object_name()?;
         let alias = if self.eat_word("as")? { Some(self.ident()?) } else { None };
-        let (mut columns, mut parts) = (Vec::new(), Vec::new());
+        let (mut columns, mut indirections) = (Vec::new(), Vec::new());
         if self.is("(") {
-            // A column list or a query in parentheses.
+            // Either a column list or a parenthesized query.
             let begin = (self.token, self.previous_end);
             self.advance()?;
             if self.at_query() || self.is("(") {
@@ -54,10 +55,10 @@ impl Parser<'_> {
             } else {
                 let listed = self.comma_separated(|p| {
                     let column = p.ident()?;
-                    let part = p.part(&column)?;
-                    Ok((column, part))
+                    let indirection = p.target_indirection(&column)?;
+                    Ok((column, indirection))
                 })?;
-                (columns, parts) = listed.into_iter().unzip();
+                (columns, indirections) = listed.into_iter().unzip();
                 self.expect(")")?;
             }
         }
@@ -67,7 +68,7 @@ impl Parser<'_> {
         let on_conflict = if self.is_word("on") { Some(self.on_conflict()?) } else { None };
         let returning = self.returning()?;
         let insert =
-            Insert { with, table, alias, columns, parts, overriding, source, on_conflict, returning };
+            Insert { with, table, alias, columns, indirections, overriding, source, on_conflict, returning };
         Ok(Statement::Insert(Box::new(insert)))
     }
 
@@ -111,28 +112,30 @@ impl Parser<'_> {
     fn assignments(&mut self) -> Result<Vec<Assignment>> {
         self.comma_separated(|p| {
             let columns = if p.is("(") { p.parenthesized(Parser::ident)? } else { vec![p.ident()?] };
-            let part = if let [column] = columns.as_slice() { p.part(column)? } else { None };
+            let indirection =
+                if let [column] = columns.as_slice() { p.target_indirection(column)? } else { None };
             p.expect("=")?;
             let value: Expr = p.expr()?;
-            Ok(Assignment { columns, part, value })
+            Ok(Assignment { columns, indirection, value })
         })
     }
 
-    /// The part of a column that is to be set.
-    pub(super) fn part(&mut self, column: &Ident) -> Result<Option<Expr>> {
+    /// Parses the subscripts and field selections after an assignment's target column. Returns
+    /// `None` if there are none.
+    pub(super) fn target_indirection(&mut self, column: &Ident) -> Result<Option<Expr>> {
         if !self.is("[") && !self.is(".") {
             return Ok(None);
         }
-        let mut part = self.node(column.position, ExprKind::Column(vec![column.clone()]))?;
+        let mut indirection = self.node(column.position, ExprKind::Column(vec![column.clone()]))?;
         loop {
             let position = self.token.start;
-            part = if self.eat("[")? {
-                self.subscript(part, position)?
+            indirection = if self.eat("[")? {
+                self.subscript(indirection, position)?
             } else if self.eat(".")? {
-                let kind = ExprKind::Field { operand: Box::new(part), name: self.label()? };
+                let kind = ExprKind::Field { operand: Box::new(indirection), name: self.label()? };
                 self.node(position, kind)?
             } else {
-                return Ok(Some(part));
+                return Ok(Some(indirection));
             };
             self.wrap(position)?;
         }
@@ -143,41 +146,41 @@ impl Parser<'_> {
     }
 
     fn target_alias(&mut self) -> Result<Option<Alias>> {
-        let named = self.eat_word("as")?;
-        if !named && (!self.at_ident() || self.is_word("set")) {
+        let has_as = self.eat_word("as")?;
+        if !has_as && (!self.at_ident() || self.is_word("set")) {
             return Ok(None);
         }
         Ok(Some(Alias { name: self.ident()?, columns: Vec::new() }))
     }
 
-    fn update(&mut self, with: Vec<CommonTable>) -> Result<Statement> {
+    fn update(&mut self, with: Vec<CommonTableExpr>) -> Result<Statement> {
         let table = self.relation_name()?;
         let alias = self.target_alias()?;
         self.expect_word("set")?;
         let assignments = self.assignments()?;
         let from = if self.eat_word("from")? { self.table_list()? } else { Vec::new() };
-        let (filter, current_of) = self.change_filter()?;
+        let (filter, current_of) = self.where_or_current_of()?;
         let returning = self.returning()?;
         let update = Update { with, table, alias, assignments, from, filter, current_of, returning };
         Ok(Statement::Update(Box::new(update)))
     }
 
-    fn delete(&mut self, with: Vec<CommonTable>) -> Result<Statement> {
+    fn delete(&mut self, with: Vec<CommonTableExpr>) -> Result<Statement> {
         self.expect_word("from")?;
         let table = self.relation_name()?;
         let alias = self.target_alias()?;
         let using = if self.eat_word("using")? { self.table_list()? } else { Vec::new() };
-        let (filter, current_of) = self.change_filter()?;
+        let (filter, current_of) = self.where_or_current_of()?;
         let returning = self.returning()?;
         Ok(Statement::Delete(Box::new(Delete { with, table, alias, using, filter, current_of, returning })))
     }
 
-    fn merge(&mut self, with: Vec<CommonTable>) -> Result<Statement> {
+    fn merge(&mut self, with: Vec<CommonTableExpr>) -> Result<Statement> {
         self.expect_word("into")?;
         let table = self.relation_name()?;
         let alias = self.target_alias()?;
         self.expect_word("using")?;
-        let source = self.joined()?;
+        let source = self.joined_table()?;
         self.expect_word("on")?;
         let condition = self.expr()?;
         let mut clauses = Vec::new();
@@ -222,7 +225,7 @@ impl Parser<'_> {
         Ok(MergeAction::Insert { columns, overriding, values })
     }
 
-    fn change_filter(&mut self) -> Result<(Option<Expr>, Option<Ident>)> {
+    fn where_or_current_of(&mut self) -> Result<(Option<Expr>, Option<Ident>)> {
         if !self.eat_word("where")? {
             return Ok((None, None));
         }

@@ -1,4 +1,4 @@
-//! CREATE, ALTER and DROP EVENT TRIGGER.
+//! Parses CREATE, ALTER and DROP EVENT TRIGGER.
 
 use super::Parser;
 use crate::Result;
@@ -9,7 +9,7 @@ fn statement(statement: EventTriggerStatement) -> Statement {
 }
 
 impl Parser<'_> {
-    /// CREATE EVENT TRIGGER, behind these words.
+    /// Parses the rest of CREATE EVENT TRIGGER.
     pub(super) fn create_event_trigger(&mut self) -> Result<Statement> {
         let name = self.ident()?;
         self.expect_word("on")?;
@@ -35,13 +35,13 @@ impl Parser<'_> {
         Ok(statement(EventTriggerStatement::Create(CreateEventTrigger { name, event, filters, function })))
     }
 
-    /// ALTER EVENT TRIGGER, likewise.
+    /// Parses the rest of ALTER EVENT TRIGGER.
     pub(super) fn alter_event_trigger(&mut self) -> Result<Statement> {
         let name = self.ident()?;
         let change = if self.eat_word("disable")? {
-            EventTriggerChange::Switch(TriggerState::Disabled)
+            EventTriggerChange::SetEnabled(TriggerState::Disabled)
         } else if self.eat_word("enable")? {
-            EventTriggerChange::Switch(match () {
+            EventTriggerChange::SetEnabled(match () {
                 () if self.eat_word("replica")? => TriggerState::Replica,
                 () if self.eat_word("always")? => TriggerState::Always,
                 () => TriggerState::Enabled,
@@ -55,11 +55,11 @@ impl Parser<'_> {
         Ok(statement(EventTriggerStatement::Alter { name, change }))
     }
 
-    /// DROP EVENT TRIGGER, likewise.
+    /// Parses the rest of DROP EVENT TRIGGER.
     pub(super) fn drop_event_trigger(&mut self) -> Result<Statement> {
         let if_exists = self.eat_words(&["if", "exists"])?;
         let names = self.comma_separated(Parser::ident)?;
-        // Nothing depends on one.
+        // CASCADE has no effect, because no object can depend on an event trigger.
         self.cascade()?;
         Ok(statement(EventTriggerStatement::Drop { names, if_exists }))
     }

@@ -1,6 +1,7 @@
-//! Expressions, by precedence climbing.
+//! Parses value expressions by precedence climbing. A run of operators with the same precedence
+//! becomes one flat node, so long chains do not deepen the tree.
 
-use super::lex::Kind;
+use super::lex::TokenKind;
 use super::{MAX_DEPTH, Parser, lex, too_complex};
 use crate::ast::{
     ChainLink, Expr, ExprKind, FunctionCall, Ident, LikeKind, Literal, ObjectName, OperatorName, TypeName,
@@ -8,7 +9,7 @@ use crate::ast::{
 use crate::error::{Result, SqlError, SqlState};
 use crate::types::keyword;
 
-/// Precedences, from weak to strong (PostgreSQL's documentation, 4.1.6).
+/// Operator precedences, from lowest to highest (PostgreSQL manual, "Operator Precedence").
 mod level {
     pub const OR: u8 = 1;
     pub const AND: u8 = 2;
@@ -25,10 +26,10 @@ mod level {
     pub const SIGN: u8 = 13;
 }
 
-/// The weakest operators of a DEFAULT, which ends before NOT NULL.
-pub(super) const DEFAULT_OPERATORS: u8 = level::COMPARE;
+/// Lowest precedence allowed in a DEFAULT expression, so that parsing stops before NOT NULL.
+pub(super) const DEFAULT_EXPR_PRECEDENCE: u8 = level::COMPARE;
 
-/// What may follow an operand.
+/// The classes of operators that can follow an operand.
 enum Infix {
     Or,
     And,
@@ -56,30 +57,31 @@ impl Infix {
 }
 
 impl Parser<'_> {
-    /// An expression.
+    /// Parses a complete expression.
     pub(super) fn expr(&mut self) -> Result<Expr> {
         self.expr_above(level::OR)
     }
 
-    /// An expression without the weak operators: bounds of BETWEEN and the like.
+    /// Parses an operand of BETWEEN, LIKE or a similar construct. It excludes comparisons and
+    /// operators of lower precedence.
     pub(super) fn range_operand(&mut self) -> Result<Expr> {
         self.expr_above(level::OPERATOR)
     }
 
-    /// An expression of operators of at least `min`.
+    /// Parses an expression whose operators have precedence `min` or higher.
     pub(super) fn expr_above(&mut self, min: u8) -> Result<Expr> {
         self.nested(|p| {
-            let beside = std::mem::take(&mut p.height);
+            let sibling_height = std::mem::take(&mut p.height);
             let first = p.prefix()?;
-            let whole = p.infix(first, min)?;
-            p.height = p.height.max(beside);
-            Ok(whole)
+            let result = p.infix(first, min)?;
+            p.height = p.height.max(sibling_height);
+            Ok(result)
         })
     }
 
-    /// What follows an operand, as far as it binds at least as strongly as `min`.
+    /// Parses the operators after `left` that have precedence `min` or higher.
     fn infix(&mut self, mut left: Expr, min: u8) -> Result<Expr> {
-        // A comparison, IS or BETWEEN does not associate: two in a row are an error.
+        // Comparisons, IS and BETWEEN are non-associative: two in a row are a syntax error.
         let mut ceiling = u8::MAX;
         let mut count = 0;
         while let Some(infix) = self.next_infix()? {
@@ -97,7 +99,7 @@ impl Parser<'_> {
             ceiling = level;
             self.wrap(self.token.start)?;
             left = match infix {
-                Infix::Or | Infix::And => self.logic(left, matches!(infix, Infix::Or))?,
+                Infix::Or | Infix::And => self.and_or_chain(left, matches!(infix, Infix::Or))?,
                 Infix::Is => self.is_test(left)?,
                 Infix::Binary(_) => self.chain(left, level)?,
                 Infix::Range => self.range_test(left)?,
@@ -117,14 +119,14 @@ impl Parser<'_> {
     fn next_infix(&mut self) -> Result<Option<Infix>> {
         let text = self.text();
         Ok(match self.token.kind {
-            Kind::Operator => Some(Infix::Binary(match text {
+            TokenKind::Operator => Some(Infix::Binary(match text {
                 "=" | "<" | ">" | "<=" | ">=" | "<>" | "!=" => level::COMPARE,
                 "+" | "-" => level::ADD,
                 "*" | "/" | "%" => level::MULTIPLY,
                 "^" => level::POWER,
                 _ => level::OPERATOR,
             })),
-            Kind::Word => match text.len() {
+            TokenKind::Word => match text.len() {
                 2..=8 => match text.to_ascii_lowercase().as_str() {
                     "or" => Some(Infix::Or),
                     "and" => Some(Infix::And),
@@ -149,10 +151,11 @@ impl Parser<'_> {
         })
     }
 
-    fn logic(&mut self, left: Expr, or: bool) -> Result<Expr> {
+    fn and_or_chain(&mut self, left: Expr, or: bool) -> Result<Expr> {
         let (word, level) = if or { ("or", level::OR) } else { ("and", level::AND) };
         let position = self.token.start;
-        // What is on the left goes in, also from within parentheses; what is on the right does not.
+        // As in PostgreSQL, flatten the left operand even if it is parenthesized, but not the right
+        // ones.
         let mut items = match left.kind {
             ExprKind::Or(items) if or => items,
             ExprKind::And(items) if !or => items,
@@ -167,14 +170,14 @@ impl Parser<'_> {
     pub(super) fn operator(&mut self) -> Result<OperatorName> {
         if self.eat_word("operator")? {
             self.expect("(")?;
-            let schema = if self.token.kind == Kind::Operator {
+            let schema = if self.token.kind == TokenKind::Operator {
                 None
             } else {
                 let schema = self.label()?.name;
                 self.expect(".")?;
                 Some(schema)
             };
-            if self.token.kind != Kind::Operator {
+            if self.token.kind != TokenKind::Operator {
                 return Err(self.unexpected());
             }
             let symbol = self.text().to_owned();
@@ -182,7 +185,7 @@ impl Parser<'_> {
             self.expect(")")?;
             return Ok(OperatorName { schema, symbol });
         }
-        if self.token.kind != Kind::Operator {
+        if self.token.kind != TokenKind::Operator {
             return Err(self.unexpected());
         }
         let symbol = if self.is("!=") { "<>" } else { self.text() }.to_owned();
@@ -190,7 +193,8 @@ impl Parser<'_> {
         Ok(OperatorName { schema: None, symbol })
     }
 
-    /// Operators of one level, with `ANY` and `ALL` among the right operands.
+    /// Parses a run of binary operators of one precedence. A right operand may be `ANY (...)` or
+    /// `ALL (...)`.
     fn chain(&mut self, left: Expr, level: u8) -> Result<Expr> {
         let first_position = self.token.start;
         let mut first = left;
@@ -266,7 +270,7 @@ impl Parser<'_> {
         self.node(position, kind)
     }
 
-    /// BETWEEN, IN, LIKE and their negations.
+    /// Parses `[NOT] BETWEEN`, `IN`, `LIKE`, `ILIKE` or `SIMILAR TO`.
     fn range_test(&mut self, left: Expr) -> Result<Expr> {
         let position = self.token.start;
         let negated = self.eat_word("not")?;
@@ -291,7 +295,7 @@ impl Parser<'_> {
                 match items.as_mut_slice() {
                     [Expr { kind: ExprKind::Subquery(_), .. }] => {
                         let Some(Expr { kind: ExprKind::Subquery(query), .. }) = items.pop() else {
-                            unreachable!("the pattern above holds")
+                            unreachable!("matched by the enclosing pattern")
                         };
                         ExprKind::InSubquery { left, query, negated }
                     }
@@ -332,7 +336,7 @@ impl Parser<'_> {
             self.expect_words(&["at", "time", "zone"])?;
             let zone = self.expr_above(level::AT + 1)?;
             self.wrap(position)?;
-            left = self.call(position, "timezone", vec![zone, left])?;
+            left = self.builtin_call(position, "timezone", vec![zone, left])?;
             count += 1;
             if count > MAX_DEPTH {
                 return Err(too_complex("stack depth limit exceeded", position));
@@ -341,17 +345,17 @@ impl Parser<'_> {
         Ok(left)
     }
 
-    /// A call of a builtin that syntax stands for.
-    pub(super) fn call(&mut self, position: usize, name: &str, args: Vec<Expr>) -> Result<Expr> {
+    /// Builds a call to the `pg_catalog` function that implements a special syntax.
+    pub(super) fn builtin_call(&mut self, position: usize, name: &str, args: Vec<Expr>) -> Result<Expr> {
         let name =
             ObjectName { schema: Some("pg_catalog".into()), name: name.to_owned(), position, only: false };
         self.node(position, ExprKind::Function(Box::new(FunctionCall::plain(name, args))))
     }
 
-    /// An operand: prefix operators, a primary and what follows it directly (`::`, `[]`).
+    /// Parses an operand: prefix operators, a primary, and postfix operators such as `::` and `[]`.
     fn prefix(&mut self) -> Result<Expr> {
         let position = self.token.start;
-        if self.token.kind == Kind::Operator {
+        if self.token.kind == TokenKind::Operator {
             let symbol = self.text().to_owned();
             let level = match symbol.as_str() {
                 "+" | "-" => level::SIGN,
@@ -362,11 +366,12 @@ impl Parser<'_> {
             };
             self.advance()?;
             let operand = self.expr_above(level)?;
-            // PostgreSQL folds the sign into a number before anything else sees it.
+            // Like PostgreSQL, fold a minus sign into a numeric literal during parsing.
             if symbol == "-"
                 && let ExprKind::Literal(Literal::Integer(text) | Literal::Numeric(text)) = &operand.kind
             {
-                // So `- -9223372036854775808` is in range: it is no bigint.
+                // This keeps `- -9223372036854775808` from overflowing: the literal becomes a
+                // numeric.
                 let text = text.strip_prefix('-').map_or_else(|| format!("-{text}"), str::to_owned);
                 let literal = match operand.kind {
                     ExprKind::Literal(Literal::Integer(_)) => Literal::Integer(text),
@@ -398,13 +403,15 @@ impl Parser<'_> {
                 let ty = self.type_name()?;
                 expr = self.node(position, ExprKind::Cast { operand: Box::new(expr), ty })?;
             } else if self.eat("[")? {
-                // Only parentheses can have brackets before the first ones here.
+                // If the primary is already a subscript, it must have been parenthesized.
                 if count == 0 && matches!(expr.kind, ExprKind::Subscript { .. } | ExprKind::Slice { .. }) {
                     let position = expr.position;
                     expr = self.node(position, ExprKind::Grouped(Box::new(expr)))?;
                 }
                 expr = self.subscript(expr, position)?;
-            } else if self.is(".") && (!matches!(expr.kind, ExprKind::Column(_)) || self.is_behind(")")) {
+            } else if self.is(".")
+                && (!matches!(expr.kind, ExprKind::Column(_)) || self.previous_ends_with(")"))
+            {
                 self.advance()?;
                 let operand = Box::new(expr);
                 let kind = if self.eat("*")? {
@@ -424,8 +431,8 @@ impl Parser<'_> {
         }
     }
 
-    /// Whether the token before the current one ends so.
-    fn is_behind(&self, end: &str) -> bool {
+    /// Returns true if the previous token ends with `end`.
+    fn previous_ends_with(&self, end: &str) -> bool {
         self.sql[..self.previous_end].ends_with(end)
     }
 
@@ -448,19 +455,22 @@ impl Parser<'_> {
         self.node(token.start, ExprKind::Literal(literal))
     }
 
-    /// An operand that no operator precedes.
+    /// Parses a primary expression, without prefix or postfix operators.
     pub(super) fn primary(&mut self) -> Result<Expr> {
         let position = self.token.start;
         match self.token.kind {
-            Kind::Integer => self.literal(Literal::Integer(self.text().to_owned())),
-            Kind::Numeric => self.literal(Literal::Numeric(self.text().to_owned())),
-            Kind::String if self.text().starts_with(['n', 'N']) => self.national_literal(),
-            Kind::String | Kind::EscapeString | Kind::UnicodeString | Kind::DollarString => {
+            TokenKind::Integer => self.literal(Literal::Integer(self.text().to_owned())),
+            TokenKind::Numeric => self.literal(Literal::Numeric(self.text().to_owned())),
+            TokenKind::String if self.text().starts_with(['n', 'N']) => self.national_literal(),
+            TokenKind::String
+            | TokenKind::EscapeString
+            | TokenKind::UnicodeString
+            | TokenKind::DollarString => {
                 let text = self.string()?;
                 self.node(position, ExprKind::Literal(Literal::String(text)))
             }
-            Kind::BitString => self.literal(Literal::Bits(self.text().replace('\'', ""))),
-            Kind::Param => {
+            TokenKind::BitString => self.literal(Literal::Bits(self.text().replace('\'', ""))),
+            TokenKind::Param => {
                 let number = self.text()[1..].parse::<usize>().unwrap_or(usize::MAX);
                 if number == 0 || number > 65_535 {
                     return Err(SqlError::new(
@@ -472,14 +482,14 @@ impl Parser<'_> {
                 self.advance()?;
                 self.node(position, ExprKind::Param(number - 1))
             }
-            Kind::Punctuation if self.is("(") => self.parenthesis(),
-            Kind::Word => self.word_primary(),
-            Kind::Quoted | Kind::UnicodeIdent => self.name_primary(),
+            TokenKind::Punctuation if self.is("(") => self.parenthesized_primary(),
+            TokenKind::Word => self.word_primary(),
+            TokenKind::Quoted | TokenKind::UnicodeIdent => self.name_primary(),
             _ => Err(self.unexpected()),
         }
     }
 
-    fn parenthesis(&mut self) -> Result<Expr> {
+    fn parenthesized_primary(&mut self) -> Result<Expr> {
         let position = self.token.start;
         self.advance()?;
         if self.at_query() {
@@ -491,7 +501,8 @@ impl Parser<'_> {
         if let ExprKind::Subquery(_) = first.kind
             && self.at_query_tail()
         {
-            // `((SELECT …) UNION …)`: the first parentheses belonged to a query's body.
+            // `((SELECT ...) UNION ...)`: the inner parentheses enclose the first operand of a
+            // query.
             let ExprKind::Subquery(query) = first.kind else { unreachable!("checked above") };
             let query = self.query_after_nested(*query)?;
             self.expect(")")?;
@@ -510,7 +521,7 @@ impl Parser<'_> {
     fn word_primary(&mut self) -> Result<Expr> {
         let position = self.token.start;
         let word = self.text().to_ascii_lowercase();
-        let called = self.peek_is(1, "(")?;
+        let has_paren = self.peek_is(1, "(")?;
         match word.as_str() {
             "null" => return self.literal(Literal::Null),
             "true" => return self.literal(Literal::Bool(true)),
@@ -520,7 +531,7 @@ impl Parser<'_> {
                 return self.node(position, ExprKind::Default);
             }
             "case" => return self.case(),
-            "cast" if called => {
+            "cast" if has_paren => {
                 self.advance()?;
                 self.expect("(")?;
                 let operand = Box::new(self.expr()?);
@@ -529,7 +540,7 @@ impl Parser<'_> {
                 self.expect(")")?;
                 return self.node(position, ExprKind::Cast { operand, ty });
             }
-            "exists" if called => {
+            "exists" if has_paren => {
                 self.advance()?;
                 self.expect("(")?;
                 let query = Box::new(self.query()?);
@@ -545,14 +556,14 @@ impl Parser<'_> {
                 }
                 return self.array(position);
             }
-            "row" if called => {
+            "row" if has_paren => {
                 self.advance()?;
                 self.expect("(")?;
                 let items = if self.is(")") { Vec::new() } else { self.comma_separated(Parser::expr)? };
                 self.expect(")")?;
                 return self.node(position, ExprKind::Row(items));
             }
-            "coalesce" | "nullif" | "greatest" | "least" if called => {
+            "coalesce" | "nullif" | "greatest" | "least" if has_paren => {
                 self.advance()?;
                 let mut args = self.parenthesized(Parser::expr)?;
                 let kind = match word.as_str() {
@@ -573,14 +584,14 @@ impl Parser<'_> {
                 };
                 return self.node(position, kind);
             }
-            "grouping" if called => {
+            "grouping" if has_paren => {
                 self.advance()?;
                 let args = self.parenthesized(Parser::expr)?;
                 return self.node(position, ExprKind::Grouping(args));
             }
             _ => {}
         }
-        if let Some(call) = self.worded_call(&word, called)? {
+        if let Some(call) = self.special_function(&word, has_paren)? {
             return Ok(call);
         }
         if let Some(literal) = self.typed_literal(&word)? {
@@ -589,11 +600,11 @@ impl Parser<'_> {
         self.name_primary()
     }
 
-    /// `type 'literal'`.
+    /// Parses `type 'literal'`. Backtracks and returns `None` if the input has another form.
     fn typed_literal(&mut self, word: &str) -> Result<Option<Expr>> {
         let position = self.token.start;
         let begin = (self.token, self.previous_end);
-        let spelled = matches!(
+        let is_type_keyword = matches!(
             word,
             "int"
                 | "integer"
@@ -617,9 +628,11 @@ impl Parser<'_> {
                 | "interval"
         );
         let next = self.peek(1)?;
-        let string_next =
-            matches!(next.kind, Kind::String | Kind::EscapeString | Kind::UnicodeString | Kind::DollarString);
-        if !(spelled || string_next && keyword::is_function_name(word)) {
+        let string_next = matches!(
+            next.kind,
+            TokenKind::String | TokenKind::EscapeString | TokenKind::UnicodeString | TokenKind::DollarString
+        );
+        if !(is_type_keyword || string_next && keyword::is_function_name(word)) {
             return Ok(None);
         }
         let Ok(mut ty) = self.simple_type_name() else {
@@ -637,7 +650,8 @@ impl Parser<'_> {
         }
         ty.position = position;
         if matches!(ty.name.as_str(), "bit" | "bpchar") && !self.sql[..string].trim_end().ends_with(')') {
-            // A literal of no length has that of its text.
+            // Without an explicit length, the literal keeps its own length instead of the default
+            // of 1.
             ty.modifiers.clear();
         }
         let operand = Box::new(self.node(string, ExprKind::Literal(Literal::String(text)))?);
@@ -691,10 +705,10 @@ impl Parser<'_> {
         self.node(position, ExprKind::Case { operand, whens, otherwise })
     }
 
-    /// A column or a function call.
+    /// Parses a column reference or a function call.
     fn name_primary(&mut self) -> Result<Expr> {
         let position = self.token.start;
-        let plain = self.token.kind == Kind::Word;
+        let is_unquoted = self.token.kind == TokenKind::Word;
         let word = self.text().to_owned();
         let first = self.ident_if(|word| keyword::is_column_name(word) || keyword::is_function_name(word))?;
         let mut parts = vec![first];
@@ -707,12 +721,12 @@ impl Parser<'_> {
             parts.push(self.label()?);
         }
         if self.is("(") {
-            if plain && parts.len() == 1 && !keyword::is_function_name(&word) {
+            if is_unquoted && parts.len() == 1 && !keyword::is_function_name(&word) {
                 return Err(self.unexpected());
             }
             return self.function_call(parts);
         }
-        if plain && parts.len() == 1 && !keyword::is_column_name(&word) {
+        if is_unquoted && parts.len() == 1 && !keyword::is_column_name(&word) {
             return Err(lex::error_at(self.sql, position, position + word.len(), "syntax error"));
         }
         if parts.len() > 1 && self.at_string() {
@@ -720,7 +734,7 @@ impl Parser<'_> {
             let operand_position = self.token.start;
             let text = self.string()?;
             let operand = Box::new(self.node(operand_position, ExprKind::Literal(Literal::String(text)))?);
-            let name = parts.pop().expect("a name has parts").name;
+            let name = parts.pop().expect("name has at least one part").name;
             let schema = parts.pop().map(|part| part.name);
             let ty = TypeName { schema, name, modifiers: Vec::new(), array: false, position };
             return self.node(position, ExprKind::Cast { operand, ty });
@@ -730,13 +744,13 @@ impl Parser<'_> {
 
     fn function_call(&mut self, mut parts: Vec<Ident>) -> Result<Expr> {
         let position = parts[0].position;
-        let name = parts.pop().expect("a name has parts").name;
+        let name = parts.pop().expect("name has at least one part").name;
         let schema = parts.pop().map(|part| part.name);
         let call = self.call_arguments(ObjectName { schema, name, position, only: false })?;
         self.node(position, ExprKind::Function(Box::new(call)))
     }
 
-    /// The parenthesized part of a call.
+    /// Parses the argument list of a call and its WITHIN GROUP, FILTER and OVER clauses.
     pub(super) fn call_arguments(&mut self, name: ObjectName) -> Result<FunctionCall> {
         let mut call = FunctionCall::plain(name, Vec::new());
         self.expect("(")?;
@@ -758,7 +772,7 @@ impl Parser<'_> {
                     return Err(SqlError::new(SqlState::SYNTAX_ERROR, message).at(p.token.start));
                 }
                 let arg = p.expr()?;
-                // Only the last one may be VARIADIC.
+                // Only the last argument may be VARIADIC.
                 if call.variadic && p.is(",") { Err(p.unexpected()) } else { Ok(arg) }
             })?;
             if self.is_word("order") {
@@ -768,12 +782,12 @@ impl Parser<'_> {
         self.expect(")")?;
         let within = self.token.start;
         if self.eat_words(&["within", "group"])? {
-            let refused = [
+            let conflicts = [
                 (!call.order_by.is_empty(), "multiple ORDER BY clauses with WITHIN GROUP"),
                 (call.distinct, "DISTINCT with WITHIN GROUP"),
                 (call.variadic, "VARIADIC with WITHIN GROUP"),
             ];
-            if let Some((_, what)) = refused.iter().find(|(given, _)| *given) {
+            if let Some((_, what)) = conflicts.iter().find(|(given, _)| *given) {
                 return Err(SqlError::new(SqlState::SYNTAX_ERROR, format!("cannot use {what}")).at(within));
             }
             self.expect("(")?;

@@ -1,11 +1,11 @@
-//! CREATE, ALTER and DROP EXTENSION.
+//! Parses CREATE, ALTER and DROP EXTENSION.
 
 use super::Parser;
 use crate::ast::{AlterExtension, CreateExtension, DropExtension, ExtensionChange, Statement};
 use crate::error::Result;
 
 impl Parser<'_> {
-    /// CREATE EXTENSION, behind these words.
+    /// Parses the rest of CREATE EXTENSION.
     pub(super) fn create_extension(&mut self) -> Result<Statement> {
         let if_not_exists = self.eat_words(&["if", "not", "exists"])?;
         let mut create = CreateExtension { name: self.ident()?, if_not_exists, schema: None, version: None };
@@ -16,13 +16,13 @@ impl Parser<'_> {
             } else if self.eat_word("version")? {
                 create.version = Some(self.option_word()?);
             } else if !self.eat_word("cascade")? {
-                // None needs another one.
+                // CASCADE is ignored, because no supported extension requires another.
                 return Ok(Statement::CreateExtension(create));
             }
         }
     }
 
-    /// ALTER EXTENSION, behind these words.
+    /// Parses the rest of ALTER EXTENSION.
     pub(super) fn alter_extension(&mut self) -> Result<Statement> {
         let name = self.ident()?;
         let change = if self.eat_word("update")? {
@@ -34,7 +34,7 @@ impl Parser<'_> {
         Ok(Statement::AlterExtension(AlterExtension { name, change }))
     }
 
-    /// DROP EXTENSION, behind these words.
+    /// Parses the rest of DROP EXTENSION.
     pub(super) fn drop_extension(&mut self) -> Result<Statement> {
         let if_exists = self.eat_words(&["if", "exists"])?;
         let names = self.comma_separated(Parser::ident)?;

@@ -1,53 +1,58 @@
-//! Fingerprints: statements with their constants taken out.
+//! Statement fingerprints: automatic parameterization for the plan cache.
 //!
-//! A client that writes its values into the text (`… WHERE id = 4711`) would miss the plan cache every
-//! time. The fingerprint is the text with such constants replaced by parameters, made from the tokens
-//! without parsing; the plan under it takes the constants' values as parameters.
+//! A client that embeds its values in the text (`... WHERE id = 4711`) would miss the plan cache
+//! every time. The fingerprint is the text with such constants replaced by parameters. It is
+//! computed from the tokens, without parsing. The plan that is cached under the fingerprint
+//! receives the constants as parameter values.
 //!
-//! A constant is taken out only where a parameter of the same type means the same: directly beside a
-//! comparison or arithmetic operator, as an item of IN or of VALUES, or as a bound of BETWEEN. All
-//! else stays: select lists, ORDER BY and GROUP BY (ordinals), LIMIT (the planner uses it), casts,
-//! typed literals, arguments of functions, intervals. An integer's width is part of the fingerprint;
-//! a string becomes a parameter of unknown type, whose type the context determines as it does the
-//! literal's. What a dump or a seed script gives its rows goes whatever it is, so that thousands of
-//! INSERTs have one plan: also numbers with a point, NULL, TRUE and FALSE.
+//! A constant is extracted only where a parameter of the same type has the same meaning: directly
+//! next to a comparison, `+` or `-`, as an item of IN or VALUES, or as a bound of BETWEEN. All
+//! other constants stay: those in select lists, ORDER BY and GROUP BY (ordinals), LIMIT (which the
+//! planner uses), casts, typed literals, function arguments and intervals.
+//!
+//! An integer's width is part of the fingerprint. A string becomes a parameter of unknown type,
+//! which is resolved from the context just like the literal. In the VALUES of an INSERT, decimal
+//! numbers, NULL, TRUE and FALSE are extracted too, so that the thousands of INSERTs in a dump or
+//! seed script share one plan.
 
-use super::lex::{self, Kind, Token};
+use super::lex::{self, Token, TokenKind};
 use crate::types::{Datum, TypeKind};
 
-/// A statement without its constants.
+/// A statement with its constants extracted.
 #[derive(Clone, Debug)]
 pub struct Fingerprint {
-    /// The text, with `$n` in place of the constants; the widths of integers appended.
+    /// The text with `$n` in place of each constant, followed by a comment that encodes the
+    /// constants' types.
     pub text: String,
-    /// The constants: their types (`Unknown` for strings and NULL) and values, where these are strings or numbers with a point
-    /// as texts.
+    /// The type and value of each constant. Strings and NULL have type `Unknown`. The values of
+    /// strings and decimal numbers are unparsed text.
     pub constants: Vec<(TypeKind, Datum)>,
 }
 
-/// The text of a fingerprint for people, without what is appended to it; any other text as it is.
-pub fn without_widths(text: &str) -> &str {
+/// Removes the trailing type comment from a fingerprint, for display. Returns other text unchanged.
+pub fn strip_type_suffix(text: &str) -> &str {
     let appended = text.strip_suffix("*/").and_then(|text| text.rsplit_once("/*"));
-    let is_width = |c: char| c.is_ascii_alphanumeric();
-    appended.filter(|(_, widths)| widths.chars().all(is_width)).map_or(text, |(text, _)| text)
+    let is_type_code = |c: char| c.is_ascii_alphanumeric();
+    appended.filter(|(_, type_codes)| type_codes.chars().all(is_type_code)).map_or(text, |(text, _)| text)
 }
 
-/// Fingerprint of one SELECT, INSERT, UPDATE or DELETE; `None` for anything else, for several
-/// statements, for text with parameters, and where there is nothing to take out.
+/// Computes the fingerprint of a single SELECT, INSERT, UPDATE or DELETE. Returns `None` for other
+/// statements, for multiple statements, for text that already has parameters, and if there is no
+/// constant to extract.
 pub fn fingerprint(sql: &str) -> Option<Fingerprint> {
     let mut scanner = Scanner::new(sql)?;
     let mut out = String::with_capacity(sql.len() + 16);
     let mut copied = scanner.token.start;
     let mut constants: Vec<(TypeKind, Datum)> = Vec::new();
-    let mut widths = String::new();
+    let mut type_codes = String::new();
     loop {
         let token = scanner.token;
         match token.kind {
-            Kind::End => break,
-            Kind::Param => return None,
-            Kind::Punctuation if scanner.text() == ";" => {
+            TokenKind::End => break,
+            TokenKind::Param => return None,
+            TokenKind::Punctuation if scanner.text() == ";" => {
                 scanner.advance()?;
-                if scanner.token.kind != Kind::End {
+                if scanner.token.kind != TokenKind::End {
                     return None;
                 }
                 out.push_str(&sql[copied..token.start]);
@@ -64,7 +69,7 @@ pub fn fingerprint(sql: &str) -> Option<Fingerprint> {
                 constants.push(constant);
                 out.push('$');
                 out.push_str(&constants.len().to_string());
-                widths.push(match constants.last()?.0 {
+                type_codes.push(match constants.last()?.0 {
                     TypeKind::Int4 => '4',
                     TypeKind::Int8 => '8',
                     TypeKind::Numeric => 'n',
@@ -81,36 +86,38 @@ pub fn fingerprint(sql: &str) -> Option<Fingerprint> {
         return None;
     }
     out.push_str(sql[copied..].trim_end());
-    // A comment ends the statement: it cannot be followed by anything that the lexer reads.
+    // Append the type codes as a comment, which the lexer ignores.
     out.push_str("/*");
-    out.push_str(&widths);
+    out.push_str(&type_codes);
     out.push_str("*/");
     Some(Fingerprint { text: out, constants })
 }
 
-/// The clause that the scanner is in, as far as it matters which constants may be taken out.
+/// The scanner's current clause, which determines the constants that can be extracted.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Clause {
-    /// Constants stay.
+    /// No constants are extracted.
     Keep,
-    /// WHERE, ON: constants beside operators go. (HAVING may repeat an expression of GROUP BY.)
+    /// WHERE and ON: constants next to operators are extracted. HAVING is excluded because it may
+    /// repeat a GROUP BY expression.
     Condition,
-    /// SET: also those that are a whole value.
+    /// SET: also extracts a constant that is the entire assigned value.
     Set,
-    /// VALUES of INSERT: also those that are a whole item.
+    /// The VALUES of an INSERT: also extracts a constant that is an entire item.
     Values,
 }
 
 struct Scanner<'a> {
     sql: &'a str,
     token: Token,
-    /// The two tokens before.
+    /// The two previous tokens, most recent first.
     before: [Option<Token>; 2],
     clause: Clause,
     insert: bool,
-    /// In the target of ON CONFLICT, whose condition chooses an index.
-    is_target: bool,
-    /// For each open parenthesis: the clause outside, and whether the parenthesis holds a list of IN.
+    /// True in an ON CONFLICT target. Its constants must stay, because its condition selects an
+    /// index.
+    in_conflict_target: bool,
+    /// For each open parenthesis, the enclosing clause and the kind of parenthesis.
     parens: Vec<(Clause, Paren)>,
     between: bool,
 }
@@ -138,7 +145,7 @@ impl<'a> Scanner<'a> {
             before: [None, None],
             clause: Clause::Keep,
             insert,
-            is_target: false,
+            in_conflict_target: false,
             parens: Vec::new(),
             between: false,
         })
@@ -153,22 +160,22 @@ impl<'a> Scanner<'a> {
     }
 
     fn advance(&mut self) -> Option<()> {
-        self.note();
+        self.track_clause();
         let next = lex::scan(self.sql, self.token.end).ok()?;
         self.before = [Some(self.token), self.before[0]];
         self.token = next;
         Some(())
     }
 
-    /// Follows the clauses.
-    fn note(&mut self) {
+    /// Updates the clause and parenthesis state for the current token.
+    fn track_clause(&mut self) {
         let text = self.text();
         match self.token.kind {
-            Kind::Word => {
+            TokenKind::Word => {
                 let is = |words: &[&str]| words.iter().any(|w| text.eq_ignore_ascii_case(w));
-                self.is_target = is(&["conflict"]) || self.is_target && !is(&["do"]);
+                self.in_conflict_target = is(&["conflict"]) || self.in_conflict_target && !is(&["do"]);
                 if is(&["where", "on"]) {
-                    self.clause = if self.is_target { Clause::Keep } else { Clause::Condition };
+                    self.clause = if self.in_conflict_target { Clause::Keep } else { Clause::Condition };
                 } else if is(&["set"]) {
                     self.clause = Clause::Set;
                 } else if is(&["values"]) && self.insert && self.parens.is_empty() {
@@ -195,27 +202,30 @@ impl<'a> Scanner<'a> {
                     "interval",
                     "window",
                 ]) {
-                    // FROM also ends SET of an UPDATE, CASE ends what is simple enough to follow.
+                    // FROM also ends the SET clause of an UPDATE. CASE is too complex to track, so
+                    // extraction stops there.
                     self.clause = Clause::Keep;
                 } else if is(&["between"]) {
                     self.between = true;
                 }
             }
-            Kind::Punctuation if text == "(" => {
+            TokenKind::Punctuation if text == "(" => {
                 let previous = self.before[0];
                 let word = self.text_of(previous);
                 let paren = match previous.map(|t| t.kind) {
-                    Some(Kind::Word) if word.eq_ignore_ascii_case("in") => Paren::In,
-                    Some(Kind::Word) if word.eq_ignore_ascii_case("values") => Paren::Values,
-                    Some(Kind::Word)
+                    Some(TokenKind::Word) if word.eq_ignore_ascii_case("in") => Paren::In,
+                    Some(TokenKind::Word) if word.eq_ignore_ascii_case("values") => Paren::Values,
+                    Some(TokenKind::Word)
                         if ["and", "or", "not", "where", "on"]
                             .iter()
                             .any(|w| word.eq_ignore_ascii_case(w)) =>
                     {
                         Paren::Group
                     }
-                    Some(Kind::Word | Kind::Quoted) => Paren::Call,
-                    Some(Kind::Punctuation) if word == "," && self.clause == Clause::Values => Paren::Values,
+                    Some(TokenKind::Word | TokenKind::Quoted) => Paren::Call,
+                    Some(TokenKind::Punctuation) if word == "," && self.clause == Clause::Values => {
+                        Paren::Values
+                    }
                     _ => Paren::Group,
                 };
                 self.parens.push((self.clause, paren));
@@ -223,7 +233,7 @@ impl<'a> Scanner<'a> {
                     self.clause = Clause::Keep;
                 }
             }
-            Kind::Punctuation if text == ")" => {
+            TokenKind::Punctuation if text == ")" => {
                 if let Some((clause, _)) = self.parens.pop() {
                     self.clause = clause;
                 }
@@ -232,23 +242,25 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// Whether the current token is a constant that may be taken out.
+    /// Returns whether the current token is an extractable constant, or `None` on a lexer error.
     fn is_constant(&self) -> Option<bool> {
         match self.token.kind {
             // N'text' has a type, which a parameter would lose.
-            Kind::String if self.sql[self.token.start..].starts_with(['n', 'N']) => Some(false),
-            Kind::Integer | Kind::String | Kind::EscapeString | Kind::UnicodeString | Kind::DollarString => {
-                self.is_operand()
-            }
-            // Where such a number is compared, the query is seldom one of many.
-            Kind::Numeric => Some(self.clause != Clause::Condition && self.is_operand()?),
-            Kind::Word => Some(self.is_item()? && self.word().is_some()),
+            TokenKind::String if self.sql[self.token.start..].starts_with(['n', 'N']) => Some(false),
+            TokenKind::Integer
+            | TokenKind::String
+            | TokenKind::EscapeString
+            | TokenKind::UnicodeString
+            | TokenKind::DollarString => self.is_operand(),
+            // A comparison with a decimal number rarely comes from a frequently repeated query.
+            TokenKind::Numeric => Some(self.clause != Clause::Condition && self.is_operand()?),
+            TokenKind::Word => Some(self.is_values_item()? && self.keyword_constant().is_some()),
             _ => Some(false),
         }
     }
 
-    /// What the current word stands for, if it is a constant.
-    fn word(&self) -> Option<(TypeKind, Datum)> {
+    /// Returns the value of the current word if it is NULL, TRUE or FALSE.
+    fn keyword_constant(&self) -> Option<(TypeKind, Datum)> {
         let is = |word: &str| self.text().eq_ignore_ascii_case(word);
         if is("null") {
             return Some((TypeKind::Unknown, Datum::Null));
@@ -257,8 +269,8 @@ impl<'a> Scanner<'a> {
         value.map(|value| (TypeKind::Bool, Datum::Bool(value)))
     }
 
-    /// Whether the current token is a whole item of VALUES.
-    fn is_item(&self) -> Option<bool> {
+    /// Returns whether the current token is an entire item of VALUES.
+    fn is_values_item(&self) -> Option<bool> {
         let is_listed = self.clause == Clause::Values
             && matches!(self.parens.last(), Some((_, Paren::Values)))
             && matches!(self.text_of(self.before[0]), "(" | ",");
@@ -269,19 +281,20 @@ impl<'a> Scanner<'a> {
         Some(matches!(&self.sql[next.start..next.end], ")" | ","))
     }
 
-    /// Whether the constant at the current token may be taken out.
+    /// Returns whether the surrounding tokens allow the current constant to be extracted.
     fn is_operand(&self) -> Option<bool> {
         if self.clause == Clause::Keep {
             return Some(false);
         }
         let next = lex::scan(self.sql, self.token.end).ok()?;
         let next_text = &self.sql[next.start..next.end];
-        // A cast, a subscript, a string's continuation or a typed literal gives it another meaning.
+        // A following cast, subscript, string continuation or typed literal would change the
+        // meaning.
         let ends = match next.kind {
-            Kind::End => true,
-            Kind::Punctuation => matches!(next_text, ")" | "," | ";"),
-            Kind::Operator => is_simple_operator(next_text),
-            Kind::Word => {
+            TokenKind::End => true,
+            TokenKind::Punctuation => matches!(next_text, ")" | "," | ";"),
+            TokenKind::Operator => is_simple_operator(next_text),
+            TokenKind::Word => {
                 ["and", "or", "where", "returning", "order", "group", "limit", "from", "for", "offset", "on"]
                     .iter()
                     .any(|w| next_text.eq_ignore_ascii_case(w))
@@ -294,7 +307,7 @@ impl<'a> Scanner<'a> {
         let mut before = self.before[0];
         let mut before_that = self.before[1];
         if self.is_sign(before, before_that) {
-            if !matches!(self.token.kind, Kind::Integer | Kind::Numeric) {
+            if !matches!(self.token.kind, TokenKind::Integer | TokenKind::Numeric) {
                 return Some(false);
             }
             before = before_that;
@@ -303,50 +316,51 @@ impl<'a> Scanner<'a> {
         let text = self.text_of(before);
         let paren = self.parens.last().map(|(_, paren)| *paren);
         Some(match before.map(|t| t.kind) {
-            Some(Kind::Operator) => {
-                // `x = - 5`: the sign was skipped above; an operator before an operator is prefix.
-                is_simple_operator(text) && !before_that.is_some_and(|t| t.kind == Kind::Operator)
+            Some(TokenKind::Operator) => {
+                // The sign in `x = - 5` was skipped above. Any other operator that follows an
+                // operator is a prefix operator.
+                is_simple_operator(text) && !before_that.is_some_and(|t| t.kind == TokenKind::Operator)
             }
-            Some(Kind::Punctuation) if text == "(" || text == "," => {
+            Some(TokenKind::Punctuation) if text == "(" || text == "," => {
                 matches!(paren, Some(Paren::In | Paren::Values))
                     && (paren == Some(Paren::In) || self.clause == Clause::Values)
-                    && (next.kind == Kind::Punctuation || next.kind == Kind::Operator)
+                    && (next.kind == TokenKind::Punctuation || next.kind == TokenKind::Operator)
             }
-            Some(Kind::Word) => {
+            Some(TokenKind::Word) => {
                 text.eq_ignore_ascii_case("between")
-                    || self.between && text.eq_ignore_ascii_case("and") && next.kind != Kind::Operator
+                    || self.between && text.eq_ignore_ascii_case("and") && next.kind != TokenKind::Operator
             }
             _ => false,
         })
     }
 
-    /// Whether `token` is a minus that belongs to the constant after it.
+    /// Returns true if `token` is a unary minus that belongs to the following constant.
     fn is_sign(&self, token: Option<Token>, before: Option<Token>) -> bool {
         if self.text_of(token) != "-" {
             return false;
         }
         match before.map(|t| t.kind) {
-            Some(Kind::Operator) => true,
-            Some(Kind::Punctuation) => matches!(self.text_of(before), "(" | ","),
-            Some(Kind::Word) => {
+            Some(TokenKind::Operator) => true,
+            Some(TokenKind::Punctuation) => matches!(self.text_of(before), "(" | ","),
+            Some(TokenKind::Word) => {
                 ["between", "and"].iter().any(|w| self.text_of(before).eq_ignore_ascii_case(w))
             }
             _ => false,
         }
     }
 
-    /// The constant at the current token, with its sign.
+    /// Returns the sign token, if any, and the type and value of the current constant.
     fn constant(&self, token: Token) -> Option<(Option<Token>, (TypeKind, Datum))> {
-        if token.kind == Kind::Word {
-            return Some((None, self.word()?));
+        if token.kind == TokenKind::Word {
+            return Some((None, self.keyword_constant()?));
         }
-        if !matches!(token.kind, Kind::Integer | Kind::Numeric) {
+        if !matches!(token.kind, TokenKind::Integer | TokenKind::Numeric) {
             let text = lex::string_value(self.sql, token).ok()?;
             return Some((None, (TypeKind::Unknown, Datum::text(text.as_ref()))));
         }
         let sign = self.before[0].filter(|_| self.is_sign(self.before[0], self.before[1]));
         let digits = &self.sql[token.start..token.end];
-        if token.kind == Kind::Numeric {
+        if token.kind == TokenKind::Numeric {
             let text = if sign.is_some() { format!("-{digits}") } else { digits.to_owned() };
             return Some((sign, (TypeKind::Numeric, Datum::text(text))));
         }
@@ -354,7 +368,8 @@ impl<'a> Scanner<'a> {
             Some(_) => format!("-{digits}").parse().ok()?,
             None => digits.parse().ok()?,
         };
-        // Behind another sign the least numbers are of a larger type, which only the parser sees.
+        // After a second minus sign, the minimum values need a wider type. Only the parser can
+        // tell, so give up.
         if value == i32::MIN.into() || value == i64::MIN {
             return None;
         }

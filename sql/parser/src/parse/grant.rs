@@ -1,14 +1,15 @@
-//! GRANT and REVOKE of rights on objects; COMMENT.
+//! Parses GRANT and REVOKE of object privileges, ALTER DEFAULT PRIVILEGES, REASSIGN and DROP OWNED,
+//! and COMMENT.
 
-use super::{Parser, foreign, lex};
+use super::{Parser, lex, unsupported};
 use crate::ast::{
-    AlterRoutine, Comment, Commented, DefaultRights, GrantObjects, GrantRights, Ident, ObjectKind,
-    ObjectName, Owned, RoutineChange, RoutineKind, RoutineName, Statement,
+    AlterDefaultPrivileges, AlterRoutine, Comment, CommentTarget, GrantObjects, GrantPrivileges, Ident,
+    ObjectKind, ObjectName, ReassignOrDropOwned, RoutineChange, RoutineKind, RoutineName, Statement,
 };
 use crate::error::{Result, SqlError, SqlState};
 
-/// Rights that are words of the grammar, or none in it.
-const RIGHTS: [&str; 15] = [
+/// The words that can start a privilege name.
+const PRIVILEGES: [&str; 15] = [
     "select",
     "insert",
     "update",
@@ -27,13 +28,15 @@ const RIGHTS: [&str; 15] = [
 ];
 
 impl Parser<'_> {
-    /// Whether a GRANT or REVOKE, behind that word, is one of rights rather than of roles.
-    pub(super) fn at_rights(&mut self) -> Result<bool> {
+    /// Called after GRANT or REVOKE. Returns true if the statement is about privileges, and false
+    /// if it is about role membership.
+    pub(super) fn at_privileges(&mut self) -> Result<bool> {
         if self.is_word("all") || self.is_word("grant") {
             return Ok(true);
         }
-        // A role may be called like a right: ON tells, before anything that belongs to roles.
-        if !self.is_any(&RIGHTS) {
+        // A role can have the same name as a privilege. It is a privilege if ON comes before TO or
+        // FROM.
+        if !self.is_any(&PRIVILEGES) {
             return Ok(false);
         }
         let mut ahead = 1;
@@ -48,33 +51,33 @@ impl Parser<'_> {
         }
     }
 
-    /// GRANT and REVOKE of rights, behind that word.
-    pub(super) fn grant_rights(&mut self, grants: bool) -> Result<Statement> {
-        Ok(Statement::GrantRights(Box::new(self.rights(grants, Parser::granted_objects)?)))
+    /// Parses the rest of a GRANT or REVOKE of privileges.
+    pub(super) fn grant_privileges(&mut self, is_grant: bool) -> Result<Statement> {
+        Ok(Statement::GrantPrivileges(Box::new(self.grant_body(is_grant, Parser::granted_objects)?)))
     }
 
-    /// ALTER DEFAULT PRIVILEGES, behind DEFAULT.
-    pub(super) fn default_rights(&mut self) -> Result<Statement> {
+    /// Parses ALTER DEFAULT PRIVILEGES after DEFAULT.
+    pub(super) fn alter_default_privileges(&mut self) -> Result<Statement> {
         self.expect_word("privileges")?;
-        let (mut by, mut schemas) = (Vec::new(), Vec::new());
+        let (mut for_roles, mut schemas) = (Vec::new(), Vec::new());
         loop {
             if self.eat_word("for")? {
                 if !self.eat_word("user")? {
                     self.expect_word("role")?;
                 }
-                by = self.comma_separated(Parser::role_name)?;
+                for_roles = self.comma_separated(Parser::role_name)?;
             } else if self.eat_words(&["in", "schema"])? {
                 schemas = self.comma_separated(Parser::ident)?;
             } else {
                 break;
             }
         }
-        let grants = self.is_word("grant");
-        if !grants && !self.is_word("revoke") {
+        let is_grant = self.is_word("grant");
+        if !is_grant && !self.is_word("revoke") {
             return Err(self.unexpected());
         }
         self.advance()?;
-        let grant = self.rights(grants, |parser| {
+        let grant = self.grant_body(is_grant, |parser| {
             let kind = match parser.text().to_ascii_lowercase().as_str() {
                 "tables" => ObjectKind::Table,
                 "sequences" => ObjectKind::Sequence,
@@ -86,24 +89,24 @@ impl Parser<'_> {
             parser.advance()?;
             Ok(GrantObjects::named(kind, Vec::new()))
         })?;
-        Ok(Statement::DefaultRights(Box::new(DefaultRights { by, schemas, grant })))
+        Ok(Statement::AlterDefaultPrivileges(Box::new(AlterDefaultPrivileges { for_roles, schemas, grant })))
     }
 
-    /// The rest of a GRANT or REVOKE whose objects `on` reads.
-    fn rights(
+    /// Parses the body of a GRANT or REVOKE. `on` parses the objects.
+    fn grant_body(
         &mut self,
-        grants: bool,
+        is_grant: bool,
         on: impl FnOnce(&mut Self) -> Result<GrantObjects>,
-    ) -> Result<GrantRights> {
-        let mut option = !grants && self.eat_words(&["grant", "option", "for"])?;
-        let (mut rights, mut columns) = (Vec::new(), Vec::new());
+    ) -> Result<GrantPrivileges> {
+        let mut grant_option = !is_grant && self.eat_words(&["grant", "option", "for"])?;
+        let (mut privileges, mut columns) = (Vec::new(), Vec::new());
         if self.eat_word("all")? {
             self.eat_word("privileges")?;
             if self.is("(") {
                 columns = self.parenthesized(Parser::ident)?;
             }
         } else {
-            rights = self.comma_separated(|p| {
+            privileges = self.comma_separated(|p| {
                 if p.eat_words(&["alter", "system"])? {
                     return Ok(("ALTER SYSTEM".to_owned(), Vec::new()));
                 }
@@ -114,7 +117,7 @@ impl Parser<'_> {
         }
         self.expect_word("on")?;
         let objects = on(self)?;
-        self.expect_word(if grants { "to" } else { "from" })?;
+        self.expect_word(if is_grant { "to" } else { "from" })?;
         let grantees = self.comma_separated(|p| {
             p.eat_word("group")?;
             if p.is_word("public") {
@@ -123,14 +126,23 @@ impl Parser<'_> {
             }
             p.role_name().map(Some)
         })?;
-        option |= grants && self.eat_words(&["with", "grant", "option"])?;
+        grant_option |= is_grant && self.eat_words(&["with", "grant", "option"])?;
         let grantor = if self.eat_words(&["granted", "by"])? { Some(self.role_name()?) } else { None };
-        let cascade = !grants && self.cascade()?;
-        Ok(GrantRights { grants, rights, columns, objects, grantees, option, cascade, grantor })
+        let cascade = !is_grant && self.cascade()?;
+        Ok(GrantPrivileges {
+            is_grant,
+            privileges,
+            columns,
+            objects,
+            grantees,
+            grant_option,
+            cascade,
+            grantor,
+        })
     }
 
-    /// `FUNCTION f(integer)`, where that stands here.
-    fn one_routine(&mut self) -> Result<Option<(RoutineKind, RoutineName)>> {
+    /// Parses a routine keyword and signature, such as `FUNCTION f(integer)`, if present.
+    fn optional_routine(&mut self) -> Result<Option<(RoutineKind, RoutineName)>> {
         let Some(kind) = self.routine_kind() else { return Ok(None) };
         self.advance()?;
         Ok(Some((kind, self.routine_name_of(kind)?)))
@@ -152,7 +164,8 @@ impl Parser<'_> {
             let names = self.comma_separated(|p| Ok(unqualified(p.ident()?)))?;
             return Ok(GrantObjects { in_schemas: true, routine_kind, ..GrantObjects::named(kind, names) });
         }
-        // Rights on an aggregate are those on a function; this is a table's name.
+        // Privileges on an aggregate are granted with ON FUNCTION, so `aggregate` here is a table
+        // name.
         if let Some(routine_kind) = self.routine_kind().filter(|_| !self.is_word("aggregate")) {
             self.advance()?;
             let routines = self.comma_separated(|p| p.routine_name_of(routine_kind))?;
@@ -180,27 +193,35 @@ impl Parser<'_> {
         Ok(GrantObjects::named(kind, names))
     }
 
-    /// REASSIGN OWNED.
+    /// Parses REASSIGN OWNED.
     pub(super) fn reassign(&mut self) -> Result<Statement> {
         self.expect_words(&["reassign", "owned", "by"])?;
-        let by = self.comma_separated(Parser::role_name)?;
+        let owners = self.comma_separated(Parser::role_name)?;
         self.expect_word("to")?;
-        Ok(Statement::Owned(Owned { by, to: Some(self.role_name()?), cascade: false }))
+        Ok(Statement::ReassignOrDropOwned(ReassignOrDropOwned {
+            owners,
+            new_owner: Some(self.role_name()?),
+            cascade: false,
+        }))
     }
 
-    /// DROP OWNED, behind its words.
+    /// Parses the rest of DROP OWNED BY.
     pub(super) fn drop_owned(&mut self) -> Result<Statement> {
-        let by = self.comma_separated(Parser::role_name)?;
-        Ok(Statement::Owned(Owned { by, to: None, cascade: self.cascade()? }))
+        let owners = self.comma_separated(Parser::role_name)?;
+        Ok(Statement::ReassignOrDropOwned(ReassignOrDropOwned {
+            owners,
+            new_owner: None,
+            cascade: self.cascade()?,
+        }))
     }
 
-    /// COMMENT.
+    /// Parses COMMENT ON.
     pub(super) fn comment(&mut self) -> Result<Statement> {
         self.advance()?;
         self.expect_word("on")?;
         let position = self.token.start;
-        if let Some((kind, routine)) = self.one_routine()? {
-            let change = RoutineChange::Comment(self.said()?);
+        if let Some((kind, routine)) = self.optional_routine()? {
+            let change = RoutineChange::Comment(self.comment_text()?);
             return Ok(Statement::AlterRoutine(Box::new(AlterRoutine { kind, routine, change })));
         }
         let word = self.label()?.name;
@@ -220,58 +241,60 @@ impl Parser<'_> {
             "extension" => Some(ObjectKind::Extension),
             _ => None,
         };
-        let on = match (kind, word.as_str()) {
-            (Some(kind), _) => Commented::Object(kind, self.object_name()?),
-            (None, "role") => Commented::Role(self.role_name()?),
+        let target = match (kind, word.as_str()) {
+            (Some(kind), _) => CommentTarget::Object(kind, self.object_name()?),
+            (None, "role") => CommentTarget::Role(self.role_name()?),
             (None, "column") => {
-                let (table, column) = self.named_column()?;
-                Commented::Column(table, column)
+                let (table, column) = self.qualified_column()?;
+                CommentTarget::Column(table, column)
             }
             (None, "constraint") => {
                 let name = self.ident()?;
                 self.expect_word("on")?;
                 let is_domain = self.eat_word("domain")?;
-                Commented::Constraint { name, on: self.object_name()?, is_domain }
+                CommentTarget::Constraint { name, on: self.object_name()?, is_domain }
             }
             (None, "trigger") => {
                 let name = self.ident()?;
                 self.expect_word("on")?;
-                Commented::Trigger { name, on: self.object_name()? }
+                CommentTarget::Trigger { name, on: self.object_name()? }
             }
             (None, "policy") => {
                 let name = self.ident()?;
                 self.expect_word("on")?;
-                Commented::Policy { name, on: self.object_name()? }
+                CommentTarget::Policy { name, on: self.object_name()? }
             }
             (None, "operator") if !self.is_any(&["class", "family"]) => {
-                Commented::Operator(Box::new(self.operator_signature()?))
+                CommentTarget::Operator(Box::new(self.operator_signature()?))
             }
             (None, "cast") => {
                 let (from, to) = self.cast_types()?;
-                Commented::Cast(Box::new([from, to]))
+                CommentTarget::Cast(Box::new([from, to]))
             }
-            (None, word) if foreign::is_object(word) || matches!(word, "operator" | "rule") => {
+            (None, word)
+                if unsupported::is_unsupported_object(word) || matches!(word, "operator" | "rule") =>
+            {
                 return Err(SqlError::unsupported(format!("COMMENT ON {}", word.to_uppercase())).at(position));
             }
             (None, _) => return Err(lex::error_at(self.sql, position, self.previous_end, "syntax error")),
         };
-        Ok(Statement::Comment(Box::new(Comment { on, text: self.said()? })))
+        Ok(Statement::Comment(Box::new(Comment { target, text: self.comment_text()? })))
     }
 
-    /// `IS 'text'`
-    fn said(&mut self) -> Result<Option<String>> {
+    /// Parses `IS 'text'` or `IS NULL`. An empty string counts as NULL.
+    fn comment_text(&mut self) -> Result<Option<String>> {
         self.expect_word("is")?;
         let text = if self.eat_word("null")? { None } else { Some(self.string()?) };
         Ok(text.filter(|text| !text.is_empty()))
     }
 
-    /// `table.column`
-    fn named_column(&mut self) -> Result<(ObjectName, Ident)> {
+    /// Parses `[schema.]table.column`.
+    fn qualified_column(&mut self) -> Result<(ObjectName, Ident)> {
         let mut parts = vec![self.ident()?];
         while self.eat(".")? {
             parts.push(self.label()?);
         }
-        let column = parts.pop().expect("a name has a part");
+        let column = parts.pop().expect("name has at least one part");
         let Some(table) = parts.pop() else {
             let message = "column name must be qualified";
             return Err(SqlError::new(SqlState::SYNTAX_ERROR, message));

@@ -1,23 +1,22 @@
-//! Tokens, by the rules of PostgreSQL's scanner.
+//! The SQL lexer, which follows the rules of PostgreSQL's `scan.l`.
 //!
-//! The scanner allocates nothing and keeps no state but its place in the text, so that a token costs
-//! some ten nanoseconds (the simple protocol's fingerprint passes here for every statement) and the
-//! parser can go back by setting the place.
+//! Scanning does not allocate, and its only state is the byte offset. A token therefore costs on
+//! the order of 10 ns, which matters because every simple-protocol statement is scanned for its
+//! fingerprint. The parser backtracks by resetting the offset.
 
 use std::borrow::Cow;
 
 use crate::error::{Result, SqlError, SqlState};
 
-/// Kinds of tokens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum TokenKind {
     /// Identifier or keyword.
     Word,
     /// `"quoted identifier"`.
     Quoted,
-    /// Digits only.
+    /// A number that consists only of digits.
     Integer,
-    /// With a point or an exponent.
+    /// A number with a decimal point or an exponent.
     Numeric,
     /// `'string'`.
     String,
@@ -33,73 +32,72 @@ pub enum Kind {
     DollarString,
     /// `$1`.
     Param,
-    /// An operator.
     Operator,
     /// One of `( ) [ ] , ; : .`, or `::`, `:=`, `=>`, `..`.
     Punctuation,
-    /// End of the text.
+    /// End of input.
     End,
 }
 
-/// A token: its kind and its bytes.
+/// A token, as a byte range of the source text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Token {
-    /// Kind.
-    pub kind: Kind,
-    /// First byte.
+    pub kind: TokenKind,
     pub start: usize,
-    /// Byte after the last one.
+    /// Exclusive.
     pub end: usize,
 }
 
-/// Scans one token from `place`.
-pub fn scan(sql: &str, place: usize) -> Result<Token> {
+/// Scans the first token at or after byte offset `pos`.
+pub fn scan(sql: &str, pos: usize) -> Result<Token> {
     let bytes = sql.as_bytes();
-    let start = skip_blank(sql, place)?;
+    let start = skip_blank(sql, pos)?;
     let token = |kind, end| Ok(Token { kind, start, end });
-    let Some(&byte) = bytes.get(start) else { return token(Kind::End, start) };
+    let Some(&byte) = bytes.get(start) else { return token(TokenKind::End, start) };
     let next = bytes.get(start + 1).copied().unwrap_or(0);
     match byte {
-        b'\'' => token(Kind::String, quoted_end(sql, start, start, b'\'', false)?),
+        b'\'' => token(TokenKind::String, quoted_end(sql, start, start, b'\'', false)?),
         b'"' => {
             let end = quoted_end(sql, start, start, b'"', false)?;
             if end == start + 2 {
                 return Err(error_at(sql, start, end, "zero-length delimited identifier"));
             }
-            token(Kind::Quoted, end)
+            token(TokenKind::Quoted, end)
         }
         b'e' | b'E' if next == b'\'' => {
-            token(Kind::EscapeString, quoted_end(sql, start, start + 1, b'\'', true)?)
+            token(TokenKind::EscapeString, quoted_end(sql, start, start + 1, b'\'', true)?)
         }
         b'b' | b'B' | b'x' | b'X' if next == b'\'' => {
-            token(Kind::BitString, quoted_end(sql, start, start + 1, b'\'', false)?)
+            token(TokenKind::BitString, quoted_end(sql, start, start + 1, b'\'', false)?)
         }
-        b'n' | b'N' if next == b'\'' => token(Kind::String, quoted_end(sql, start, start + 1, b'\'', false)?),
+        b'n' | b'N' if next == b'\'' => {
+            token(TokenKind::String, quoted_end(sql, start, start + 1, b'\'', false)?)
+        }
         b'u' | b'U' if next == b'&' && matches!(bytes.get(start + 2), Some(b'\'' | b'"')) => {
             let quote = bytes[start + 2];
-            let kind = if quote == b'"' { Kind::UnicodeIdent } else { Kind::UnicodeString };
+            let kind = if quote == b'"' { TokenKind::UnicodeIdent } else { TokenKind::UnicodeString };
             token(kind, escape_end(sql, quoted_end(sql, start, start + 2, quote, false)?))
         }
         b'a'..=b'z' | b'A'..=b'Z' | b'_' | 0x80.. => {
-            token(Kind::Word, start + run(&bytes[start..], is_word_byte))
+            token(TokenKind::Word, start + count_while(&bytes[start..], is_word_byte))
         }
         b'0'..=b'9' => number(sql, start),
         b'.' if next.is_ascii_digit() => number(sql, start),
-        b'.' if next == b'.' => token(Kind::Punctuation, start + 2),
+        b'.' if next == b'.' => token(TokenKind::Punctuation, start + 2),
         b'$' if next.is_ascii_digit() => {
-            let end = start + 1 + run(&bytes[start + 1..], |b| b.is_ascii_digit());
+            let end = start + 1 + count_while(&bytes[start + 1..], |b| b.is_ascii_digit());
             if bytes.get(end).is_some_and(|&b| is_word_start(b)) {
                 return Err(error_at(sql, start, end + 1, "trailing junk after parameter"));
             }
-            token(Kind::Param, end)
+            token(TokenKind::Param, end)
         }
         b'$' => dollar_string(sql, start),
-        b':' if next == b':' || next == b'=' => token(Kind::Punctuation, start + 2),
+        b':' if next == b':' || next == b'=' => token(TokenKind::Punctuation, start + 2),
         b'=' if next == b'>' && !bytes.get(start + 2).is_some_and(|&b| is_operator_byte(b)) => {
-            token(Kind::Punctuation, start + 2)
+            token(TokenKind::Punctuation, start + 2)
         }
-        b'(' | b')' | b'[' | b']' | b',' | b';' | b':' | b'.' => token(Kind::Punctuation, start + 1),
-        _ if is_operator_byte(byte) => token(Kind::Operator, start + operator_len(&bytes[start..])),
+        b'(' | b')' | b'[' | b']' | b',' | b';' | b':' | b'.' => token(TokenKind::Punctuation, start + 1),
+        _ if is_operator_byte(byte) => token(TokenKind::Operator, start + operator_len(&bytes[start..])),
         _ => {
             let len = sql[start..].chars().next().map_or(1, char::len_utf8);
             Err(error_at(sql, start, start + len, "syntax error"))
@@ -107,21 +105,22 @@ pub fn scan(sql: &str, place: usize) -> Result<Token> {
     }
 }
 
-/// All tokens of a text; `None`: it is no sequence of tokens.
+/// Returns all tokens of `text`, or `None` on a lexical error.
 pub fn tokens(text: &str) -> Option<Vec<Token>> {
     let mut tokens = Vec::new();
-    let mut place = 0;
+    let mut pos = 0;
     loop {
-        let token = scan(text, place).ok()?;
-        if token.kind == Kind::End {
+        let token = scan(text, pos).ok()?;
+        if token.kind == TokenKind::End {
             return Some(tokens);
         }
-        place = token.end;
+        pos = token.end;
         tokens.push(token);
     }
 }
 
-/// The end of `UESCAPE 'x'` behind a string, or of the string.
+/// Returns the end of the `UESCAPE 'x'` clause that follows offset `end`, or `end` if there is
+/// none.
 fn escape_end(sql: &str, end: usize) -> usize {
     let rest = sql[end..].trim_start();
     let is_escape = rest.get(..7).is_some_and(|word| word.eq_ignore_ascii_case("uescape"));
@@ -133,7 +132,7 @@ fn escape_end(sql: &str, end: usize) -> usize {
     }
 }
 
-/// Whether a byte may continue a word.
+/// Returns true if `byte` can continue an identifier.
 fn is_word_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || byte == b'_' || byte == b'$' || byte >= 0x80
 }
@@ -146,19 +145,19 @@ fn is_operator_byte(byte: u8) -> bool {
     b"~!@#^&|`?+-*/%<>=".contains(&byte)
 }
 
-fn run(bytes: &[u8], test: impl Fn(u8) -> bool) -> usize {
+fn count_while(bytes: &[u8], test: impl Fn(u8) -> bool) -> usize {
     bytes.iter().position(|&b| !test(b)).unwrap_or(bytes.len())
 }
 
-/// `message at or near "token"`, at the token.
+/// Builds the syntax error `message at or near "token"`, positioned at `start`.
 pub fn error_at(sql: &str, start: usize, end: usize, message: &str) -> SqlError {
     let mut end = end.min(sql.len());
     while !sql.is_char_boundary(end) {
         end += 1;
     }
     let mut near = &sql[start..end];
-    // PostgreSQL shows the whole rest of the text for unterminated strings; an error needs no more
-    // than its beginning.
+    // For an unterminated string, PostgreSQL quotes all the remaining text. The beginning is
+    // enough.
     if near.len() > 1000 {
         let cut = (0..=1000).rev().find(|&i| near.is_char_boundary(i)).unwrap_or(0);
         near = &near[..cut];
@@ -167,37 +166,37 @@ pub fn error_at(sql: &str, start: usize, end: usize, message: &str) -> SqlError 
 }
 
 /// Skips white space and comments.
-fn skip_blank(sql: &str, mut place: usize) -> Result<usize> {
+fn skip_blank(sql: &str, mut pos: usize) -> Result<usize> {
     let bytes = sql.as_bytes();
     loop {
-        place += run(&bytes[place..], |b| matches!(b, b' ' | b'\t' | b'\n' | b'\r' | 0x0b | 0x0c));
-        match (bytes.get(place), bytes.get(place + 1)) {
-            (Some(b'-'), Some(b'-')) => place += run(&bytes[place..], |b| b != b'\n' && b != b'\r'),
+        pos += count_while(&bytes[pos..], |b| matches!(b, b' ' | b'\t' | b'\n' | b'\r' | 0x0b | 0x0c));
+        match (bytes.get(pos), bytes.get(pos + 1)) {
+            (Some(b'-'), Some(b'-')) => pos += count_while(&bytes[pos..], |b| b != b'\n' && b != b'\r'),
             (Some(b'/'), Some(b'*')) => {
-                let start = place;
+                let start = pos;
                 let mut depth = 1_usize;
-                place += 2;
+                pos += 2;
                 while depth > 0 {
-                    match (bytes.get(place), bytes.get(place + 1)) {
+                    match (bytes.get(pos), bytes.get(pos + 1)) {
                         (None, _) => return Err(error_at(sql, start, sql.len(), "unterminated /* comment")),
-                        (Some(b'/'), Some(b'*')) => (depth, place) = (depth + 1, place + 2),
-                        (Some(b'*'), Some(b'/')) => (depth, place) = (depth - 1, place + 2),
-                        _ => place += 1,
+                        (Some(b'/'), Some(b'*')) => (depth, pos) = (depth + 1, pos + 2),
+                        (Some(b'*'), Some(b'/')) => (depth, pos) = (depth - 1, pos + 2),
+                        _ => pos += 1,
                     }
                 }
             }
-            _ => return Ok(place),
+            _ => return Ok(pos),
         }
     }
 }
 
-/// The end of a string whose opening quote lies at `open` (the token begins at `start`), including
-/// the pieces that continue it on later lines.
+/// Returns the end of the quoted token that starts at `start` and has its opening quote at `open`.
+/// Includes any continuation on later lines.
 fn quoted_end(sql: &str, start: usize, open: usize, quote: u8, escapes: bool) -> Result<usize> {
     let bytes = sql.as_bytes();
-    let mut place = open + 1;
+    let mut pos = open + 1;
     loop {
-        match bytes.get(place) {
+        match bytes.get(pos) {
             None => {
                 let what = if quote == b'"' {
                     "unterminated quoted identifier"
@@ -206,37 +205,37 @@ fn quoted_end(sql: &str, start: usize, open: usize, quote: u8, escapes: bool) ->
                 };
                 return Err(error_at(sql, start, sql.len(), what));
             }
-            Some(b'\\') if escapes => place += 2,
+            Some(b'\\') if escapes => pos += 2,
             Some(&b) if b == quote => {
-                if bytes.get(place + 1) == Some(&quote) {
-                    place += 2;
-                } else if let Some(next) = (quote == b'\'').then(|| continuation(bytes, place + 1)).flatten()
-                {
-                    place = next + 1;
+                if bytes.get(pos + 1) == Some(&quote) {
+                    pos += 2;
+                } else if let Some(next) = (quote == b'\'').then(|| continuation(bytes, pos + 1)).flatten() {
+                    pos = next + 1;
                 } else {
-                    return Ok(place + 1);
+                    return Ok(pos + 1);
                 }
             }
-            Some(_) => place += 1,
+            Some(_) => pos += 1,
         }
     }
 }
 
-/// Where the opening quote of a continued string lies: after white space with a line end.
-fn continuation(bytes: &[u8], place: usize) -> Option<usize> {
-    let blank = run(&bytes[place..], |b| matches!(b, b' ' | b'\t' | b'\n' | b'\r' | 0x0b | 0x0c));
-    let newline = bytes[place..place + blank].iter().any(|b| matches!(b, b'\n' | b'\r'));
-    (newline && bytes.get(place + blank) == Some(&b'\'')).then_some(place + blank)
+/// Returns the offset of the quote that continues a string constant. It must follow whitespace that
+/// contains a newline.
+fn continuation(bytes: &[u8], pos: usize) -> Option<usize> {
+    let blank = count_while(&bytes[pos..], |b| matches!(b, b' ' | b'\t' | b'\n' | b'\r' | 0x0b | 0x0c));
+    let newline = bytes[pos..pos + blank].iter().any(|b| matches!(b, b'\n' | b'\r'));
+    (newline && bytes.get(pos + blank) == Some(&b'\'')).then_some(pos + blank)
 }
 
 fn number(sql: &str, start: usize) -> Result<Token> {
     let bytes = sql.as_bytes();
-    let digits = |place: usize| run(&bytes[place.min(bytes.len())..], |b| b.is_ascii_digit());
+    let digits = |pos: usize| count_while(&bytes[pos.min(bytes.len())..], |b| b.is_ascii_digit());
     let mut end = start + digits(start);
-    let mut kind = Kind::Integer;
-    // `1..10` is a range, not two numbers.
+    let mut kind = TokenKind::Integer;
+    // In `1..10`, the dots are the `..` token and not a decimal point.
     if bytes.get(end) == Some(&b'.') && bytes.get(end + 1) != Some(&b'.') {
-        kind = Kind::Numeric;
+        kind = TokenKind::Numeric;
         end += 1;
         end += digits(end);
     }
@@ -244,12 +243,12 @@ fn number(sql: &str, start: usize) -> Result<Token> {
         let sign = usize::from(matches!(bytes.get(end + 1), Some(b'+' | b'-')));
         let exponent = digits(end + 1 + sign);
         if exponent > 0 {
-            kind = Kind::Numeric;
+            kind = TokenKind::Numeric;
             end += 1 + sign + exponent;
         }
     }
     if bytes.get(end).is_some_and(|&b| is_word_start(b)) {
-        let junk = end + run(&bytes[end..], is_word_byte);
+        let junk = end + count_while(&bytes[end..], is_word_byte);
         return Err(error_at(sql, start, junk.min(end + 1), "trailing junk after numeric literal"));
     }
     Ok(Token { kind, start, end })
@@ -257,22 +256,23 @@ fn number(sql: &str, start: usize) -> Result<Token> {
 
 fn dollar_string(sql: &str, start: usize) -> Result<Token> {
     let bytes = sql.as_bytes();
-    let tag = run(&bytes[start + 1..], |b| is_word_byte(b) && b != b'$');
+    let tag = count_while(&bytes[start + 1..], |b| is_word_byte(b) && b != b'$');
     if bytes.get(start + 1 + tag) != Some(&b'$') {
         return Err(error_at(sql, start, start + 1, "syntax error"));
     }
     let delimiter = &sql[start..start + tag + 2];
     let body = start + delimiter.len();
     match sql[body..].find(delimiter) {
-        Some(len) => Ok(Token { kind: Kind::DollarString, start, end: body + len + delimiter.len() }),
+        Some(len) => Ok(Token { kind: TokenKind::DollarString, start, end: body + len + delimiter.len() }),
         None => Err(error_at(sql, start, sql.len(), "unterminated dollar-quoted string")),
     }
 }
 
-/// Length of an operator: the longest run of operator characters that holds no beginning of a
-/// comment, without trailing `+` and `-` unless a character occurs that makes them part of it.
+/// Returns the length of the operator at the front of `bytes`. This is the longest run of operator
+/// characters before any comment start. Trailing `+` and `-` are excluded unless the run has a
+/// character that no SQL standard operator uses.
 fn operator_len(bytes: &[u8]) -> usize {
-    let mut len = run(bytes, is_operator_byte);
+    let mut len = count_while(bytes, is_operator_byte);
     for i in 1..len {
         if matches!(&bytes[i..(i + 2).min(bytes.len())], b"--" | b"/*") {
             len = i;
@@ -286,37 +286,37 @@ fn operator_len(bytes: &[u8]) -> usize {
     len
 }
 
-/// The value of a string token.
+/// Returns the decoded value of a string token.
 pub fn string_value(sql: &str, token: Token) -> Result<Cow<'_, str>> {
     let text = &sql[token.start..token.end];
     match token.kind {
-        Kind::DollarString => {
-            let delimiter = text[1..].find('$').expect("a dollar string has its delimiter") + 2;
+        TokenKind::DollarString => {
+            let delimiter = text[1..].find('$').expect("dollar-quoted string has a delimiter") + 2;
             Ok(Cow::Borrowed(&text[delimiter..text.len() - delimiter]))
         }
-        Kind::String => {
-            let open = text.find('\'').expect("a string has its quote");
+        TokenKind::String => {
+            let open = text.find('\'').expect("string token has an opening quote");
             Ok(unquote(&text[open..], '\''))
         }
-        Kind::EscapeString => escape_value(sql, token).map(Cow::Owned),
-        Kind::UnicodeString => unicode_value(sql, token, '\'').map(Cow::Owned),
-        _ => unreachable!("only string tokens have a string's value"),
+        TokenKind::EscapeString => escape_value(sql, token).map(Cow::Owned),
+        TokenKind::UnicodeString => unicode_value(sql, token, '\'').map(Cow::Owned),
+        _ => unreachable!("not a string token"),
     }
 }
 
-/// The name of an identifier token: folded to lower case unless quoted.
+/// Returns the name of an identifier token, folded to lower case unless it is quoted.
 pub fn identifier(sql: &str, token: Token) -> Result<String> {
     let text = &sql[token.start..token.end];
     let name = match token.kind {
-        Kind::Quoted => unquote(text, '"').into_owned(),
-        Kind::UnicodeIdent => unicode_value(sql, token, '"')?,
-        // PostgreSQL folds ASCII only in multi-byte encodings.
+        TokenKind::Quoted => unquote(text, '"').into_owned(),
+        TokenKind::UnicodeIdent => unicode_value(sql, token, '"')?,
+        // In multibyte encodings, PostgreSQL folds only ASCII letters.
         _ => text.to_ascii_lowercase(),
     };
     Ok(truncate_identifier(name))
 }
 
-/// Identifiers hold at most 63 bytes; longer ones are cut, as in PostgreSQL.
+/// Truncates an identifier to 63 bytes, as PostgreSQL does.
 fn truncate_identifier(mut name: String) -> String {
     if name.len() > 63 {
         let cut = (0..=63).rev().find(|&i| name.is_char_boundary(i)).unwrap_or(0);
@@ -325,7 +325,7 @@ fn truncate_identifier(mut name: String) -> String {
     name
 }
 
-/// Takes quotes away: the outer ones, doubled ones inside, and seams of continued pieces.
+/// Removes the outer quotes, collapses doubled quotes, and joins continued string segments.
 fn unquote(text: &str, quote: char) -> Cow<'_, str> {
     let inner = &text[1..text.len() - 1];
     if !inner.contains(quote) {
@@ -340,8 +340,8 @@ fn unquote(text: &str, quote: char) -> Cow<'_, str> {
             out.push(quote);
             rest = tail;
         } else {
-            let seam = after.find(quote).expect("a continued string opens again");
-            rest = &after[seam + 1..];
+            let next_quote = after.find(quote).expect("continued string has an opening quote");
+            rest = &after[next_quote + 1..];
         }
     }
     out.push_str(rest);
@@ -361,8 +361,8 @@ fn escape_value(sql: &str, token: Token) -> Result<String> {
                 i += 2;
             }
             b'\'' => {
-                let seam = bytes[i + 1..].iter().position(|&b| b == b'\'');
-                i += 2 + seam.expect("a continued string opens again");
+                let next_quote = bytes[i + 1..].iter().position(|&b| b == b'\'');
+                i += 2 + next_quote.expect("continued string has an opening quote");
             }
             b'\\' => {
                 let byte = bytes[i + 1];
@@ -374,13 +374,14 @@ fn escape_value(sql: &str, token: Token) -> Result<String> {
                     b'r' => out.push(b'\r'),
                     b't' => out.push(b'\t'),
                     b'0'..=b'7' => {
-                        let len = run(&bytes[i..(i + 2).min(bytes.len())], |b| matches!(b, b'0'..=b'7'));
+                        let len =
+                            count_while(&bytes[i..(i + 2).min(bytes.len())], |b| matches!(b, b'0'..=b'7'));
                         let digits = &text[i - 1..i + len];
                         out.push(u32::from_str_radix(digits, 8).expect("octal digits") as u8);
                         i += len;
                     }
                     b'x' if bytes.get(i).is_some_and(u8::is_ascii_hexdigit) => {
-                        let len = run(&bytes[i..(i + 2).min(bytes.len())], |b| b.is_ascii_hexdigit());
+                        let len = count_while(&bytes[i..(i + 2).min(bytes.len())], |b| b.is_ascii_hexdigit());
                         out.push(u8::from_str_radix(&text[i..i + len], 16).expect("hexadecimal digits"));
                         i += len;
                     }
@@ -440,7 +441,7 @@ fn unicode_digits(bytes: &[u8], at: usize, len: usize) -> Option<u32> {
     u32::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok()
 }
 
-/// The character of a code, which may be the first of a surrogate pair.
+/// Converts a code point to a character. For a high surrogate, calls `low` to get the second half.
 fn surrogate_or_char(code: u32, low: impl FnOnce() -> Option<u32>) -> Option<char> {
     let code = match code {
         0xd800..=0xdbff => {
@@ -453,7 +454,8 @@ fn surrogate_or_char(code: u32, low: impl FnOnce() -> Option<u32>) -> Option<cha
     char::from_u32(code)
 }
 
-/// `U&'…'`, with a backslash as its escape character or the one behind UESCAPE.
+/// Decodes a `U&` string or identifier. The escape character is a backslash unless UESCAPE
+/// specifies another.
 fn unicode_value(sql: &str, token: Token, quote: char) -> Result<String> {
     let fail = |message: &str| SqlError::new(SqlState::SYNTAX_ERROR, message.to_owned()).at(token.start);
     let text = &sql[token.start..token.end];
@@ -462,28 +464,33 @@ fn unicode_value(sql: &str, token: Token, quote: char) -> Result<String> {
     if escape.is_ascii_hexdigit() || escape.is_whitespace() || matches!(escape, '+' | '\'' | '"') {
         return Err(fail("invalid Unicode escape character"));
     }
-    unescaped(&unquote(&text[2..end], quote), escape, false).map_err(|wrong| match wrong {
-        BadEscape::Form => {
+    decode_unicode_escapes(&unquote(&text[2..end], quote), escape, false).map_err(|error| match error {
+        UnicodeEscapeError::Malformed => {
             fail("invalid Unicode escape").hint("Unicode escapes must be \\XXXX or \\+XXXXXX.")
         }
-        BadEscape::Pair => fail("invalid Unicode surrogate pair"),
-        BadEscape::Code(_) => fail("invalid Unicode escape value"),
+        UnicodeEscapeError::InvalidSurrogate => fail("invalid Unicode surrogate pair"),
+        UnicodeEscapeError::InvalidCodePoint(_) => fail("invalid Unicode escape value"),
     })
 }
 
-/// Why a text with escaped characters cannot be read.
+/// The reason why a Unicode escape is invalid.
 #[derive(Debug)]
-pub enum BadEscape {
-    /// There are too few digits.
-    Form,
-    /// Half of a character is missing.
-    Pair,
-    /// There is no such character.
-    Code(u32),
+pub enum UnicodeEscapeError {
+    /// The escape does not have the required hex digits.
+    Malformed,
+    /// A surrogate pair is incomplete, or the code point is 0.
+    InvalidSurrogate,
+    /// The code point is beyond the Unicode range.
+    InvalidCodePoint(u32),
 }
 
-/// A text with its escaped characters in place: `\0041`, `\+000041` and, with `letters`, `\u0041` and `\U00000041`.
-pub fn unescaped(text: &str, escape: char, letters: bool) -> std::result::Result<String, BadEscape> {
+/// Decodes the Unicode escapes `\0041` and `\+000041`. If `letters` is set, also decodes `\u0041`
+/// and `\U00000041`.
+pub fn decode_unicode_escapes(
+    text: &str,
+    escape: char,
+    letters: bool,
+) -> std::result::Result<String, UnicodeEscapeError> {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
     let take = |rest: &mut &str| {
@@ -500,17 +507,21 @@ pub fn unescaped(text: &str, escape: char, letters: bool) -> std::result::Result
     while let Some(at) = rest.find(escape) {
         out.push_str(&rest[..at]);
         rest = &rest[at + escape.len_utf8()..];
-        if let Some(behind) = rest.strip_prefix(escape) {
+        if let Some(tail) = rest.strip_prefix(escape) {
             out.push(escape);
-            rest = behind;
+            rest = tail;
             continue;
         }
-        let code = take(&mut rest).ok_or(BadEscape::Form)?;
+        let code = take(&mut rest).ok_or(UnicodeEscapeError::Malformed)?;
         let c = surrogate_or_char(code, || {
             rest = rest.strip_prefix(escape)?;
             take(&mut rest)
         });
-        out.push(c.ok_or(if code > 0x10_ffff { BadEscape::Code(code) } else { BadEscape::Pair })?);
+        out.push(c.ok_or(if code > 0x10_ffff {
+            UnicodeEscapeError::InvalidCodePoint(code)
+        } else {
+            UnicodeEscapeError::InvalidSurrogate
+        })?);
     }
     out.push_str(rest);
     Ok(out)

@@ -1,16 +1,20 @@
-//! From text to [`crate::ast`].
+//! The SQL parser, which turns text into [`crate::ast`].
 //!
-//! A recursive-descent parser over PostgreSQL's tokens ([`lex`]) for what Cairn executes. A statement that it refuses is
-//! answered with `0A000` and the feature's name rather than with a syntax error where PostgreSQL has more ([`foreign`]).
+//! This is a recursive-descent parser over PostgreSQL's tokens (see [`lex`]) for the statements
+//! that Cairn executes. If a statement fails to parse because it uses a PostgreSQL feature that
+//! Cairn lacks, the error is `0A000` with the feature's name instead of a syntax error (see
+//! [`unsupported`]).
 //!
-//! Why `sqlparser` does not parse everything: its tree keeps no positions of operators and incomplete
-//! ones otherwise, its chains of operators are left-deep (parsing, walking and dropping 100,000 `+`
-//! overflows a stack), its errors are not PostgreSQL's, its tokens follow other rules than
-//! PostgreSQL's for operators and COPY, and it accepts the grammar of a dozen other databases, which
-//! we would have to find and refuse.
+//! The `sqlparser` crate is not suitable as the main parser:
+//! - Its tree has no positions for operators, and incomplete positions elsewhere.
+//! - Its operator chains are left-deep, so parsing, walking or dropping 100,000 additions overflows
+//!   the stack.
+//! - Its errors are not PostgreSQL's, and it tokenizes operators and COPY differently.
+//! - It accepts the grammar of a dozen other databases, which Cairn would have to detect and
+//!   reject.
 //!
-//! Depth: [`MAX_DEPTH`] bounds the recursion; chains are parsed by loops into flat nodes. Size:
-//! [`MAX_NODES`] bounds the number of expressions. Both give 54001.
+//! [`MAX_DEPTH`] bounds the recursion, and operator chains are parsed iteratively into flat nodes.
+//! [`MAX_NODES`] bounds the number of expressions. Exceeding either limit gives error 54001.
 
 mod constraint;
 mod copy;
@@ -21,11 +25,10 @@ mod event_trigger;
 mod expr;
 mod extension;
 mod fingerprint;
-mod foreign;
-mod generic;
 mod grant;
 pub mod lex;
 mod namespace;
+mod normalize;
 mod partition;
 mod policy;
 mod query;
@@ -35,86 +38,89 @@ mod rule;
 mod session;
 mod special;
 mod types;
+mod unsupported;
 mod user_type;
 mod view;
 mod window;
 
 use std::ops::Range;
 
-pub use fingerprint::{Fingerprint, fingerprint, without_widths};
-pub use generic::without_constants;
+pub use fingerprint::{Fingerprint, fingerprint, strip_type_suffix};
+pub use normalize::normalize_query;
 use smallvec::SmallVec;
 
 use crate::ast::{Expr, ExprKind, Ident, ObjectName, Query, Statement, TypeName};
 use crate::error::{Result, SqlError, SqlState};
 use crate::interrupt;
 use crate::types::keyword;
-use lex::{Kind, Token};
+use lex::{Token, TokenKind};
 use view::IntoClause;
 
-/// How deep parentheses, subqueries and prefix operators may nest. A level takes up to 4 KiB of
-/// stack in the parser and in the binder (unoptimized); sessions run on stacks of 2 MiB.
+/// Maximum nesting of parentheses, subqueries and prefix operators. In an unoptimized build, each
+/// level takes up to 4 KiB of stack in the parser and in the binder. Sessions run on 2 MiB stacks.
 pub const MAX_DEPTH: usize = 256;
 
-/// How many operators may stand around each other without being nested in the text: `1::int::int`.
+/// Maximum number of operators that wrap each other without textual nesting, as in `1::int::int`.
 const MAX_HEIGHT: usize = 400;
 
-/// How many expressions a statement may hold; one takes about 100 bytes.
+/// Maximum number of expression nodes in a statement. Each takes about 100 bytes.
 pub const MAX_NODES: usize = 4_000_000;
 
-/// A statement of a query string.
+/// One statement of a query string.
 #[derive(Clone, Debug)]
-pub struct Parsed {
-    /// The statement.
+pub struct ParsedStatement {
     pub statement: Statement,
-    /// Its bytes in the string, without the semicolon.
+    /// Byte range of the statement in the query string, without the semicolon.
     pub text: Range<usize>,
 }
 
-/// Parses a query string: any number of statements. Positions count from the string's beginning.
-pub fn parse(sql: &str) -> Result<Vec<Parsed>> {
+/// Parses a query string with any number of statements. Positions are relative to the start of the
+/// string.
+pub fn parse(sql: &str) -> Result<Vec<ParsedStatement>> {
     interrupt::catch(|| parse_statements(Parser::new(sql)?))
 }
 
-/// The same in a database: names of what others hold are refused.
-pub fn parse_in(database: &str, sql: &str) -> Result<Vec<Parsed>> {
+/// Like [`parse`], but rejects names that are qualified with a database other than `database`.
+pub fn parse_in(database: &str, sql: &str) -> Result<Vec<ParsedStatement>> {
     interrupt::catch(|| parse_statements(Parser { database: Some(database), ..Parser::new(sql)? }))
 }
 
-fn parse_statements(mut parser: Parser<'_>) -> Result<Vec<Parsed>> {
+fn parse_statements(mut parser: Parser<'_>) -> Result<Vec<ParsedStatement>> {
     let sql = parser.sql;
     let mut statements = Vec::new();
     loop {
         while parser.eat(";")? {}
-        if parser.token.kind == Kind::End {
+        if parser.token.kind == TokenKind::End {
             return Ok(statements);
         }
         let start = parser.token.start;
         let statement = match parser.statement().and_then(|s| parser.expect_statement_end().map(|()| s)) {
             Ok(statement) => statement,
-            Err(error) => return Err(foreign::explain(sql, start, error)),
+            Err(error) => return Err(unsupported::classify_error(sql, start, error)),
         };
         if statements.len() == MAX_STATEMENTS {
             return Err(too_complex("too many statements in one message", start));
         }
-        statements.push(Parsed { statement, text: start..parser.previous_end });
+        statements.push(ParsedStatement { statement, text: start..parser.previous_end });
     }
 }
 
-/// Statements of one message: all are parsed before the first runs, at some 800 bytes each.
+/// Maximum number of statements in one message. All of them are parsed before the first one runs,
+/// and each takes about 800 bytes.
 const MAX_STATEMENTS: usize = 200_000;
 
-/// Parses one statement: the extended protocol's, which allows no second one. `None`: empty.
-pub fn parse_one(sql: &str) -> Result<Option<Parsed>> {
+/// Parses at most one statement, as the extended query protocol requires. Returns `None` for an
+/// empty string.
+pub fn parse_one(sql: &str) -> Result<Option<ParsedStatement>> {
     single(parse(sql)?)
 }
 
-/// The same in a database.
-pub fn parse_one_in(database: &str, sql: &str) -> Result<Option<Parsed>> {
+/// Like [`parse_one`], but rejects names that are qualified with a database other than `database`.
+pub fn parse_one_in(database: &str, sql: &str) -> Result<Option<ParsedStatement>> {
     single(parse_in(database, sql)?)
 }
 
-fn single(mut statements: Vec<Parsed>) -> Result<Option<Parsed>> {
+fn single(mut statements: Vec<ParsedStatement>) -> Result<Option<ParsedStatement>> {
     if statements.len() > 1 {
         return Err(SqlError::new(
             SqlState::SYNTAX_ERROR,
@@ -124,84 +130,83 @@ fn single(mut statements: Vec<Parsed>) -> Result<Option<Parsed>> {
     Ok(statements.pop())
 }
 
-/// Parses an expression that stands alone: a column's stored default.
+/// Parses a standalone expression, such as a stored column default.
 pub fn parse_expression(sql: &str) -> Result<Expr> {
     let mut parser = Parser::new(sql)?;
     let expr = parser.expr()?;
-    if parser.token.kind != Kind::End {
+    if parser.token.kind != TokenKind::End {
         return Err(parser.unexpected());
     }
     Ok(expr)
 }
 
-/// Parses a part of a variable that is set: `name[1].field`.
-pub fn parse_part(sql: &str) -> Result<Expr> {
+/// Parses an assignment target with subscripts or fields, such as `name[1].field`.
+pub fn parse_assignment_target(sql: &str) -> Result<Expr> {
     let mut parser = Parser::new(sql)?;
     let name = parser.ident()?;
-    match parser.part(&name)? {
-        Some(part) if parser.token.kind == Kind::End => Ok(part),
+    match parser.target_indirection(&name)? {
+        Some(part) if parser.token.kind == TokenKind::End => Ok(part),
         _ => Err(parser.unexpected()),
     }
 }
 
-/// What PL/pgSQL calls an expression: one, or all that may follow SELECT.
-pub enum BodyExpression {
-    /// An expression.
+/// A PL/pgSQL expression, which may be anything that can follow SELECT.
+pub enum PlpgsqlExpr {
+    /// A plain expression.
     Expr(Expr),
-    /// A query.
+    /// Text that parses only as a query, with SELECT prepended.
     Query(Statement),
 }
 
-/// Parses an expression of PL/pgSQL.
-pub fn parse_body_expression(text: &str) -> Result<BodyExpression> {
+pub fn parse_plpgsql_expr(text: &str) -> Result<PlpgsqlExpr> {
     const SELECT: &str = "SELECT ";
     let error = match parse_expression(text) {
-        Ok(expr) => return Ok(BodyExpression::Expr(expr)),
+        Ok(expr) => return Ok(PlpgsqlExpr::Expr(expr)),
         Err(error) => error,
     };
     match parse_one(&format!("{SELECT}{text}")) {
-        Ok(Some(Parsed { statement, .. })) => Ok(BodyExpression::Query(statement)),
+        Ok(Some(ParsedStatement { statement, .. })) => Ok(PlpgsqlExpr::Query(statement)),
         _ => Err(error),
     }
 }
 
-/// Parses the name of a type.
 pub fn parse_type_name(text: &str) -> Result<TypeName> {
     let mut parser = Parser::new(text)?;
     let name = parser.type_name()?;
-    if parser.token.kind == Kind::End { Ok(name) } else { Err(parser.unexpected()) }
+    if parser.token.kind == TokenKind::End { Ok(name) } else { Err(parser.unexpected()) }
 }
 
-/// Parses a query that the catalog holds, and says how deep it is nested, as [`MAX_DEPTH`] counts.
+/// Parses a query that is stored in the catalog. Also returns its nesting depth, as counted against
+/// [`MAX_DEPTH`].
 pub fn parse_query(sql: &str) -> Result<(Query, usize)> {
     let mut parser = Parser::new(sql)?;
     let query = parser.query()?;
-    if parser.token.kind != Kind::End {
+    if parser.token.kind != TokenKind::End {
         return Err(parser.unexpected());
     }
-    Ok((query, parser.deepest))
+    Ok((query, parser.max_depth))
 }
 
-/// The parser's state: one token of look-ahead, more on demand.
+/// Parser state. Holds the current token and scans further lookahead on demand.
 struct Parser<'a> {
     sql: &'a str,
-    /// The only one that names may have in front; `None`: any.
+    /// The only database name allowed as a qualifier. `None` allows any.
     database: Option<&'a str>,
     token: Token,
-    /// Scanned tokens after `token`.
+    /// Lookahead tokens after `token`.
     ahead: SmallVec<[Token; 4]>,
-    /// Where the token before `token` ended.
+    /// End offset of the previous token.
     previous_end: usize,
     depth: usize,
-    /// The greatest `depth` so far.
-    deepest: usize,
-    /// The most of such operators around each other, within the expression at hand.
+    max_depth: usize,
+    /// The longest run of wrapping operators in the current expression (see [`MAX_HEIGHT`]).
     height: usize,
     nodes: usize,
-    /// AS OF SYSTEM TIME of the select just parsed, until its query takes it.
-    as_of_seen: Option<Expr>,
-    /// INTO of the select just parsed, with the select's position, until its statement takes it.
-    into_seen: Option<(IntoClause, usize)>,
+    /// The AS OF SYSTEM TIME clause of the last SELECT, held until the enclosing query takes it.
+    pending_as_of: Option<Expr>,
+    /// The INTO clause and position of the last SELECT, held until the enclosing statement takes
+    /// it.
+    pending_into: Option<(IntoClause, usize)>,
 }
 
 impl<'a> Parser<'a> {
@@ -214,15 +219,15 @@ impl<'a> Parser<'a> {
             ahead: SmallVec::new(),
             previous_end: 0,
             depth: 0,
-            deepest: 0,
+            max_depth: 0,
             height: 0,
             nodes: 0,
-            as_of_seen: None,
-            into_seen: None,
+            pending_as_of: None,
+            pending_into: None,
         })
     }
 
-    /// The text of the token.
+    /// Returns the source text of the current token.
     fn text(&self) -> &'a str {
         self.text_of(self.token)
     }
@@ -231,7 +236,7 @@ impl<'a> Parser<'a> {
         &self.sql[token.start..token.end]
     }
 
-    /// The `n`th token after the current one.
+    /// Returns the `n`th token after the current one. `peek(0)` is the current token.
     fn peek(&mut self, n: usize) -> Result<Token> {
         while self.ahead.len() < n {
             let end = self.ahead.last().map_or(self.token.end, |t| t.end);
@@ -242,12 +247,13 @@ impl<'a> Parser<'a> {
 
     fn peek_is(&mut self, n: usize, symbol: &str) -> Result<bool> {
         let token = self.peek(n)?;
-        Ok(matches!(token.kind, Kind::Punctuation | Kind::Operator) && self.text_of(token) == symbol)
+        Ok(matches!(token.kind, TokenKind::Punctuation | TokenKind::Operator)
+            && self.text_of(token) == symbol)
     }
 
     fn peek_is_word(&mut self, n: usize, word: &str) -> Result<bool> {
         let token = self.peek(n)?;
-        Ok(token.kind == Kind::Word && self.text_of(token).eq_ignore_ascii_case(word))
+        Ok(token.kind == TokenKind::Word && self.text_of(token).eq_ignore_ascii_case(word))
     }
 
     fn advance(&mut self) -> Result<Token> {
@@ -262,7 +268,7 @@ impl<'a> Parser<'a> {
         Ok(token)
     }
 
-    /// Goes back to a token seen before.
+    /// Backtracks to an earlier token.
     fn rewind(&mut self, token: Token, previous_end: usize) {
         self.token = token;
         self.previous_end = previous_end;
@@ -270,11 +276,11 @@ impl<'a> Parser<'a> {
     }
 
     fn is(&self, symbol: &str) -> bool {
-        matches!(self.token.kind, Kind::Punctuation | Kind::Operator) && self.text() == symbol
+        matches!(self.token.kind, TokenKind::Punctuation | TokenKind::Operator) && self.text() == symbol
     }
 
     fn is_word(&self, word: &str) -> bool {
-        self.token.kind == Kind::Word && self.text().eq_ignore_ascii_case(word)
+        self.token.kind == TokenKind::Word && self.text().eq_ignore_ascii_case(word)
     }
 
     fn is_any(&self, words: &[&str]) -> bool {
@@ -297,7 +303,7 @@ impl<'a> Parser<'a> {
         Ok(found)
     }
 
-    /// Eats `words` if all of them follow.
+    /// Consumes `words` if all of them follow, and nothing otherwise.
     fn eat_words(&mut self, words: &[&str]) -> Result<bool> {
         for (i, word) in words.iter().enumerate() {
             if !self.peek_is_word(i, word)? {
@@ -323,34 +329,35 @@ impl<'a> Parser<'a> {
     }
 
     fn expect_statement_end(&mut self) -> Result<()> {
-        if self.token.kind != Kind::End && !self.is(";") {
+        if self.token.kind != TokenKind::End && !self.is(";") {
             return Err(self.unexpected());
         }
-        self.into_seen.take().map_or(Ok(()), |(into, _)| Err(into.misplaced()))
+        self.pending_into.take().map_or(Ok(()), |(into, _)| Err(into.misplaced()))
     }
 
-    /// The syntax error that the current token is.
+    /// Builds a syntax error at the current token.
     fn unexpected(&self) -> SqlError {
-        if self.token.kind == Kind::End {
+        if self.token.kind == TokenKind::End {
             return SqlError::new(SqlState::SYNTAX_ERROR, "syntax error at end of input")
                 .at(self.token.start);
         }
         lex::error_at(self.sql, self.token.start, self.token.end, "syntax error")
     }
 
-    /// Runs `parse` one level deeper.
+    /// Runs `parse` one nesting level deeper. Fails beyond [`MAX_DEPTH`].
     fn nested<T>(&mut self, parse: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
         if self.depth >= MAX_DEPTH {
             return Err(too_complex("stack depth limit exceeded", self.token.start));
         }
         self.depth += 1;
-        self.deepest = self.deepest.max(self.depth);
+        self.max_depth = self.max_depth.max(self.depth);
         let result = parse(self);
         self.depth -= 1;
         result
     }
 
-    /// Notes that something is put around what was parsed. Whatever is done with an expression recurses, dropping it too.
+    /// Records that a new node wraps the expression just parsed. The height must be bounded because
+    /// every operation on an expression recurses, including `drop`.
     fn wrap(&mut self, position: usize) -> Result<()> {
         self.height += 1;
         if self.height > MAX_HEIGHT {
@@ -367,7 +374,7 @@ impl<'a> Parser<'a> {
         Ok(Expr { kind, position })
     }
 
-    /// One or more, separated by commas.
+    /// Parses one or more comma-separated items.
     fn comma_separated<T>(&mut self, mut parse: impl FnMut(&mut Self) -> Result<T>) -> Result<Vec<T>> {
         let mut items = vec![parse(self)?];
         while self.eat(",")? {
@@ -376,7 +383,7 @@ impl<'a> Parser<'a> {
         Ok(items)
     }
 
-    /// The same within parentheses.
+    /// Parses one or more comma-separated items in parentheses.
     fn parenthesized<T>(&mut self, parse: impl FnMut(&mut Self) -> Result<T>) -> Result<Vec<T>> {
         self.expect("(")?;
         let items = self.comma_separated(parse)?;
@@ -386,33 +393,34 @@ impl<'a> Parser<'a> {
 
     fn ident_if(&mut self, accept: impl Fn(&str) -> bool) -> Result<Ident> {
         let token = self.token;
-        let fits = match token.kind {
-            Kind::Word => accept(self.text()),
-            Kind::Quoted | Kind::UnicodeIdent => true,
+        let is_ident = match token.kind {
+            TokenKind::Word => accept(self.text()),
+            TokenKind::Quoted | TokenKind::UnicodeIdent => true,
             _ => false,
         };
-        if !fits {
+        if !is_ident {
             return Err(self.unexpected());
         }
         self.advance()?;
         Ok(Ident { name: lex::identifier(self.sql, token)?, position: token.start })
     }
 
-    /// A name of a column, table, alias and so on.
+    /// Parses the name of a column, table, alias or similar object (`ColId` in PostgreSQL's
+    /// grammar).
     fn ident(&mut self) -> Result<Ident> {
         self.ident_if(keyword::is_column_name)
     }
 
-    /// Any word: after a point or AS.
+    /// Parses an identifier that may be any keyword, as allowed after a dot or AS (`ColLabel`).
     fn label(&mut self) -> Result<Ident> {
         self.ident_if(|_| true)
     }
 
-    /// Whether the current token could be an [`Parser::ident`].
+    /// Returns true if [`Parser::ident`] would accept the current token.
     fn at_ident(&self) -> bool {
         match self.token.kind {
-            Kind::Word => keyword::is_column_name(self.text()),
-            Kind::Quoted | Kind::UnicodeIdent => true,
+            TokenKind::Word => keyword::is_column_name(self.text()),
+            TokenKind::Quoted | TokenKind::UnicodeIdent => true,
             _ => false,
         }
     }
@@ -422,14 +430,14 @@ impl<'a> Parser<'a> {
         self.object_name_after(first)
     }
 
-    /// The rest of a qualified name.
+    /// Parses the rest of a qualified name whose first part has been consumed.
     fn object_name_after(&mut self, first: Ident) -> Result<ObjectName> {
         let position = first.position;
         let mut parts = vec![first];
         while self.eat(".")? {
             parts.push(self.label()?);
         }
-        let name = parts.pop().expect("a name has a part").name;
+        let name = parts.pop().expect("name has at least one part").name;
         let schema = parts.pop().map(|part| part.name);
         if parts.len() > 1 {
             return Err(SqlError::new(
@@ -448,7 +456,7 @@ impl<'a> Parser<'a> {
         Ok(ObjectName { schema, name, position, only: false })
     }
 
-    /// A table, with all that inherits from it unless ONLY is said.
+    /// Parses a table name with an optional ONLY prefix or `*` suffix.
     fn relation_name(&mut self) -> Result<ObjectName> {
         if !self.eat_word("only")? {
             let name = self.object_name()?;
@@ -463,10 +471,13 @@ impl<'a> Parser<'a> {
         Ok(name)
     }
 
-    /// A string constant.
+    /// Parses a string constant.
     fn string(&mut self) -> Result<String> {
         match self.token.kind {
-            Kind::String | Kind::EscapeString | Kind::UnicodeString | Kind::DollarString => {
+            TokenKind::String
+            | TokenKind::EscapeString
+            | TokenKind::UnicodeString
+            | TokenKind::DollarString => {
                 let token = self.advance()?;
                 Ok(lex::string_value(self.sql, token)?.into_owned())
             }
@@ -477,17 +488,17 @@ impl<'a> Parser<'a> {
     fn at_string(&self) -> bool {
         matches!(
             self.token.kind,
-            Kind::String | Kind::EscapeString | Kind::UnicodeString | Kind::DollarString
+            TokenKind::String | TokenKind::EscapeString | TokenKind::UnicodeString | TokenKind::DollarString
         )
     }
 
-    /// An integer with an optional sign.
+    /// Parses an integer with an optional sign.
     fn signed_integer(&mut self) -> Result<i64> {
         let negative = self.is("-");
         if negative || self.is("+") {
             self.advance()?;
         }
-        if self.token.kind != Kind::Integer {
+        if self.token.kind != TokenKind::Integer {
             return Err(self.unexpected());
         }
         let text = format!("{}{}", if negative { "-" } else { "" }, self.text());
@@ -504,17 +515,17 @@ impl<'a> Parser<'a> {
         if self.is("(") {
             return Ok(Statement::Query(Box::new(self.query()?)));
         }
-        if self.token.kind != Kind::Word {
+        if self.token.kind != TokenKind::Word {
             return Err(self.unexpected());
         }
         let word = self.text().to_ascii_lowercase();
         match word.as_str() {
             "select" | "values" | "table" => {
                 let query = self.query()?;
-                self.query_or_table(query)
+                self.query_or_select_into(query)
             }
-            "with" | "insert" | "update" | "delete" | "merge" => match self.change_or_query()? {
-                Statement::Query(query) => self.query_or_table(*query),
+            "with" | "insert" | "update" | "delete" | "merge" => match self.dml_or_query()? {
+                Statement::Query(query) => self.query_or_select_into(*query),
                 change => Ok(change),
             },
             "create" => self.create(),

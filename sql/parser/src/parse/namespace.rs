@@ -1,18 +1,18 @@
-//! CREATE, ALTER and DROP of schemas and databases.
+//! Parses CREATE, ALTER and DROP of schemas and databases, and ALTER LARGE OBJECT.
 
 use super::Parser;
-use super::lex::{self, Kind};
+use super::lex::{self, TokenKind};
 use crate::ast::{
     AlterDatabase, AlterLargeObject, AlterSchema, CreateDatabase, CreateSchema, DatabaseChange,
     DatabaseOptions, DropDatabase, NamespaceChange, SettingDefault, Statement,
 };
 use crate::error::{Result, SqlError, SqlState};
 
-/// Locales whose order is that of the bytes, as Cairn has it.
+/// The locales that sort bytewise, which is the only order that Cairn supports.
 const LOCALES: [&str; 4] = ["c", "posix", "c.utf-8", "c.utf8"];
 
 impl Parser<'_> {
-    /// CREATE SCHEMA, behind its words.
+    /// Parses the rest of CREATE SCHEMA.
     pub(super) fn create_schema(&mut self) -> Result<Statement> {
         let if_not_exists = self.eat_words(&["if", "not", "exists"])?;
         let name = if self.is_word("authorization") { None } else { Some(self.ident()?) };
@@ -28,28 +28,29 @@ impl Parser<'_> {
         Ok(Statement::CreateSchema(CreateSchema { name, owner, if_not_exists, elements }))
     }
 
-    /// What CREATE SCHEMA may make in the schema.
+    /// Parses a statement nested in CREATE SCHEMA, and rejects the kinds that are not allowed
+    /// there.
     fn schema_element(&mut self) -> Result<Statement> {
         let (token, previous_end) = (self.token, self.previous_end);
         let element = self.statement()?;
-        let fits = match &element {
+        let is_allowed = match &element {
             Statement::CreateTable(table) => table.query.is_none(),
             Statement::CreateView(_)
             | Statement::CreateIndex(_)
             | Statement::CreateSequence(_)
             | Statement::CreateTrigger(_)
-            | Statement::GrantRights(_)
+            | Statement::GrantPrivileges(_)
             | Statement::AlterRoutine(_) => true,
             _ => false,
         };
-        if !fits {
+        if !is_allowed {
             self.rewind(token, previous_end);
             return Err(self.unexpected());
         }
         Ok(element)
     }
 
-    /// ALTER SCHEMA, behind its words.
+    /// Parses the rest of ALTER SCHEMA.
     pub(super) fn alter_schema(&mut self) -> Result<Statement> {
         let name = self.ident()?;
         let change = self.namespace_change()?.ok_or_else(|| self.unexpected())?;
@@ -66,7 +67,7 @@ impl Parser<'_> {
         })
     }
 
-    /// CREATE DATABASE, behind its words.
+    /// Parses the rest of CREATE DATABASE.
     pub(super) fn create_database(&mut self) -> Result<Statement> {
         let mut new = CreateDatabase {
             name: self.ident()?,
@@ -75,7 +76,7 @@ impl Parser<'_> {
             options: DatabaseOptions::default(),
         };
         self.eat_word("with")?;
-        while self.token.kind == Kind::Word {
+        while self.token.kind == TokenKind::Word {
             let position = self.token.start;
             if self.database_option(&mut new.options)? {
                 continue;
@@ -98,13 +99,15 @@ impl Parser<'_> {
                 "locale" | "lc_collate" | "lc_ctype" if LOCALES.contains(&lower.as_str()) => {}
                 "locale" | "lc_collate" | "lc_ctype" | "icu_locale" => {
                     let error = SqlError::unsupported(format!("locale \"{value}\"")).at(position);
-                    return Err(error.hint("Text is in the order of its bytes: use \"C\" or leave it out."));
+                    return Err(error.hint(
+                        "Only bytewise text ordering is supported. Use locale \"C\" or omit the option.",
+                    ));
                 }
                 "locale_provider" if lower == "libc" => {}
                 "locale_provider" => {
                     return Err(SqlError::unsupported(format!("locale provider {value}")).at(position));
                 }
-                // How and where it is copied makes no difference to what is in it.
+                // These options do not affect the contents of the database.
                 "strategy" | "collation_version" => {}
                 "tablespace" if lower == "pg_default" => {}
                 "tablespace" => return Err(SqlError::unsupported("TABLESPACE").at(position)),
@@ -118,7 +121,7 @@ impl Parser<'_> {
         Ok(Statement::CreateDatabase(Box::new(new)))
     }
 
-    /// One of the options that ALTER DATABASE has, too.
+    /// Parses an option that CREATE and ALTER DATABASE share. Returns false if none follows.
     fn database_option(&mut self, options: &mut DatabaseOptions) -> Result<bool> {
         let limit = self.eat_words(&["connection", "limit"])? || self.eat_word("connection_limit")?;
         let is_template = !limit && self.eat_word("is_template")?;
@@ -140,7 +143,7 @@ impl Parser<'_> {
         Ok(true)
     }
 
-    /// ALTER DATABASE, behind its words.
+    /// Parses the rest of ALTER DATABASE.
     pub(super) fn alter_database(&mut self) -> Result<Statement> {
         let name = self.ident()?;
         let position = self.token.start;
@@ -151,7 +154,7 @@ impl Parser<'_> {
         } else if let Some(setting) = self.setting_default()? {
             DatabaseChange::Setting(setting)
         } else if self.eat_words(&["refresh", "collation", "version"])? {
-            // It never changes.
+            // A no-op, because the collation version never changes.
             DatabaseChange::Options(DatabaseOptions::default())
         } else {
             self.eat_word("with")?;
@@ -165,11 +168,13 @@ impl Parser<'_> {
         Ok(Statement::AlterDatabase(Box::new(AlterDatabase { name, change })))
     }
 
-    /// SET or RESET of what sessions begin with.
+    /// Parses the SET or RESET clause of ALTER ROLE or ALTER DATABASE, if present.
     pub(super) fn setting_default(&mut self) -> Result<Option<SettingDefault>> {
         let position = self.token.start;
         if self.is_word("reset") {
-            let Statement::Reset(name) = self.reset()? else { unreachable!("RESET is parsed as such") };
+            let Statement::Reset(name) = self.reset()? else {
+                unreachable!("reset() returns Statement::Reset")
+            };
             return Ok(Some(SettingDefault { name, value: None }));
         }
         if !self.is_word("set") {
@@ -183,7 +188,7 @@ impl Parser<'_> {
         }
     }
 
-    /// DROP DATABASE, behind its words.
+    /// Parses the rest of DROP DATABASE.
     pub(super) fn drop_database(&mut self) -> Result<Statement> {
         let if_exists = self.eat_words(&["if", "exists"])?;
         let name = self.ident()?;
@@ -197,7 +202,7 @@ impl Parser<'_> {
         Ok(Statement::DropDatabase(DropDatabase { name, if_exists, force }))
     }
 
-    /// ALTER LARGE OBJECT, behind these words.
+    /// Parses the rest of ALTER LARGE OBJECT.
     pub(super) fn alter_large_object(&mut self) -> Result<Statement> {
         let position = self.token.start;
         let object = u32::try_from(self.signed_integer()?);

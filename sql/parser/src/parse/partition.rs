@@ -1,11 +1,11 @@
-//! What CREATE TABLE and ALTER TABLE say of inheritance and partitions.
+//! Parses the inheritance and partitioning clauses of CREATE TABLE and ALTER TABLE.
 
 use super::Parser;
-use crate::ast::{AlterAction, CreateTable, ForValues, PartitionBy, PartitionValues};
+use crate::ast::{AlterAction, CreateTable, PartitionBoundSpec, PartitionBy, PartitionValues};
 use crate::error::{Result, SqlError, SqlState};
 
 impl Parser<'_> {
-    /// What follows PARTITION OF.
+    /// Parses the rest of a PARTITION OF clause.
     pub(super) fn partition_of(&mut self, table: &mut CreateTable) -> Result<()> {
         let parent = self.object_name()?;
         if self.is("(") {
@@ -15,7 +15,7 @@ impl Parser<'_> {
         Ok(())
     }
 
-    /// PARTITION BY, if it follows.
+    /// Parses an optional PARTITION BY clause.
     pub(super) fn partition_by(&mut self) -> Result<Option<PartitionBy>> {
         if !self.eat_words(&["partition", "by"])? {
             return Ok(None);
@@ -24,11 +24,11 @@ impl Parser<'_> {
         Ok(Some(PartitionBy { strategy, columns: self.parenthesized(Parser::index_item)? }))
     }
 
-    /// FOR VALUES, or DEFAULT.
-    fn partition_values(&mut self) -> Result<ForValues> {
+    /// Parses a partition bound: FOR VALUES or DEFAULT.
+    fn partition_values(&mut self) -> Result<PartitionBoundSpec> {
         let position = self.token.start;
         if self.eat_word("default")? {
-            return Ok(ForValues { values: PartitionValues::Default, position });
+            return Ok(PartitionBoundSpec { values: PartitionValues::Default, position });
         }
         self.expect_words(&["for", "values"])?;
         let position = self.token.start;
@@ -42,10 +42,10 @@ impl Parser<'_> {
             self.expect_word("with")?;
             self.hash_values()?
         };
-        Ok(ForValues { values, position })
+        Ok(PartitionBoundSpec { values, position })
     }
 
-    /// `(MODULUS n, REMAINDER n)`
+    /// Parses `(MODULUS n, REMAINDER n)`.
     fn hash_values(&mut self) -> Result<PartitionValues> {
         let (mut modulus, mut remainder) = (None, None);
         let invalid = |message: String| SqlError::new(SqlState::SYNTAX_ERROR, message);
@@ -75,7 +75,7 @@ impl Parser<'_> {
         Ok(PartitionValues::Hash { modulus, remainder })
     }
 
-    /// The actions of ALTER TABLE that change who inherits from whom.
+    /// Parses INHERIT, NO INHERIT, ATTACH PARTITION or DETACH PARTITION, if present.
     pub(super) fn inheritance_action(&mut self) -> Result<Option<AlterAction>> {
         Ok(Some(if self.eat_word("inherit")? {
             AlterAction::Inherit(self.object_name()?)

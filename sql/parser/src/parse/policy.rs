@@ -1,4 +1,4 @@
-//! CREATE, ALTER and DROP POLICY, and ALTER TABLE … ROW LEVEL SECURITY.
+//! Parses CREATE, ALTER and DROP POLICY, and the ROW LEVEL SECURITY actions of ALTER TABLE.
 
 use super::Parser;
 use crate::ast::{
@@ -8,43 +8,43 @@ use crate::ast::{
 use crate::error::{Result, SqlError, SqlState};
 
 impl Parser<'_> {
-    /// CREATE POLICY, behind these words.
+    /// Parses the rest of CREATE POLICY.
     pub(super) fn create_policy(&mut self) -> Result<Statement> {
         let name = self.ident()?;
-        let table = self.table_of_policy()?;
+        let table = self.policy_table()?;
         let is_permissive = !self.eat_word("as")? || self.is_permissive()?;
         let command = if self.eat_word("for")? { self.policy_command()? } else { PolicyCommand::All };
-        let roles = self.roles_of_policy()?.unwrap_or_else(|| vec![None]);
-        let (using, check) = self.conditions_of_policy()?;
+        let roles = self.policy_roles()?.unwrap_or_else(|| vec![None]);
+        let (using, check) = self.policy_conditions()?;
         let policy = CreatePolicy { name, table, is_permissive, command, roles, using, check };
         Ok(Statement::CreatePolicy(Box::new(policy)))
     }
 
-    /// ALTER POLICY, behind these words.
+    /// Parses the rest of ALTER POLICY.
     pub(super) fn alter_policy(&mut self) -> Result<Statement> {
         let name = self.ident()?;
-        let table = self.table_of_policy()?;
+        let table = self.policy_table()?;
         let change = if self.eat_words(&["rename", "to"])? {
             PolicyChange::RenameTo(self.ident()?)
         } else {
-            let roles = self.roles_of_policy()?;
-            let (using, check) = self.conditions_of_policy()?;
+            let roles = self.policy_roles()?;
+            let (using, check) = self.policy_conditions()?;
             PolicyChange::Set { roles, using, check }
         };
         Ok(Statement::AlterPolicy(Box::new(AlterPolicy { name, table, change })))
     }
 
-    /// DROP POLICY, behind these words.
+    /// Parses the rest of DROP POLICY.
     pub(super) fn drop_policy(&mut self) -> Result<Statement> {
         let if_exists = self.eat_words(&["if", "exists"])?;
         let name = self.ident()?;
-        let table = self.table_of_policy()?;
-        // Nothing depends on a policy.
+        let table = self.policy_table()?;
+        // CASCADE has no effect, because no object can depend on a policy.
         self.cascade()?;
         Ok(Statement::DropPolicy(DropPolicy { name, table, if_exists }))
     }
 
-    fn table_of_policy(&mut self) -> Result<ObjectName> {
+    fn policy_table(&mut self) -> Result<ObjectName> {
         self.expect_word("on")?;
         self.object_name()
     }
@@ -64,12 +64,12 @@ impl Parser<'_> {
     }
 
     fn policy_command(&mut self) -> Result<PolicyCommand> {
-        let command = PolicyCommand::of_word(self.text()).ok_or_else(|| self.unexpected())?;
+        let command = PolicyCommand::from_keyword(self.text()).ok_or_else(|| self.unexpected())?;
         self.advance()?;
         Ok(command)
     }
 
-    fn roles_of_policy(&mut self) -> Result<Option<Vec<Option<RoleName>>>> {
+    fn policy_roles(&mut self) -> Result<Option<Vec<Option<RoleName>>>> {
         if !self.eat_word("to")? {
             return Ok(None);
         }
@@ -77,22 +77,21 @@ impl Parser<'_> {
             .map(Some)
     }
 
-    /// USING and WITH CHECK.
-    fn conditions_of_policy(&mut self) -> Result<(Option<Expr>, Option<Expr>)> {
-        let using = if self.eat_word("using")? { Some(self.condition_of_policy()?) } else { None };
-        let check =
-            if self.eat_words(&["with", "check"])? { Some(self.condition_of_policy()?) } else { None };
+    /// Parses the optional USING and WITH CHECK clauses.
+    fn policy_conditions(&mut self) -> Result<(Option<Expr>, Option<Expr>)> {
+        let using = if self.eat_word("using")? { Some(self.policy_condition()?) } else { None };
+        let check = if self.eat_words(&["with", "check"])? { Some(self.policy_condition()?) } else { None };
         Ok((using, check))
     }
 
-    fn condition_of_policy(&mut self) -> Result<Expr> {
+    fn policy_condition(&mut self) -> Result<Expr> {
         self.expect("(")?;
         let condition = self.expr()?;
         self.expect(")")?;
         Ok(condition)
     }
 
-    /// ROW LEVEL SECURITY of ALTER TABLE; `None`: something else is there.
+    /// Parses a ROW LEVEL SECURITY action of ALTER TABLE, if present.
     pub(super) fn row_security(&mut self) -> Result<Option<AlterAction>> {
         const CHANGES: [(&[&str], RowSecurity); 4] = [
             (&["enable", "row", "level", "security"], RowSecurity::Enabled(true)),

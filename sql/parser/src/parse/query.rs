@@ -1,41 +1,44 @@
-//! Queries and FROM.
+//! Parses queries: SELECT, VALUES, set operations, WITH and the FROM clause.
 
 use super::Parser;
-use super::lex::{self, Kind, Token};
+use super::lex::{self, Token, TokenKind};
 use crate::ast::{
-    Alias, CommonTable, CycleClause, Distinct, Expr, ExprKind, FunctionCall, GroupItem, Ident, JoinClause,
-    JoinCondition, JoinType, LockWait, Locking, OrderItem, Query, QueryBody, RowLock, SearchClause, Select,
-    SelectItem, SetLink, SetOperator, Statement, TableRef, TypeName,
+    Alias, CommonTableExpr, CycleClause, Distinct, Expr, ExprKind, FunctionCall, GroupItem, Ident,
+    JoinClause, JoinCondition, JoinType, LockWait, LockingClause, OrderItem, Query, QueryBody, RowLock,
+    SearchClause, Select, SelectItem, SetLink, SetOperator, Statement, TableRef, TypeName,
 };
 use crate::error::{Result, SqlError, SqlState};
 use crate::types::keyword;
 
-/// Words that begin a query.
-const QUERY: &[&str] = &["select", "values", "with", "table"];
-/// Words that may follow a query in parentheses, and nothing else there.
+/// Keywords that start a query.
+const QUERY_START: &[&str] = &["select", "values", "with", "table"];
+/// Keywords that can follow a parenthesized query but no other parenthesized construct.
 const QUERY_TAIL: &[&str] = &["union", "intersect", "except", "order", "limit", "offset", "fetch", "for"];
 
 impl Parser<'_> {
-    /// Whether a query begins here (parentheses aside).
+    /// Returns true if the current token is a keyword that starts a query.
     pub(super) fn at_query(&self) -> bool {
-        self.is_any(QUERY)
+        self.is_any(QUERY_START)
     }
 
-    /// Whether something follows that only a query can have.
+    /// Returns true if the current token can only continue a query.
     pub(super) fn at_query_tail(&self) -> bool {
         self.is_any(QUERY_TAIL)
     }
 
-    /// Whether the parentheses that open here hold nothing but a query: what stands behind each of them tells. To try it
-    /// would take twice the time for each query within another.
+    /// Returns true if the parentheses that open here contain only a query, as opposed to a join.
+    /// Decides by scanning ahead to the token after each matching closing parenthesis. Trial
+    /// parsing with backtracking would double the time at each level of nested subqueries.
     fn at_nested_query(&self) -> bool {
-        let next = |token: Token| lex::scan(self.sql, token.end).ok().filter(|token| token.kind != Kind::End);
-        let is = |token: Token, sign: &str| token.kind == Kind::Punctuation && self.text_of(token) == sign;
-        let is_one = |token: Token, words: &[&str]| {
+        let next =
+            |token: Token| lex::scan(self.sql, token.end).ok().filter(|token| token.kind != TokenKind::End);
+        let is =
+            |token: Token, sign: &str| token.kind == TokenKind::Punctuation && self.text_of(token) == sign;
+        let is_any_word = |token: Token, words: &[&str]| {
             let text = self.text_of(token);
-            token.kind == Kind::Word && words.iter().any(|word| text.eq_ignore_ascii_case(word))
+            token.kind == TokenKind::Word && words.iter().any(|word| text.eq_ignore_ascii_case(word))
         };
-        // How many are open, and how many of those that open here.
+        // `open` counts all unclosed parentheses, and `first` counts those of the leading run.
         let (mut open, mut first) = (0_usize, 0_usize);
         let mut token = self.token;
         while is(token, "(") {
@@ -43,7 +46,7 @@ impl Parser<'_> {
             let Some(inner) = next(token) else { return true };
             token = inner;
         }
-        if !is_one(token, QUERY) {
+        if !is_any_word(token, QUERY_START) {
             return false;
         }
         while first > 0 {
@@ -54,10 +57,10 @@ impl Parser<'_> {
             } else if is(token, ")") {
                 if open == first {
                     first -= 1;
-                    let Some(behind) = next(token) else { return true };
-                    let is_as_of =
-                        is_one(behind, &["as"]) && next(behind).is_some_and(|of| is_one(of, &["of"]));
-                    if !is(behind, ")") && !is_one(behind, QUERY_TAIL) && !is_as_of {
+                    let Some(following) = next(token) else { return true };
+                    let is_as_of = is_any_word(following, &["as"])
+                        && next(following).is_some_and(|of| is_any_word(of, &["of"]));
+                    if !is(following, ")") && !is_any_word(following, QUERY_TAIL) && !is_as_of {
                         return false;
                     }
                 }
@@ -67,7 +70,7 @@ impl Parser<'_> {
         true
     }
 
-    /// A query, with everything around its body.
+    /// Parses a complete query, including its WITH, ORDER BY, LIMIT and locking clauses.
     pub(super) fn query(&mut self) -> Result<Query> {
         self.nested(|p| {
             let position = p.token.start;
@@ -77,22 +80,22 @@ impl Parser<'_> {
         })
     }
 
-    /// The rest of a query whose WITH, which begins at `position`, is parsed.
-    pub(super) fn query_behind(&mut self, with: Vec<CommonTable>, position: usize) -> Result<Query> {
+    /// Parses the rest of a query whose WITH clause, starting at `position`, has been parsed.
+    pub(super) fn query_after_with(&mut self, with: Vec<CommonTableExpr>, position: usize) -> Result<Query> {
         self.nested(|p| {
             let body = p.set_operations(None)?;
             p.query_tail(with, body, position)
         })
     }
 
-    /// The rest of a query whose first body, in parentheses, is parsed.
+    /// Parses the rest of a query whose parenthesized first operand has been parsed.
     pub(super) fn query_after_nested(&mut self, first: Query) -> Result<Query> {
         let position = first.position;
         let body = self.set_operations(Some(QueryBody::Nested(Box::new(first))))?;
         self.query_tail(Vec::new(), body, position)
     }
 
-    fn query_tail(&mut self, with: Vec<CommonTable>, body: QueryBody, position: usize) -> Result<Query> {
+    fn query_tail(&mut self, with: Vec<CommonTableExpr>, body: QueryBody, position: usize) -> Result<Query> {
         let mut query = Query {
             with,
             body,
@@ -166,14 +169,15 @@ impl Parser<'_> {
                 break;
             }
         }
-        // AS OF SYSTEM TIME stands after FROM or at the end; it holds for the whole query.
+        // AS OF SYSTEM TIME can follow FROM or end the query. Either way it applies to the whole
+        // query.
         if query.as_of.is_none() {
-            query.as_of = self.as_of_seen.take();
+            query.as_of = self.pending_as_of.take();
         }
         Ok(query)
     }
 
-    /// The count of FETCH FIRST: a constant, a parameter or an expression in parentheses.
+    /// Parses the count of FETCH FIRST: a constant, a parameter or a parenthesized expression.
     fn fetch_count(&mut self) -> Result<Expr> {
         self.nested(|p| {
             let position = p.token.start;
@@ -186,16 +190,16 @@ impl Parser<'_> {
         })
     }
 
-    /// `AS OF SYSTEM TIME expression`.
+    /// Parses `AS OF SYSTEM TIME expression`.
     pub(super) fn as_of(&mut self) -> Result<Expr> {
         self.expect_words(&["as", "of", "system", "time"])?;
         self.expr()
     }
 
-    fn locking(&mut self) -> Result<Locking> {
+    fn locking(&mut self) -> Result<LockingClause> {
         let position = self.token.start;
         self.expect_word("for")?;
-        let (words, strength) = if self.eat_words(&["key", "share"])? {
+        let (keywords, strength) = if self.eat_words(&["key", "share"])? {
             ("FOR KEY SHARE", RowLock::KeyShare)
         } else if self.eat_word("share")? {
             ("FOR SHARE", RowLock::Share)
@@ -214,11 +218,11 @@ impl Parser<'_> {
         } else {
             LockWait::Block
         };
-        Ok(Locking { words, strength, tables, wait, position })
+        Ok(LockingClause { keywords, strength, tables, wait, position })
     }
 
-    /// WITH, if it follows.
-    pub(super) fn with(&mut self) -> Result<Vec<CommonTable>> {
+    /// Parses an optional WITH clause.
+    pub(super) fn with(&mut self) -> Result<Vec<CommonTableExpr>> {
         if !self.eat_word("with")? {
             return Ok(Vec::new());
         }
@@ -234,7 +238,7 @@ impl Parser<'_> {
             };
             p.expect("(")?;
             let statement = Box::new(if p.is_any(&["insert", "update", "delete", "merge", "with"]) {
-                p.nested(Parser::change_or_query)?
+                p.nested(Parser::dml_or_query)?
             } else {
                 Statement::Query(Box::new(p.query()?))
             });
@@ -242,7 +246,7 @@ impl Parser<'_> {
             let search = if p.is_word("search") { Some(p.search()?) } else { None };
             let cycle = if p.is_word("cycle") { Some(p.cycle()?) } else { None };
             let alias = Alias { name, columns };
-            Ok(CommonTable { alias, materialized, recursive, statement, search, cycle })
+            Ok(CommonTableExpr { alias, materialized, recursive, statement, search, cycle })
         })
     }
 
@@ -312,7 +316,7 @@ impl Parser<'_> {
         Ok(OrderItem { expr, descending, nulls_first, by_bytes })
     }
 
-    /// UNION and EXCEPT of INTERSECTs.
+    /// Parses UNION and EXCEPT, which have lower precedence than INTERSECT.
     fn set_operations(&mut self, first: Option<QueryBody>) -> Result<QueryBody> {
         let first = self.intersections(first)?;
         self.set_chain(first, &["union", "except"], |p| p.intersections(None))
@@ -393,13 +397,13 @@ impl Parser<'_> {
         } else {
             self.eat_word("all")?;
         }
-        // With DISTINCT there must be some.
+        // The select list may be empty, except with DISTINCT.
         let empty = matches!(distinct, Distinct::All)
             && (self.is_any(&["from", "into", "where", "group", "having", "window"])
                 || self.at_query_tail()
                 || self.is(";")
                 || self.is(")")
-                || self.token.kind == super::Kind::End);
+                || self.token.kind == super::TokenKind::End);
         let items = if empty { Vec::new() } else { self.select_items()? };
         if self.is_word("into") {
             self.select_into(position)?;
@@ -408,7 +412,7 @@ impl Parser<'_> {
         if self.is_word("as") && self.peek_is_word(1, "of")? {
             let position = self.token.start;
             let as_of = self.as_of()?;
-            if self.as_of_seen.replace(as_of).is_some() {
+            if self.pending_as_of.replace(as_of).is_some() {
                 return Err(
                     SqlError::new(SqlState::SYNTAX_ERROR, "multiple AS OF SYSTEM TIME clauses").at(position)
                 );
@@ -445,17 +449,17 @@ impl Parser<'_> {
         if self.is_any(&["rollup", "cube"]) && self.peek_is(1, "(")? {
             let is_cube = self.is_word("cube");
             self.advance()?;
-            let list = self.parenthesized(Parser::grouped_together)?;
+            let list = self.parenthesized(Parser::grouping_element)?;
             return Ok(if is_cube { GroupItem::Cube(list) } else { GroupItem::Rollup(list) });
         }
         if self.eat_words(&["grouping", "sets"])? {
             return self.nested(|p| Ok(GroupItem::Sets(p.parenthesized(Parser::group_item)?)));
         }
-        Ok(GroupItem::Exprs(self.grouped_together()?))
+        Ok(GroupItem::Exprs(self.grouping_element()?))
     }
 
-    /// An expression, or several in parentheses.
-    fn grouped_together(&mut self) -> Result<Vec<Expr>> {
+    /// Parses a grouping element: one expression or a parenthesized list.
+    fn grouping_element(&mut self) -> Result<Vec<Expr>> {
         let is_list = self.is("(");
         let expr = self.expr()?;
         Ok(match expr.kind {
@@ -464,7 +468,7 @@ impl Parser<'_> {
         })
     }
 
-    /// The items of a select list or of RETURNING.
+    /// Parses a select list or RETURNING list.
     pub(super) fn select_items(&mut self) -> Result<Vec<SelectItem>> {
         self.comma_separated(|p| {
             if p.is("*") {
@@ -477,8 +481,8 @@ impl Parser<'_> {
                 Some(p.label()?)
             } else {
                 match p.token.kind {
-                    super::Kind::Word if keyword::is_bare_label(p.text()) => Some(p.label()?),
-                    super::Kind::Quoted | super::Kind::UnicodeIdent => Some(p.label()?),
+                    super::TokenKind::Word if keyword::is_bare_label(p.text()) => Some(p.label()?),
+                    super::TokenKind::Quoted | super::TokenKind::UnicodeIdent => Some(p.label()?),
                     _ => None,
                 }
             };
@@ -487,10 +491,10 @@ impl Parser<'_> {
     }
 
     pub(super) fn table_list(&mut self) -> Result<Vec<TableRef>> {
-        self.comma_separated(Parser::joined)
+        self.comma_separated(Parser::joined_table)
     }
 
-    pub(super) fn joined(&mut self) -> Result<TableRef> {
+    pub(super) fn joined_table(&mut self) -> Result<TableRef> {
         self.nested(|p| {
             let first = p.table_primary()?;
             let mut joins = Vec::new();
@@ -533,8 +537,8 @@ impl Parser<'_> {
             JoinCondition::On(self.expr()?)
         } else if self.eat_word("using")? {
             let columns = self.parenthesized(Parser::ident)?;
-            let is_named = self.is_word("as") && !self.peek_is_word(1, "of")?;
-            let alias = if is_named {
+            let has_alias = self.is_word("as") && !self.peek_is_word(1, "of")?;
+            let alias = if has_alias {
                 self.advance()?;
                 Some(self.ident()?)
             } else {
@@ -547,8 +551,8 @@ impl Parser<'_> {
         Ok(Some(JoinClause { kind, right, condition, position }))
     }
 
-    /// The right side of a join with a condition, which may itself be a join: `a JOIN b JOIN c ON …
-    /// ON …`.
+    /// Parses the right operand of a join with a condition. It may itself be a join, as in
+    /// `a JOIN b JOIN c ON ... ON ...`.
     fn join_operand(&mut self) -> Result<TableRef> {
         self.nested(|p| {
             let first = p.table_primary()?;
@@ -569,7 +573,7 @@ impl Parser<'_> {
         if self.is_word("rows") && self.peek_is_word(1, "from")? {
             self.expect_words(&["rows", "from"])?;
             let calls = self.parenthesized(|p| {
-                if let Some(call) = p.worded_function()? {
+                if let Some(call) = p.special_table_function()? {
                     return Ok(call);
                 }
                 let first = p.function_name()?;
@@ -582,13 +586,13 @@ impl Parser<'_> {
             })?;
             return self.table_functions(calls);
         }
-        if let Some(call) = self.worded_function()? {
+        if let Some(call) = self.special_table_function()? {
             return self.table_functions(vec![call]);
         }
         let name = if self.is_word("only") {
             self.relation_name()?
         } else {
-            let is_name = self.token.kind != Kind::Word || keyword::is_column_name(self.text());
+            let is_name = self.token.kind != TokenKind::Word || keyword::is_column_name(self.text());
             let first = self.function_name()?;
             let name = self.object_name_after(first)?;
             if self.is("(") {
@@ -625,25 +629,27 @@ impl Parser<'_> {
 
     fn parenthesized_table(&mut self, lateral: bool, position: usize) -> Result<TableRef> {
         self.advance()?;
-        // A query in several parentheses, or a join: PostgreSQL's grammar looks ahead without limit; so do we.
+        // Telling a query in several parentheses from a join needs unbounded lookahead, as
+        // PostgreSQL's grammar effectively has.
         if self.at_query() || self.is("(") && self.at_nested_query() {
             let query = Box::new(self.query()?);
             self.expect(")")?;
             let alias = self.table_alias()?;
             return Ok(TableRef::Subquery { query, alias, lateral, position });
         }
-        let inner = self.joined()?;
+        let inner = self.joined_table()?;
         self.expect(")")?;
         if lateral || !matches!(inner, TableRef::Joined { .. }) {
             return Err(self.unexpected());
         }
         Ok(match self.table_alias()? {
-            Some(alias) => TableRef::Renamed { table: Box::new(inner), alias },
+            Some(alias) => TableRef::AliasedJoin { table: Box::new(inner), alias },
             None => inner,
         })
     }
 
-    /// The first part of a table's or a function's name: functions like current_schema() are no names of tables.
+    /// Parses the first part of a table or function name. Also accepts keywords such as
+    /// `current_schema` that can name only a function.
     pub(super) fn function_name(&mut self) -> Result<Ident> {
         self.ident_if(|word| keyword::is_column_name(word) || keyword::is_function_name(word))
     }
@@ -659,7 +665,7 @@ impl Parser<'_> {
             Ok(())
         };
         let alias = if self.is_word("as") && self.peek_is(1, "(")? {
-            // The function's name is that of its rows, too.
+            // Without an alias name, the function's name is the relation name.
             let position = self.advance()?.start;
             let mut columns = Vec::new();
             self.parenthesized(|p| column(p, &mut columns))?;
@@ -681,8 +687,8 @@ impl Parser<'_> {
         &mut self,
         mut column: impl FnMut(&mut Self, &mut Vec<Ident>) -> Result<()>,
     ) -> Result<Option<Alias>> {
-        let named = self.is_word("as") && !self.peek_is_word(1, "of")?;
-        if named {
+        let has_as = self.is_word("as") && !self.peek_is_word(1, "of")?;
+        if has_as {
             self.advance()?;
         } else if !self.at_ident() {
             return Ok(None);

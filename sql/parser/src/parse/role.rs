@@ -1,12 +1,13 @@
-//! CREATE, ALTER and DROP ROLE (USER, GROUP), GRANT and REVOKE of roles.
+//! Parses CREATE, ALTER and DROP ROLE (also spelled USER or GROUP), GRANT and REVOKE of role
+//! membership, and ALTER SYSTEM.
 
 use super::Parser;
-use super::lex::Kind;
+use super::lex::TokenKind;
 use crate::ast::{GrantRole, Ident, Password, RoleName, RoleOptions, RoleStatement, Statement};
 use crate::error::{Result, SqlError, SqlState};
 
 impl Parser<'_> {
-    /// Whether what follows CREATE, ALTER or DROP is a role.
+    /// Returns true if the object after CREATE, ALTER or DROP is a role.
     pub(super) fn at_role(&mut self) -> Result<bool> {
         if self.is_word("user") && self.peek_is_word(1, "mapping")? {
             return Err(SqlError::unsupported("a user mapping").at(self.token.start));
@@ -14,7 +15,7 @@ impl Parser<'_> {
         Ok(self.is_any(&["role", "user", "group"]))
     }
 
-    /// CREATE ROLE, behind CREATE.
+    /// Parses CREATE ROLE after CREATE.
     pub(super) fn create_role(&mut self) -> Result<Statement> {
         let login = self.is_word("user").then_some(true);
         self.advance()?;
@@ -26,13 +27,13 @@ impl Parser<'_> {
         Ok(role(RoleStatement::Create { name, options }))
     }
 
-    /// ALTER ROLE, behind ALTER.
+    /// Parses ALTER ROLE after ALTER.
     pub(super) fn alter_role(&mut self) -> Result<Statement> {
         let is_group = self.is_word("group");
         self.advance()?;
         let position = self.token.start;
-        let every = self.eat_word("all")?;
-        let name = if every { RoleName::CurrentUser } else { self.role_name()? };
+        let all_roles = self.eat_word("all")?;
+        let name = if all_roles { RoleName::CurrentUser } else { self.role_name()? };
         if self.eat_words(&["rename", "to"])? {
             let RoleName::Named(from) = name else { return Err(self.unexpected()) };
             return Ok(role(RoleStatement::Rename { from, to: self.new_role_name()? }));
@@ -49,10 +50,10 @@ impl Parser<'_> {
         }
         let database = if self.eat_words(&["in", "database"])? { Some(self.ident()?) } else { None };
         if let Some(setting) = self.setting_default()? {
-            let role = Some(name).filter(|_| !every);
+            let role = Some(name).filter(|_| !all_roles);
             return Ok(self::role(RoleStatement::Setting { role, database, setting }));
         }
-        if every || database.is_some() {
+        if all_roles || database.is_some() {
             return Err(self.unexpected().at(position));
         }
         self.eat_word("with")?;
@@ -61,43 +62,44 @@ impl Parser<'_> {
         Ok(role(RoleStatement::Alter { role: name, options }))
     }
 
-    /// Parses what follows ALTER SYSTEM.
+    /// Parses the rest of ALTER SYSTEM.
     pub(super) fn alter_system(&mut self) -> Result<Statement> {
         let setting = self.setting_default()?.ok_or_else(|| self.unexpected())?;
         Ok(role(RoleStatement::System(setting)))
     }
 
-    /// DROP ROLE, behind DROP.
+    /// Parses DROP ROLE after DROP.
     pub(super) fn drop_role(&mut self) -> Result<Statement> {
         self.advance()?;
         let if_exists = self.eat_words(&["if", "exists"])?;
         Ok(role(RoleStatement::Drop { roles: self.comma_separated(Parser::role_name)?, if_exists }))
     }
 
-    /// GRANT and REVOKE.
+    /// Parses GRANT or REVOKE of either privileges or role membership.
     pub(super) fn grant(&mut self) -> Result<Statement> {
-        let grants = self.is_word("grant");
+        let is_grant = self.is_word("grant");
         self.advance()?;
-        if self.at_rights()? {
-            return self.grant_rights(grants);
+        if self.at_privileges()? {
+            return self.grant_privileges(is_grant);
         }
-        let mut admin = !grants && self.eat_words(&["admin", "option", "for"])?;
+        let mut admin = !is_grant && self.eat_words(&["admin", "option", "for"])?;
         let roles = self.comma_separated(|p| {
-            // They may be called like some of the rights.
+            // These reserved words are accepted as role names because they are also privilege
+            // names.
             if p.is_any(&["select", "references", "create"]) { p.label() } else { p.ident() }
         })?;
-        self.expect_word(if grants { "to" } else { "from" })?;
+        self.expect_word(if is_grant { "to" } else { "from" })?;
         let members = self.comma_separated(Parser::role_name)?;
-        admin |= grants && self.eat_words(&["with", "admin", "option"])?;
+        admin |= is_grant && self.eat_words(&["with", "admin", "option"])?;
         let grantor = if self.eat_words(&["granted", "by"])? { Some(self.role_name()?) } else { None };
-        if !grants && self.eat_word("cascade")? {
+        if !is_grant && self.eat_word("cascade")? {
             return Err(SqlError::unsupported("REVOKE … CASCADE").at(self.previous_end));
         }
-        if !grants {
+        if !is_grant {
             self.eat_word("restrict")?;
         }
         let grant = GrantRole { roles, members, admin, grantor };
-        Ok(role(if grants { RoleStatement::Grant(grant) } else { RoleStatement::Revoke(grant) }))
+        Ok(role(if is_grant { RoleStatement::Grant(grant) } else { RoleStatement::Revoke(grant) }))
     }
 
     pub(super) fn role_name(&mut self) -> Result<RoleName> {
@@ -111,7 +113,7 @@ impl Parser<'_> {
         if name.name == "none" { Err(reserved(&name)) } else { Ok(RoleName::Named(name)) }
     }
 
-    /// The name of a role to be.
+    /// Parses the name for a new or renamed role. Rejects reserved names.
     fn new_role_name(&mut self) -> Result<Ident> {
         let position = self.token.start;
         match self.role_name()? {
@@ -126,7 +128,7 @@ impl Parser<'_> {
     }
 
     fn role_options(&mut self, options: &mut RoleOptions, is_new: bool) -> Result<()> {
-        while self.token.kind == Kind::Word {
+        while self.token.kind == TokenKind::Word {
             self.role_option(options, is_new)?;
         }
         Ok(())
@@ -137,7 +139,7 @@ impl Parser<'_> {
         let written = self.text();
         let word = written.to_ascii_lowercase();
         self.advance()?;
-        let (wanted, flag) = match word.strip_prefix("no") {
+        let (enabled, flag) = match word.strip_prefix("no") {
             Some(flag) => (false, flag),
             None => (true, &*word),
         };
@@ -152,17 +154,17 @@ impl Parser<'_> {
             _ => None,
         };
         if let Some(flag) = flag {
-            return once(flag, wanted, position);
+            return set_once(flag, enabled, position);
         }
         match &*word {
             "password" => {
                 let password = if self.eat_word("null")? { None } else { Some(Password(self.string()?)) };
-                once(&mut options.password, password, position)
+                set_once(&mut options.password, password, position)
             }
             "encrypted" => {
                 self.expect_word("password")?;
                 let password = Password(self.string()?);
-                once(&mut options.password, Some(password), position)
+                set_once(&mut options.password, Some(password), position)
             }
             "unencrypted" => {
                 let message = "UNENCRYPTED PASSWORD is no longer supported";
@@ -172,27 +174,27 @@ impl Parser<'_> {
             "connection" => {
                 self.expect_word("limit")?;
                 let limit = self.signed_integer()?;
-                once(&mut options.connection_limit, limit, position)
+                set_once(&mut options.connection_limit, limit, position)
             }
             "valid" => {
                 self.expect_word("until")?;
                 let end = self.string()?;
-                once(&mut options.valid_until, end, position)
+                set_once(&mut options.valid_until, end, position)
             }
             "in" if is_new => {
                 if !self.eat_word("role")? {
                     self.expect_word("group")?;
                 }
                 let roles = self.comma_separated(Parser::role_name)?;
-                once(&mut options.in_roles, roles, position)
+                set_once(&mut options.in_roles, roles, position)
             }
             "role" | "user" if is_new => {
                 let roles = self.comma_separated(Parser::role_name)?;
-                once(&mut options.members, roles, position)
+                set_once(&mut options.members, roles, position)
             }
             "admin" if is_new => {
                 let roles = self.comma_separated(Parser::role_name)?;
-                once(&mut options.admins, roles, position)
+                set_once(&mut options.admins, roles, position)
             }
             _ => {
                 let message = format!("unrecognized role option \"{word}\"");
@@ -206,7 +208,7 @@ fn role(statement: RoleStatement) -> Statement {
     Statement::Role(Box::new(statement))
 }
 
-fn once<T>(option: &mut Option<T>, value: T, position: usize) -> Result<()> {
+fn set_once<T>(option: &mut Option<T>, value: T, position: usize) -> Result<()> {
     match option.replace(value) {
         None => Ok(()),
         Some(_) => {

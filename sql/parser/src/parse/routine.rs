@@ -1,18 +1,19 @@
-//! CREATE, ALTER and DROP of functions, procedures and triggers; DO and CALL.
+//! Parses CREATE, ALTER and DROP of functions, procedures and triggers, as well as DO and CALL.
 
 use super::Parser;
-use super::lex::Kind;
+use super::lex::TokenKind;
 use crate::ast::{
     AlterAction, AlterRoutine, ArgMode, CreateRoutine, CreateTrigger, DoBlock, DropRoutine, DropTrigger,
     Ident, ObjectName, ReturnType, RoutineArg, RoutineBody, RoutineChange, RoutineKind, RoutineName,
-    RoutineOptions, RoutineType, SettingValue, Statement, SwitchTriggers, TriggerSelection, TriggerState,
+    RoutineOptions, RoutineType, SetTriggerState, SettingValue, Statement, TriggerSelection, TriggerState,
     TriggerTiming,
 };
 use crate::error::{Result, SqlError, SqlState};
 use crate::types::keyword;
 
-/// Types of several words, with the second: their first word is no argument's name.
-const TWO_WORDS: &[(&str, &[&str])] = &[
+/// The first word of each multi-word type name, with its possible second words. In such a pair, the
+/// first word is not an argument name.
+const MULTIWORD_TYPES: &[(&str, &[&str])] = &[
     ("double", &["precision"]),
     ("character", &["varying"]),
     ("char", &["varying"]),
@@ -25,7 +26,7 @@ const TWO_WORDS: &[(&str, &[&str])] = &[
 ];
 
 impl Parser<'_> {
-    /// The kind of routine that the current word names.
+    /// Returns the routine kind that the current keyword names, without consuming it.
     pub(super) fn routine_kind(&self) -> Option<RoutineKind> {
         let kinds = [
             ("function", RoutineKind::Function),
@@ -36,7 +37,7 @@ impl Parser<'_> {
         kinds.into_iter().find(|(word, _)| self.is_word(word)).map(|(_, kind)| kind)
     }
 
-    /// CREATE FUNCTION and PROCEDURE, from that word on.
+    /// Parses CREATE FUNCTION or CREATE PROCEDURE, starting at FUNCTION or PROCEDURE.
     pub(super) fn create_routine(&mut self, replace: bool) -> Result<Statement> {
         let is_procedure = self.is_word("procedure");
         self.advance()?;
@@ -70,7 +71,7 @@ impl Parser<'_> {
                 let source_position = self.source_position();
                 let text = self.string()?;
                 if self.eat(",")? {
-                    return Err(SqlError::unsupported("a function in a library").at(position));
+                    return Err(SqlError::unsupported("a function defined in a shared library").at(position));
                 }
                 RoutineBody::Source(text, source_position)
             } else if self.is_word("return") {
@@ -103,14 +104,15 @@ impl Parser<'_> {
         Ok(Statement::CreateRoutine(Box::new(create)))
     }
 
-    /// Where the text of the string at hand begins, if it stands there as it is.
+    /// Returns the byte offset of the current string's contents, if they appear verbatim in the
+    /// source.
     fn source_position(&self) -> Option<usize> {
         match self.token.kind {
-            Kind::DollarString => {
+            TokenKind::DollarString => {
                 let text = self.text();
                 text[1..].find('$').map(|tag| self.token.start + tag + 2)
             }
-            Kind::String => Some(self.token.start + 1).filter(|_| !self.text()[1..].contains("''")),
+            TokenKind::String => Some(self.token.start + 1).filter(|_| !self.text()[1..].contains("''")),
             _ => None,
         }
     }
@@ -144,24 +146,24 @@ impl Parser<'_> {
         })
     }
 
-    /// Whether a name stands before the argument's type.
+    /// Returns true if an argument name precedes the argument's type.
     fn at_arg_name(&mut self) -> Result<bool> {
-        if !matches!(self.token.kind, Kind::Word | Kind::Quoted | Kind::UnicodeIdent) {
+        if !matches!(self.token.kind, TokenKind::Word | TokenKind::Quoted | TokenKind::UnicodeIdent) {
             return Ok(false);
         }
         let next = self.peek(1)?;
         let word = self.text_of(next).to_ascii_lowercase();
-        if !matches!(next.kind, Kind::Word | Kind::Quoted | Kind::UnicodeIdent)
+        if !matches!(next.kind, TokenKind::Word | TokenKind::Quoted | TokenKind::UnicodeIdent)
             || matches!(word.as_str(), "default" | "order")
         {
             return Ok(false);
         }
         let first = self.text().to_ascii_lowercase();
-        let continues = TWO_WORDS.iter().any(|(a, b)| *a == first && b.contains(&word.as_str()));
-        Ok(!continues || self.token.kind != Kind::Word)
+        let continues = MULTIWORD_TYPES.iter().any(|(a, b)| *a == first && b.contains(&word.as_str()));
+        Ok(!continues || self.token.kind != TokenKind::Word)
     }
 
-    /// A type, or `table.column%TYPE`.
+    /// Parses a type name or `table.column%TYPE`.
     pub(super) fn routine_type(&mut self) -> Result<RoutineType> {
         let mut end = 0;
         while self.peek_is(end + 1, ".")? {
@@ -176,14 +178,14 @@ impl Parser<'_> {
         }
         self.advance()?;
         self.expect_word("type")?;
-        let column = parts.pop().expect("there are two at least");
-        let table = parts.pop().expect("there are two at least");
+        let column = parts.pop().expect("name has at least two parts");
+        let table = parts.pop().expect("name has at least two parts");
         let schema = parts.pop().map(|part| part.name);
         let table = ObjectName { schema, name: table.name, position: table.position, only: false };
         Ok(RoutineType::OfColumn(table, column))
     }
 
-    /// One of the options that CREATE and ALTER FUNCTION have in common; false: none is there.
+    /// Parses an option that CREATE and ALTER FUNCTION share. Returns false if none follows.
     fn routine_option(&mut self, options: &mut RoutineOptions) -> Result<bool> {
         let position = self.token.start;
         let is_new = if self.eat_word("language")? {
@@ -227,7 +229,7 @@ impl Parser<'_> {
             let word = self.text().to_ascii_uppercase();
             return Err(SqlError::unsupported(format!("{word} of a function")).at(position));
         } else if self.is_word("set") {
-            options.settings.push(self.set_of_routine()?);
+            options.settings.push(self.routine_set_clause()?);
             true
         } else if self.eat_word("reset")? {
             let name = if self.eat_word("all")? { String::new() } else { self.setting_name()? };
@@ -239,8 +241,9 @@ impl Parser<'_> {
         if is_new { Ok(true) } else { Err(conflicting(position)) }
     }
 
-    /// SET name TO value, or FROM CURRENT. TO DEFAULT has no value, like RESET.
-    fn set_of_routine(&mut self) -> Result<(String, Option<SettingValue>)> {
+    /// Parses `SET name TO value` or `SET name FROM CURRENT`. TO DEFAULT yields no value, like
+    /// RESET.
+    fn routine_set_clause(&mut self) -> Result<(String, Option<SettingValue>)> {
         let (start, before) = (self.token, self.previous_end);
         self.advance()?;
         let name = self.setting_name()?;
@@ -256,7 +259,7 @@ impl Parser<'_> {
     }
 
     fn number(&mut self) -> Result<f64> {
-        if !matches!(self.token.kind, Kind::Integer | Kind::Numeric) {
+        if !matches!(self.token.kind, TokenKind::Integer | TokenKind::Numeric) {
             return Err(self.unexpected());
         }
         let value = self.text().parse().map_err(|_| self.unexpected())?;
@@ -264,7 +267,7 @@ impl Parser<'_> {
         Ok(value)
     }
 
-    /// A routine as DROP and ALTER name it.
+    /// Parses a routine name with optional argument types, as used in DROP and ALTER.
     pub(super) fn routine_name(&mut self) -> Result<RoutineName> {
         let name = self.ident_if(keyword::is_function_name)?;
         let name = self.object_name_after(name)?;
@@ -278,7 +281,7 @@ impl Parser<'_> {
                 match arg.ty {
                     RoutineType::Named(ty) => Ok((arg.mode, ty)),
                     RoutineType::OfColumn(table, _) => {
-                        Err(SqlError::unsupported("%TYPE here").at(table.position))
+                        Err(SqlError::unsupported("%TYPE in a routine signature").at(table.position))
                     }
                 }
             })?;
@@ -287,12 +290,12 @@ impl Parser<'_> {
         Ok(RoutineName { name, args: Some(args) })
     }
 
-    /// The same of any kind.
+    /// Parses a routine or aggregate signature, depending on `kind`.
     pub(super) fn routine_name_of(&mut self, kind: RoutineKind) -> Result<RoutineName> {
         if kind == RoutineKind::Aggregate { self.aggregate_name() } else { self.routine_name() }
     }
 
-    /// DROP FUNCTION and its like, from that word on.
+    /// Parses DROP of a routine, starting at the keyword for its kind.
     pub(super) fn drop_routine(&mut self, kind: RoutineKind) -> Result<Statement> {
         self.advance()?;
         let if_exists = self.eat_words(&["if", "exists"])?;
@@ -301,7 +304,7 @@ impl Parser<'_> {
         Ok(Statement::DropRoutine(DropRoutine { kind, routines, if_exists, cascade }))
     }
 
-    /// ALTER FUNCTION and its like, from that word on.
+    /// Parses ALTER of a routine, starting at the keyword for its kind.
     pub(super) fn alter_routine(&mut self, kind: RoutineKind) -> Result<Statement> {
         self.advance()?;
         let routine = self.routine_name_of(kind)?;
@@ -328,7 +331,6 @@ impl Parser<'_> {
         Ok(Statement::AlterRoutine(Box::new(AlterRoutine { kind, routine, change })))
     }
 
-    /// DO.
     pub(super) fn do_block(&mut self) -> Result<Statement> {
         let position = self.advance()?.start;
         let (mut language, mut source) = (None, None);
@@ -354,7 +356,6 @@ impl Parser<'_> {
         Ok(Statement::Do(Box::new(DoBlock { language, source, source_position })))
     }
 
-    /// CALL.
     pub(super) fn call_statement(&mut self) -> Result<Statement> {
         self.advance()?;
         let name = self.ident_if(keyword::is_function_name)?;
@@ -362,7 +363,7 @@ impl Parser<'_> {
         Ok(Statement::Call(Box::new(self.call_arguments(name)?)))
     }
 
-    /// CREATE TRIGGER, from CONSTRAINT or TRIGGER on.
+    /// Parses CREATE TRIGGER, starting at CONSTRAINT or TRIGGER.
     pub(super) fn create_trigger(&mut self, replace: bool) -> Result<Statement> {
         let is_constraint = self.eat_word("constraint")?;
         self.expect_word("trigger")?;
@@ -465,9 +466,9 @@ impl Parser<'_> {
                 if p.at_string() {
                     return p.string();
                 }
-                // Numbers and words are taken as they stand.
+                // Numbers and words are passed as strings.
                 match p.token.kind {
-                    Kind::Integer | Kind::Numeric => {
+                    TokenKind::Integer | TokenKind::Numeric => {
                         Ok(p.text().to_owned()).and_then(|text| p.advance().map(|_| text))
                     }
                     _ => p.label().map(|label| label.name),
@@ -478,7 +479,7 @@ impl Parser<'_> {
         Ok(Statement::CreateTrigger(Box::new(trigger)))
     }
 
-    /// DROP TRIGGER, from that word on.
+    /// Parses DROP TRIGGER after DROP.
     pub(super) fn drop_trigger(&mut self) -> Result<Statement> {
         self.advance()?;
         let if_exists = self.eat_words(&["if", "exists"])?;
@@ -489,8 +490,8 @@ impl Parser<'_> {
         Ok(Statement::DropTrigger(DropTrigger { name, table, if_exists, cascade }))
     }
 
-    /// ENABLE and DISABLE TRIGGER of ALTER TABLE; `None`: something else is there.
-    pub(super) fn switch_triggers(&mut self) -> Result<Option<AlterAction>> {
+    /// Parses the ENABLE or DISABLE TRIGGER action of ALTER TABLE, if present.
+    pub(super) fn set_trigger_state(&mut self) -> Result<Option<AlterAction>> {
         let state = if self.eat_words(&["enable", "always", "trigger"])? {
             TriggerState::Always
         } else if self.eat_words(&["enable", "replica", "trigger"])? {
@@ -502,14 +503,14 @@ impl Parser<'_> {
         } else {
             return Ok(None);
         };
-        let which = if self.eat_word("all")? {
+        let triggers = if self.eat_word("all")? {
             TriggerSelection::All
         } else if self.eat_word("user")? {
             TriggerSelection::User
         } else {
             TriggerSelection::Named(self.ident()?)
         };
-        Ok(Some(AlterAction::SwitchTriggers(SwitchTriggers { which, state })))
+        Ok(Some(AlterAction::SetTriggerState(SetTriggerState { triggers, state })))
     }
 }
 

@@ -1,11 +1,11 @@
-//! CREATE RULE and DROP RULE.
+//! Parses CREATE and DROP RULE, and RENAME of rules and triggers.
 
 use super::Parser;
-use crate::ast::{CreateRule, DropRule, RenameMember, RuleEvent, Statement};
+use crate::ast::{CreateRule, DropRule, RenameTriggerOrRule, RuleEvent, Statement};
 use crate::{Result, SqlError};
 
 impl Parser<'_> {
-    /// CREATE RULE, from that word on.
+    /// Parses CREATE RULE, starting at RULE.
     pub(super) fn create_rule(&mut self, replace: bool) -> Result<Statement> {
         self.advance()?;
         let name = self.ident()?;
@@ -40,14 +40,14 @@ impl Parser<'_> {
         } else if self.eat("(")? {
             while !self.eat(")")? {
                 if !self.eat(";")? {
-                    actions.push(self.action_of_rule()?);
+                    actions.push(self.rule_action()?);
                     if !self.is(")") && !self.is(";") {
                         return Err(self.unexpected());
                     }
                 }
             }
         } else {
-            actions.push(self.action_of_rule()?);
+            actions.push(self.rule_action()?);
         }
         Ok(Statement::CreateRule(Box::new(CreateRule {
             name,
@@ -60,7 +60,7 @@ impl Parser<'_> {
         })))
     }
 
-    fn action_of_rule(&mut self) -> Result<String> {
+    fn rule_action(&mut self) -> Result<String> {
         let start = self.token.start;
         match self.statement()? {
             Statement::Insert(_) | Statement::Update(_) | Statement::Delete(_) => {
@@ -70,8 +70,8 @@ impl Parser<'_> {
         }
     }
 
-    /// ALTER TRIGGER and ALTER RULE, behind these words.
-    pub(super) fn rename_member(&mut self, is_rule: bool) -> Result<Statement> {
+    /// Parses the rest of ALTER TRIGGER or ALTER RULE.
+    pub(super) fn rename_trigger_or_rule(&mut self, is_rule: bool) -> Result<Statement> {
         let name = self.ident()?;
         self.expect_word("on")?;
         let table = self.object_name()?;
@@ -79,17 +79,17 @@ impl Parser<'_> {
             return Err(SqlError::unsupported("DEPENDS ON EXTENSION").at(self.token.start));
         }
         self.expect_words(&["rename", "to"])?;
-        Ok(Statement::RenameMember(RenameMember { is_rule, name, table, to: self.ident()? }))
+        Ok(Statement::RenameTriggerOrRule(RenameTriggerOrRule { is_rule, name, table, to: self.ident()? }))
     }
 
-    /// DROP RULE, from that word on.
+    /// Parses DROP RULE after DROP.
     pub(super) fn drop_rule(&mut self) -> Result<Statement> {
         self.advance()?;
         let if_exists = self.eat_words(&["if", "exists"])?;
         let name = self.ident()?;
         self.expect_word("on")?;
         let table = self.object_name()?;
-        // Nothing depends on a rule.
+        // CASCADE has no effect, because no object can depend on a rule.
         self.cascade()?;
         Ok(Statement::DropRule(DropRule { name, table, if_exists }))
     }

@@ -1,19 +1,21 @@
-//! Transactions, settings, EXPLAIN, prepared statements, cursors, maintenance.
+//! Parses utility statements: transaction control, SET and SHOW, EXPLAIN, prepared statements,
+//! cursors, VACUUM and ANALYZE, LISTEN and NOTIFY, and LOCK.
 
 use cairn_txn_types::LockStrength;
 
 use super::Parser;
-use super::lex::Kind;
+use super::lex::TokenKind;
 use crate::ast::{
-    Analyze, Declare, DiscardTarget, DocumentFormat, Execute, Explain, Fetch, Isolation, KeysOf, LockTable,
-    Movement, Prepare, Set, SetConstraints, Statement, TendedTable, TransactionModes, Vacuum,
+    Analyze, CursorDirection, Declare, DiscardTarget, Execute, Explain, ExplainFormat, Fetch, Isolation,
+    LockTable, Prepare, Set, SetConstraints, Statement, TableOrIndex, TransactionModes, Vacuum,
+    VacuumRelation,
 };
 use crate::error::{Result, SqlError, SqlState};
 use crate::types::interval::{self, field};
 use crate::types::{TextContext, keyword};
 
 impl Parser<'_> {
-    /// BEGIN, COMMIT, ROLLBACK, SAVEPOINT and their kin.
+    /// Parses a transaction control statement.
     pub(super) fn transaction(&mut self) -> Result<Statement> {
         if self.eat_word("begin")? {
             self.eat_transaction_word()?;
@@ -106,7 +108,7 @@ impl Parser<'_> {
         Ok(Isolation::ReadUncommitted)
     }
 
-    /// SET.
+    /// Parses all forms of SET.
     pub(super) fn set(&mut self) -> Result<Statement> {
         self.advance()?;
         if self.is_word("session") && self.peek_is_word(1, "characteristics")? {
@@ -148,7 +150,7 @@ impl Parser<'_> {
             None
         };
         if let Some(name) = special {
-            let value = if name == "client_encoding" && (self.token.kind == Kind::End || self.is(";")) {
+            let value = if name == "client_encoding" && (self.token.kind == TokenKind::End || self.is(";")) {
                 None
             } else if name == "search_path" && !self.at_string() {
                 return Err(self.unexpected());
@@ -183,22 +185,23 @@ impl Parser<'_> {
                 let text = p.string()?;
                 let range = p.interval_fields()?.first().copied().unwrap_or(field::ALL);
                 let offset = interval::parse(&text, range, &TextContext::default())?;
-                // A bare number counts hours east of Greenwich.
+                // Convert to a bare number, which the setting interprets as hours east of
+                // Greenwich.
                 return Ok((offset.micros as f64 / 3.6e9).to_string());
             }
             if p.at_string() {
                 return p.string();
             }
             match p.token.kind {
-                Kind::Integer | Kind::Numeric => {
+                TokenKind::Integer | TokenKind::Numeric => {
                     let text = p.text().to_owned();
                     p.advance()?;
                     Ok(text)
                 }
-                Kind::Operator if p.is("-") || p.is("+") => {
+                TokenKind::Operator if p.is("-") || p.is("+") => {
                     let sign = if p.is("-") { "-" } else { "" };
                     p.advance()?;
-                    if !matches!(p.token.kind, Kind::Integer | Kind::Numeric) {
+                    if !matches!(p.token.kind, TokenKind::Integer | TokenKind::Numeric) {
                         return Err(p.unexpected());
                     }
                     let text = format!("{sign}{}", p.text());
@@ -217,20 +220,19 @@ impl Parser<'_> {
         .map(Some)
     }
 
-    /// SHOW.
+    /// Parses SHOW of a setting, or SHOW RANGES.
     pub(super) fn show(&mut self) -> Result<Statement> {
         self.advance()?;
         if self.eat_words(&["ranges", "from"])? {
-            let index = self.eat_word("index")?;
-            if !index && !self.eat_word("table")? {
+            let is_index = self.eat_word("index")?;
+            if !is_index && !self.eat_word("table")? {
                 return Err(self.unexpected());
             }
-            return Ok(Statement::ShowRanges(KeysOf { name: self.object_name()?, index }));
+            return Ok(Statement::ShowRanges(TableOrIndex { name: self.object_name()?, is_index }));
         }
         Ok(Statement::Show(self.setting_or_all()?))
     }
 
-    /// RESET.
     pub(super) fn reset(&mut self) -> Result<Statement> {
         self.advance()?;
         Ok(Statement::Reset(self.setting_or_all()?))
@@ -252,7 +254,6 @@ impl Parser<'_> {
         self.setting_name().map(Some)
     }
 
-    /// EXPLAIN.
     pub(super) fn explain(&mut self) -> Result<Statement> {
         self.advance()?;
         let mut analyze = false;
@@ -269,7 +270,8 @@ impl Parser<'_> {
                     "costs" => costs = p.option_bool()?,
                     "timing" => timing = Some((p.option_bool()?, position)),
                     "summary" => summary = Some((p.option_bool()?, position)),
-                    // They add what Cairn has no figures of when they are on.
+                    // Cairn does not collect this information, so these options can only be turned
+                    // off.
                     "buffers" | "wal" | "settings" => {
                         if p.option_bool()? {
                             return Err(SqlError::unsupported(format!(
@@ -283,9 +285,9 @@ impl Parser<'_> {
                         let format = p.option_word()?.to_ascii_lowercase();
                         document = match format.as_str() {
                             "text" => None,
-                            "json" => Some(DocumentFormat::Json),
-                            "yaml" => Some(DocumentFormat::Yaml),
-                            "xml" => Some(DocumentFormat::Xml),
+                            "json" => Some(ExplainFormat::Json),
+                            "yaml" => Some(ExplainFormat::Yaml),
+                            "xml" => Some(ExplainFormat::Xml),
                             _ => {
                                 let message =
                                     format!("unrecognized value for EXPLAIN option \"format\": \"{format}\"");
@@ -317,7 +319,7 @@ impl Parser<'_> {
             return Err(SqlError::unsupported("EXPLAIN option SUMMARY without ANALYZE").at(position));
         }
         let (timing, summary) = (timing.is_none_or(|t| t.0), summary.is_none_or(|s| s.0));
-        if !self.at_query_or_change() && !self.is_any(&["execute", "create", "declare"]) {
+        if !self.at_query_or_dml() && !self.is_any(&["execute", "create", "declare"]) {
             return Err(self.unexpected());
         }
         let statement = self.statement()?;
@@ -328,16 +330,16 @@ impl Parser<'_> {
             costs,
             timing,
             summary,
-            document,
+            format: document,
         })))
     }
 
-    /// The name of an option in parentheses.
+    /// Parses the name of an option in a parenthesized list.
     pub(super) fn option_name(&mut self) -> Result<String> {
         Ok(self.ident_if(|_| true)?.name.to_ascii_lowercase())
     }
 
-    /// The value of a boolean option; none means true.
+    /// Parses the value of a boolean option. An omitted value means true.
     pub(super) fn option_bool(&mut self) -> Result<bool> {
         if self.is(",") || self.is(")") {
             return Ok(true);
@@ -351,12 +353,12 @@ impl Parser<'_> {
         }
     }
 
-    /// A word, string or number as an option's value, in lower case unless quoted.
+    /// Parses a word, string or number as an option value. Unquoted words are folded to lower case.
     pub(super) fn option_word(&mut self) -> Result<String> {
         if self.at_string() {
             return self.string();
         }
-        if matches!(self.token.kind, Kind::Integer | Kind::Numeric) {
+        if matches!(self.token.kind, TokenKind::Integer | TokenKind::Numeric) {
             let text = self.text().to_owned();
             self.advance()?;
             return Ok(text);
@@ -364,7 +366,6 @@ impl Parser<'_> {
         Ok(self.ident_if(|_| true)?.name)
     }
 
-    /// ANALYZE.
     pub(super) fn analyze(&mut self) -> Result<Statement> {
         self.advance()?;
         let (mut verbose, mut skip_locked) = (false, false);
@@ -387,22 +388,21 @@ impl Parser<'_> {
         } else {
             verbose = self.eat_word("verbose")?;
         }
-        let tables = self.maintained_tables()?;
+        let tables = self.vacuum_relations()?;
         Ok(Statement::Analyze(Analyze { tables, verbose, skip_locked }))
     }
 
-    fn maintained_tables(&mut self) -> Result<Vec<TendedTable>> {
+    fn vacuum_relations(&mut self) -> Result<Vec<VacuumRelation>> {
         if !self.at_ident() {
             return Ok(Vec::new());
         }
         self.comma_separated(|p| {
             let name = p.object_name()?;
             let columns = if p.is("(") { p.parenthesized(Parser::ident)? } else { Vec::new() };
-            Ok(TendedTable { name, columns })
+            Ok(VacuumRelation { name, columns })
         })
     }
 
-    /// VACUUM.
     pub(super) fn vacuum(&mut self) -> Result<Statement> {
         self.advance()?;
         let mut vacuum = Vacuum::default();
@@ -415,7 +415,7 @@ impl Parser<'_> {
                     "freeze" => vacuum.freeze = p.option_bool()?,
                     "verbose" => vacuum.verbose = p.option_bool()?,
                     "skip_locked" => vacuum.skip_locked = p.option_bool()?,
-                    // Hints about PostgreSQL's own files.
+                    // Ignored: these options apply only to PostgreSQL's storage.
                     "disable_page_skipping" | "process_toast" | "truncate" => {
                         p.option_bool()?;
                     }
@@ -438,7 +438,7 @@ impl Parser<'_> {
             vacuum.verbose = self.eat_word("verbose")?;
             vacuum.analyze = self.eat_word("analyze")? || self.eat_word("analyse")?;
         }
-        vacuum.tables = self.maintained_tables()?;
+        vacuum.tables = self.vacuum_relations()?;
         if !vacuum.analyze && vacuum.tables.iter().any(|table| !table.columns.is_empty()) {
             let message = "ANALYZE option must be specified when a column list is provided";
             return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));
@@ -446,7 +446,6 @@ impl Parser<'_> {
         Ok(Statement::Vacuum(vacuum))
     }
 
-    /// PREPARE.
     pub(super) fn prepare(&mut self) -> Result<Statement> {
         self.advance()?;
         if self.is_word("transaction") {
@@ -455,19 +454,18 @@ impl Parser<'_> {
         let name = self.ident()?;
         let types = if self.is("(") { self.parenthesized(Parser::type_name)? } else { Vec::new() };
         self.expect_word("as")?;
-        if !self.at_query_or_change() {
+        if !self.at_query_or_dml() {
             return Err(self.unexpected());
         }
         let statement = self.statement()?;
         Ok(Statement::Prepare(Box::new(Prepare { name, types, statement })))
     }
 
-    /// EXECUTE.
     pub(super) fn execute(&mut self) -> Result<Statement> {
         self.execute_clause().map(Statement::Execute)
     }
 
-    /// `EXECUTE name [(argument, …)]`
+    /// Parses `EXECUTE name [(argument, ...)]`.
     pub(super) fn execute_clause(&mut self) -> Result<Execute> {
         self.advance()?;
         let name = self.ident()?;
@@ -475,14 +473,13 @@ impl Parser<'_> {
         Ok(Execute { name, args })
     }
 
-    /// DEALLOCATE.
     pub(super) fn deallocate(&mut self) -> Result<Statement> {
         self.advance()?;
         self.eat_word("prepare")?;
         Ok(Statement::Deallocate(if self.eat_word("all")? { None } else { Some(self.ident()?) }))
     }
 
-    /// DECLARE.
+    /// Parses DECLARE CURSOR.
     pub(super) fn declare(&mut self) -> Result<Statement> {
         self.advance()?;
         let name = self.ident()?;
@@ -515,55 +512,54 @@ impl Parser<'_> {
         Ok(Statement::Declare(Box::new(Declare { name, hold, scroll, binary, query })))
     }
 
-    /// FETCH and MOVE.
+    /// Parses FETCH or MOVE.
     pub(super) fn fetch(&mut self) -> Result<Statement> {
-        let skip = self.is_word("move");
+        let is_move = self.is_word("move");
         self.advance()?;
-        let movement = self.movement()?;
+        let direction = self.fetch_direction()?;
         if !self.eat_word("from")? {
             self.eat_word("in")?;
         }
-        Ok(Statement::Fetch(Fetch { cursor: self.ident()?, movement, skip }))
+        Ok(Statement::Fetch(Fetch { cursor: self.ident()?, direction, is_move }))
     }
 
-    /// Where FETCH goes. The words may also be a cursor's name.
-    fn movement(&mut self) -> Result<Movement> {
-        let ends = self.peek(1)?.kind == Kind::End || self.peek_is(1, ";")?;
-        if ends {
-            return Ok(Movement::Forward(Some(1)));
+    /// Parses the direction of FETCH or MOVE. A direction keyword that ends the statement is the
+    /// cursor's name instead.
+    fn fetch_direction(&mut self) -> Result<CursorDirection> {
+        let is_last_token = self.peek(1)?.kind == TokenKind::End || self.peek_is(1, ";")?;
+        if is_last_token {
+            return Ok(CursorDirection::Forward(Some(1)));
         }
         let is_backward = self.is_word("backward");
         Ok(match () {
-            () if self.eat_word("next")? => Movement::Forward(Some(1)),
-            () if self.eat_word("prior")? => Movement::Forward(Some(-1)),
-            () if self.eat_word("first")? => Movement::Absolute(1),
-            () if self.eat_word("last")? => Movement::Absolute(-1),
-            () if self.eat_word("absolute")? => Movement::Absolute(self.signed_integer()?),
-            () if self.eat_word("relative")? => Movement::Relative(self.signed_integer()?),
+            () if self.eat_word("next")? => CursorDirection::Forward(Some(1)),
+            () if self.eat_word("prior")? => CursorDirection::Forward(Some(-1)),
+            () if self.eat_word("first")? => CursorDirection::Absolute(1),
+            () if self.eat_word("last")? => CursorDirection::Absolute(-1),
+            () if self.eat_word("absolute")? => CursorDirection::Absolute(self.signed_integer()?),
+            () if self.eat_word("relative")? => CursorDirection::Relative(self.signed_integer()?),
             () => {
                 if is_backward || self.is_word("forward") {
                     self.advance()?;
                 }
-                let is_number = self.token.kind == Kind::Integer || self.is("-") || self.is("+");
+                let is_number = self.token.kind == TokenKind::Integer || self.is("-") || self.is("+");
                 match (self.eat_word("all")?, is_backward) {
-                    (true, true) => Movement::BackwardAll,
-                    (true, false) => Movement::Forward(None),
+                    (true, true) => CursorDirection::BackwardAll,
+                    (true, false) => CursorDirection::Forward(None),
                     (false, _) => {
                         let count = if is_number { self.signed_integer()? } else { 1 };
-                        Movement::Forward(Some(if is_backward { -count } else { count }))
+                        CursorDirection::Forward(Some(if is_backward { -count } else { count }))
                     }
                 }
             }
         })
     }
 
-    /// CLOSE.
     pub(super) fn close(&mut self) -> Result<Statement> {
         self.advance()?;
         Ok(Statement::Close(if self.eat_word("all")? { None } else { Some(self.ident()?) }))
     }
 
-    /// DISCARD.
     pub(super) fn discard(&mut self) -> Result<Statement> {
         self.advance()?;
         let target = if self.eat_word("all")? {
@@ -580,19 +576,16 @@ impl Parser<'_> {
         Ok(Statement::Discard(target))
     }
 
-    /// LISTEN.
     pub(super) fn listen(&mut self) -> Result<Statement> {
         self.advance()?;
         Ok(Statement::Listen(self.ident()?))
     }
 
-    /// UNLISTEN.
     pub(super) fn unlisten(&mut self) -> Result<Statement> {
         self.advance()?;
         Ok(Statement::Unlisten(if self.eat("*")? { None } else { Some(self.ident()?) }))
     }
 
-    /// NOTIFY.
     pub(super) fn notify(&mut self) -> Result<Statement> {
         self.advance()?;
         let channel = self.ident()?;
@@ -600,7 +593,6 @@ impl Parser<'_> {
         Ok(Statement::Notify(channel, payload))
     }
 
-    /// LOCK TABLE.
     pub(super) fn lock_table(&mut self) -> Result<Statement> {
         self.advance()?;
         self.eat_word("table")?;

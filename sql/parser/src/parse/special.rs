@@ -1,17 +1,19 @@
-//! Functions that the standard calls with words among their arguments, or by an operator's place.
+//! Parses SQL-standard functions with special syntax, such as `EXTRACT(f FROM x)`, `CURRENT_DATE`
+//! and `OVERLAPS`, and rewrites them as ordinary function calls.
 
 use super::Parser;
-use super::lex::Kind;
+use super::lex::TokenKind;
 use crate::ast::{Expr, ExprKind, FunctionCall, Literal};
 use crate::error::{Result, SqlError, SqlState};
 
 impl Parser<'_> {
-    /// A call that is written by rules of its own, if one begins with `word`. `called`: a parenthesis follows that.
-    pub(super) fn worded_call(&mut self, word: &str, called: bool) -> Result<Option<Expr>> {
+    /// Parses a special-syntax function if `word` starts one. `has_paren` is true if a parenthesis
+    /// follows the word.
+    pub(super) fn special_function(&mut self, word: &str, has_paren: bool) -> Result<Option<Expr>> {
         let position = self.token.start;
         let call = match word {
-            "extract" | "substring" | "trim" | "position" | "overlay" | "normalize" if called => {
-                self.special_call(word)?
+            "extract" | "substring" | "trim" | "position" | "overlay" | "normalize" if has_paren => {
+                self.keyword_argument_call(word)?
             }
             "current_date" | "current_user" | "session_user" | "user" | "current_role"
             | "current_catalog" | "localtimestamp" | "current_timestamp" | "current_time" | "localtime" => {
@@ -20,44 +22,44 @@ impl Parser<'_> {
                 if self.is("(") && (word.starts_with("local") || word.contains("time")) {
                     args = self.parenthesized(Parser::expr)?;
                 }
-                self.call(position, word, args)?
+                self.builtin_call(position, word, args)?
             }
             "xmlconcat" | "xmlelement" | "xmlexists" | "xmlforest" | "xmlparse" | "xmlpi" | "xmlroot"
             | "xmlserialize" | "xmltable"
-                if called =>
+                if has_paren =>
             {
                 return Err(SqlError::unsupported(word.to_ascii_uppercase()).at(position));
             }
-            "current_schema" if !called => {
+            "current_schema" if !has_paren => {
                 self.advance()?;
-                self.call(position, word, Vec::new())?
+                self.builtin_call(position, word, Vec::new())?
             }
             "collation" if self.peek_is_word(1, "for")? => {
                 self.advance()?;
                 self.advance()?;
                 let args = self.parenthesized(Parser::expr)?;
-                self.call(position, "pg_collation_for", args)?
+                self.builtin_call(position, "pg_collation_for", args)?
             }
             _ => return Ok(None),
         };
         Ok(Some(call))
     }
 
-    /// The same in a FROM clause.
-    pub(super) fn worded_function(&mut self) -> Result<Option<FunctionCall>> {
-        if self.token.kind != Kind::Word {
+    /// Parses a special-syntax function in a FROM clause, if present.
+    pub(super) fn special_table_function(&mut self) -> Result<Option<FunctionCall>> {
+        if self.token.kind != TokenKind::Word {
             return Ok(None);
         }
         let word = self.text().to_ascii_lowercase();
-        let called = self.peek_is(1, "(")?;
-        Ok(match self.worded_call(&word, called)?.map(|call| call.kind) {
+        let has_paren = self.peek_is(1, "(")?;
+        Ok(match self.special_function(&word, has_paren)?.map(|call| call.kind) {
             Some(ExprKind::Function(call)) => Some(*call),
             _ => None,
         })
     }
 
-    /// Calls whose arguments the standard separates by words.
-    fn special_call(&mut self, word: &str) -> Result<Expr> {
+    /// Parses a call whose arguments are separated by keywords.
+    fn keyword_argument_call(&mut self, word: &str) -> Result<Expr> {
         let position = self.advance()?.start;
         self.expect("(")?;
         let (name, args) = match word {
@@ -151,10 +153,10 @@ impl Parser<'_> {
             }
         };
         self.expect(")")?;
-        self.call(position, name, args)
+        self.builtin_call(position, name, args)
     }
 
-    /// The name of a normal form of Unicode, as a constant.
+    /// Parses an optional Unicode normalization form into a string literal.
     fn normal_form(&mut self) -> Result<Option<Expr>> {
         if !self.is_any(&["nfc", "nfd", "nfkc", "nfkd"]) {
             return Ok(None);
@@ -164,7 +166,7 @@ impl Parser<'_> {
         self.node(position, ExprKind::Literal(Literal::String(text))).map(Some)
     }
 
-    /// `IS [NOT] [NFC] NORMALIZED`, from behind NOT.
+    /// Parses the `[form] NORMALIZED` part of `IS [NOT] [form] NORMALIZED`.
     pub(super) fn normalized(&mut self, operand: Expr, negated: bool) -> Result<Expr> {
         let position = self.token.start;
         let mut args = vec![operand];
@@ -172,11 +174,11 @@ impl Parser<'_> {
         if !self.eat_word("normalized")? {
             return Err(self.unexpected());
         }
-        let test = self.call(position, "is_normalized", args)?;
+        let test = self.builtin_call(position, "is_normalized", args)?;
         if negated { self.node(position, ExprKind::Not(Box::new(test))) } else { Ok(test) }
     }
 
-    /// `(a, b) OVERLAPS (c, d)`
+    /// Parses `(a, b) OVERLAPS (c, d)` after the left operand.
     pub(super) fn overlaps(&mut self, left: Expr) -> Result<Expr> {
         let position = self.token.start;
         self.expect_word("overlaps")?;
@@ -190,6 +192,6 @@ impl Parser<'_> {
             }
             args.extend(items);
         }
-        self.call(position, "overlaps", args)
+        self.builtin_call(position, "overlaps", args)
     }
 }

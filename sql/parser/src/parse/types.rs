@@ -1,14 +1,14 @@
-//! Type names.
+//! Parses type names, and maps SQL spellings such as `double precision` to the catalog's names.
 
 use super::Parser;
-use super::lex::Kind;
+use super::lex::TokenKind;
 use crate::ast::TypeName;
 use crate::error::{Result, SqlError, SqlState};
 use crate::types::keyword;
 use crate::types::modifier::{FIELDS, FULL_PRECISION};
 
 impl Parser<'_> {
-    /// A type, with modifiers and `[]`.
+    /// Parses a type name with its modifiers and array suffix.
     pub(super) fn type_name(&mut self) -> Result<TypeName> {
         let mut ty = self.simple_type_name()?;
         self.array_suffix(&mut ty)?;
@@ -33,7 +33,7 @@ impl Parser<'_> {
         Ok(())
     }
 
-    /// A type without `[]`: what may precede a string constant.
+    /// Parses a type name without an array suffix, as allowed before a string constant.
     pub(super) fn simple_type_name(&mut self) -> Result<TypeName> {
         let position = self.token.start;
         let make = |name: &str, modifiers| TypeName {
@@ -43,7 +43,7 @@ impl Parser<'_> {
             array: false,
             position,
         };
-        if self.token.kind == Kind::Word {
+        if self.token.kind == TokenKind::Word {
             let word = self.text().to_ascii_lowercase();
             if self.eat_word("setof")? {
                 return Err(SqlError::unsupported("SETOF").at(position));
@@ -144,7 +144,10 @@ impl Parser<'_> {
             return Ok(Vec::new());
         }
         self.parenthesized(|p| {
-            if !matches!(p.token.kind, Kind::Integer | Kind::Operator | Kind::Punctuation | Kind::End) {
+            if !matches!(
+                p.token.kind,
+                TokenKind::Integer | TokenKind::Operator | TokenKind::Punctuation | TokenKind::End
+            ) {
                 let message = "type modifiers must be simple constants or identifiers";
                 return Err(SqlError::new(SqlState::SYNTAX_ERROR, message).at(p.token.start));
             }
@@ -153,16 +156,17 @@ impl Parser<'_> {
         })
     }
 
-    /// The fields of an interval's type, as modifiers: `INTERVAL '1' DAY`, `INTERVAL '1:2' HOUR TO SECOND(3)`. None: it has all.
+    /// Parses an interval's field restriction into type modifiers, as in `INTERVAL '1' DAY` or
+    /// `INTERVAL '1:2' HOUR TO SECOND(3)`. Returns an empty list if there is none.
     pub(super) fn interval_fields(&mut self) -> Result<Vec<i32>> {
         let at = |parser: &Self| FIELDS.iter().position(|(name, _)| parser.is_word(name));
         let Some(first) = at(self) else { return Ok(Vec::new()) };
         self.advance()?;
         let mut last = first;
         if self.eat_word("to")? {
-            // Years go with months, and days with what is smaller.
-            let fits = |last: &usize| *last > first && (first == 0) == (*last == 1);
-            last = at(self).filter(fits).ok_or_else(|| self.unexpected())?;
+            // A range is either YEAR TO MONTH or lies within DAY to SECOND.
+            let is_valid_end = |last: &usize| *last > first && (first == 0) == (*last == 1);
+            last = at(self).filter(is_valid_end).ok_or_else(|| self.unexpected())?;
             self.advance()?;
         }
         let precision = match FIELDS[last].0 {

@@ -1,34 +1,34 @@
-//! CREATE TYPE, CREATE DOMAIN and ALTER TYPE.
+//! Parses CREATE and ALTER of types and domains.
 
 use super::Parser;
-use super::lex::Kind;
+use super::lex::TokenKind;
 use crate::ast::{
-    AlterType, CreateDomain, CreateType, FieldChange, Ident, LabelPlace, Statement, TypeChange,
+    AlterType, CreateDomain, CreateType, FieldChange, Ident, LabelPosition, Statement, TypeChange,
     TypeDefinition, TypeName,
 };
 use crate::error::{Result, SqlError, SqlState};
 
 impl Parser<'_> {
-    /// CREATE TYPE, from the name on.
+    /// Parses the rest of CREATE TYPE.
     pub(super) fn create_type(&mut self) -> Result<Statement> {
         let name = self.object_name()?;
         let position = self.token.start;
-        if self.is("(") || self.is(";") || self.token.kind == Kind::End {
-            return Err(SqlError::unsupported("a type with functions of its own").at(position));
+        if self.is("(") || self.is(";") || self.token.kind == TokenKind::End {
+            return Err(SqlError::unsupported("a user-defined base type").at(position));
         }
         self.expect_word("as")?;
         let definition = if self.eat_word("range")? {
             self.range_type(position)?
         } else if self.eat_word("enum")? {
-            TypeDefinition::Enum(self.list(Parser::string)?)
+            TypeDefinition::Enum(self.possibly_empty_list(Parser::string)?)
         } else {
-            TypeDefinition::Composite(self.list(Parser::field)?)
+            TypeDefinition::Composite(self.possibly_empty_list(Parser::composite_field)?)
         };
         Ok(Statement::CreateType(Box::new(CreateType { name, definition })))
     }
 
-    /// A field of a composite type.
-    fn field(&mut self) -> Result<(Ident, TypeName)> {
+    /// Parses a field of a composite type.
+    fn composite_field(&mut self) -> Result<(Ident, TypeName)> {
         let field = (self.ident()?, self.type_name()?);
         if self.is_word("collate") {
             return Err(SqlError::unsupported("COLLATE of a field").at(self.token.start));
@@ -36,16 +36,17 @@ impl Parser<'_> {
         Ok(field)
     }
 
-    /// What RANGE is followed by.
+    /// Parses the option list after AS RANGE.
     fn range_type(&mut self, position: usize) -> Result<TypeDefinition> {
-        let (mut of, mut multirange) = (None, None);
-        let options = self.list(|p| {
+        let (mut subtype, mut multirange) = (None, None);
+        let options = self.possibly_empty_list(|p| {
             let option = p.label()?;
             p.expect("=")?;
             match option.name.as_str() {
-                "subtype" => of = Some(p.type_name()?),
+                "subtype" => subtype = Some(p.type_name()?),
                 "multirange_type_name" => multirange = Some(p.object_name()?),
-                // Ranges are compared as their values are, and no index asks for distances.
+                // Ignored: ranges are compared through their bounds, and no index method needs a
+                // distance function.
                 "subtype_diff" => drop(p.object_name()?),
                 "collation" if p.object_name()?.name == "C" => {}
                 "subtype_opclass" | "collation" | "canonical" => {
@@ -60,21 +61,21 @@ impl Parser<'_> {
             Ok(())
         });
         options?;
-        let of = of.ok_or_else(|| {
+        let subtype = subtype.ok_or_else(|| {
             SqlError::new(SqlState::SYNTAX_ERROR, "type attribute \"subtype\" is required").at(position)
         })?;
-        Ok(TypeDefinition::Range { of, multirange })
+        Ok(TypeDefinition::Range { subtype, multirange })
     }
 
-    /// A list in parentheses that may be empty.
-    fn list<T>(&mut self, parse: impl FnMut(&mut Self) -> Result<T>) -> Result<Vec<T>> {
+    /// Parses a parenthesized list that may be empty.
+    fn possibly_empty_list<T>(&mut self, parse: impl FnMut(&mut Self) -> Result<T>) -> Result<Vec<T>> {
         self.expect("(")?;
         let items = if self.is(")") { Vec::new() } else { self.comma_separated(parse)? };
         self.expect(")")?;
         Ok(items)
     }
 
-    /// CREATE DOMAIN, from the name on.
+    /// Parses the rest of CREATE DOMAIN.
     pub(super) fn create_domain(&mut self) -> Result<Statement> {
         let name = self.object_name()?;
         self.eat_word("as")?;
@@ -121,7 +122,7 @@ impl Parser<'_> {
         Ok(Statement::CreateDomain(Box::new(domain)))
     }
 
-    /// ALTER TYPE, from the name on.
+    /// Parses the rest of ALTER TYPE.
     pub(super) fn alter_type(&mut self) -> Result<Statement> {
         let name = self.object_name()?;
         let position = self.token.start;
@@ -129,13 +130,13 @@ impl Parser<'_> {
             let if_not_exists = self.eat_words(&["if", "not", "exists"])?;
             let label = self.string()?;
             let place = if self.eat_word("before")? {
-                LabelPlace::Before(self.string()?)
+                LabelPosition::Before(self.string()?)
             } else if self.eat_word("after")? {
-                LabelPlace::After(self.string()?)
+                LabelPosition::After(self.string()?)
             } else {
-                LabelPlace::Last
+                LabelPosition::Last
             };
-            TypeChange::AddValue { label, if_not_exists, place }
+            TypeChange::AddValue { label, if_not_exists, position: place }
         } else if self.eat_words(&["rename", "value"])? {
             let from = self.string()?;
             self.expect_word("to")?;
@@ -159,10 +160,10 @@ impl Parser<'_> {
         Ok(Statement::AlterType(Box::new(AlterType { name, change, is_domain: false })))
     }
 
-    /// A change of a composite type's field, if it is one.
+    /// Parses a change to a field of a composite type, if present.
     fn field_change(&mut self) -> Result<Option<FieldChange>> {
         let change = if self.eat_words(&["add", "attribute"])? {
-            let (name, ty) = self.field()?;
+            let (name, ty) = self.composite_field()?;
             FieldChange::Add(name, ty)
         } else if self.eat_words(&["drop", "attribute"])? {
             let if_exists = self.eat_words(&["if", "exists"])?;
@@ -179,12 +180,12 @@ impl Parser<'_> {
         } else {
             return Ok(None);
         };
-        // What CASCADE is for is refused.
+        // CASCADE is ignored: changes that would need it are rejected.
         self.cascade()?;
         Ok(Some(change))
     }
 
-    /// ALTER DOMAIN.
+    /// Parses the rest of ALTER DOMAIN.
     pub(super) fn alter_domain(&mut self) -> Result<Statement> {
         let name = self.object_name()?;
         let change = if self.eat_words(&["set", "default"])? {

@@ -1,14 +1,14 @@
-//! CREATE VIEW, and what ALTER VIEW has of its own.
+//! Parses CREATE VIEW, CREATE and REFRESH MATERIALIZED VIEW, and SELECT INTO.
 
 use super::Parser;
 use crate::ast::{
-    Alias, CommonTable, CreateTable, CreateView, Distinct, Expr, ExprKind, Ident, ObjectName, Query,
+    Alias, CommonTableExpr, CreateTable, CreateView, Distinct, Expr, ExprKind, Ident, ObjectName, Query,
     QueryBody, RefreshView, Select, SelectItem, Statement, TableRef,
 };
 use crate::error::{Result, SqlError, SqlState};
 
 impl Parser<'_> {
-    /// What follows CREATE [OR REPLACE] [TEMPORARY].
+    /// Parses CREATE VIEW, starting at RECURSIVE or VIEW.
     pub(super) fn create_view(&mut self, or_replace: bool, temporary: bool) -> Result<Statement> {
         let is_recursive = self.eat_word("recursive")?;
         self.expect_word("view")?;
@@ -35,13 +35,13 @@ impl Parser<'_> {
             options.push(("check_option".into(), value.to_owned()));
         }
         if is_recursive {
-            query = recursive(&name, names.clone(), query);
+            query = recursive_view_query(&name, names.clone(), query);
         }
         let query = Box::new(query);
         Ok(Statement::CreateView(Box::new(CreateView { name, or_replace, temporary, names, options, query })))
     }
 
-    /// What follows CREATE MATERIALIZED VIEW.
+    /// Parses the rest of CREATE MATERIALIZED VIEW.
     pub(super) fn create_materialized_view(&mut self) -> Result<Statement> {
         let if_not_exists = self.eat_words(&["if", "not", "exists"])?;
         let name = self.object_name()?;
@@ -50,11 +50,11 @@ impl Parser<'_> {
         self.expect_word("as")?;
         let mut table =
             CreateTable { if_not_exists, names, options, materialized: true, ..CreateTable::named(name) };
-        self.query_of_table(&mut table)?;
+        self.create_as_query(&mut table)?;
         Ok(Statement::CreateTable(Box::new(table)))
     }
 
-    /// REFRESH MATERIALIZED VIEW.
+    /// Parses REFRESH MATERIALIZED VIEW.
     pub(super) fn refresh(&mut self) -> Result<Statement> {
         self.expect_words(&["refresh", "materialized", "view"])?;
         let concurrently = self.eat_word("concurrently")?;
@@ -66,7 +66,8 @@ impl Parser<'_> {
         Ok(Statement::RefreshView(RefreshView { name, concurrently, no_data }))
     }
 
-    /// INTO of a SELECT.
+    /// Parses the INTO clause of the SELECT at byte offset `select`, and saves it for the enclosing
+    /// statement.
     pub(super) fn select_into(&mut self, select: usize) -> Result<()> {
         self.advance()?;
         let temporary = self.temporary()?;
@@ -74,19 +75,20 @@ impl Parser<'_> {
         self.eat_word("table")?;
         let name = self.object_name()?;
         let into = IntoClause { name, temporary, unlogged };
-        if self.into_seen.is_some() {
+        if self.pending_into.is_some() {
             return Err(into.misplaced());
         }
-        self.into_seen = Some((into, select));
+        self.pending_into = Some((into, select));
         Ok(())
     }
 
-    /// A statement that is a query, or with INTO makes a table of one.
-    pub(super) fn query_or_table(&mut self, query: Query) -> Result<Statement> {
-        let Some((into, select)) = self.into_seen.take() else {
+    /// Turns a parsed query into a statement: CREATE TABLE AS if it has an INTO clause, and a plain
+    /// query otherwise.
+    pub(super) fn query_or_select_into(&mut self, query: Query) -> Result<Statement> {
+        let Some((into, select)) = self.pending_into.take() else {
             return Ok(Statement::Query(Box::new(query)));
         };
-        if !matches!(&query.body, QueryBody::Select(own) if own.position == select) {
+        if !matches!(&query.body, QueryBody::Select(body) if body.position == select) {
             return Err(into.misplaced());
         }
         let IntoClause { name, temporary, unlogged } = into;
@@ -96,7 +98,7 @@ impl Parser<'_> {
     }
 }
 
-/// INTO of a SELECT.
+/// The INTO clause of a SELECT.
 pub(super) struct IntoClause {
     name: ObjectName,
     temporary: bool,
@@ -104,15 +106,15 @@ pub(super) struct IntoClause {
 }
 
 impl IntoClause {
-    /// It does not stand in the first SELECT of a statement.
+    /// Builds the error for an INTO clause outside the statement's top-level SELECT.
     pub(super) fn misplaced(&self) -> SqlError {
         SqlError::new(SqlState::SYNTAX_ERROR, "SELECT ... INTO is not allowed here").at(self.name.position)
     }
 }
 
-/// What `CREATE RECURSIVE VIEW name (names) AS query` stands for:
+/// Rewrites the query of `CREATE RECURSIVE VIEW name (names) AS query` to
 /// `WITH RECURSIVE name (names) AS (query) SELECT names FROM name`.
-fn recursive(name: &ObjectName, names: Vec<Ident>, query: Query) -> Query {
+fn recursive_view_query(name: &ObjectName, names: Vec<Ident>, query: Query) -> Query {
     let position = query.position;
     let item = |column: &Ident| SelectItem::Expr {
         expr: Expr { kind: ExprKind::Column(vec![column.clone()]), position: column.position },
@@ -130,7 +132,7 @@ fn recursive(name: &ObjectName, names: Vec<Ident>, query: Query) -> Query {
         position,
     };
     let alias = Alias { name: Ident { name: name.name.clone(), position: name.position }, columns: names };
-    let table = CommonTable {
+    let table = CommonTableExpr {
         alias,
         materialized: None,
         recursive: true,

@@ -1,11 +1,11 @@
-//! Windows: OVER, the WINDOW clause and frames.
+//! Parses window specifications and frames, for OVER and the WINDOW clause.
 
 use super::Parser;
-use crate::ast::{Exclusion, Frame, FrameBound, FrameUnit, Window};
+use crate::ast::{Frame, FrameBound, FrameExclusion, FrameUnit, Window};
 use crate::error::{Result, SqlError, SqlState};
 
 impl Parser<'_> {
-    /// What stands behind OVER.
+    /// Parses the window name or specification after OVER.
     pub(super) fn over(&mut self) -> Result<Window> {
         if self.is("(") {
             return self.window();
@@ -16,7 +16,7 @@ impl Parser<'_> {
         Ok(Window { base, is_base: true, partition_by, order_by, frame: None, position })
     }
 
-    /// A window in parentheses.
+    /// Parses a parenthesized window specification.
     pub(super) fn window(&mut self) -> Result<Window> {
         let position = self.token.start;
         self.expect("(")?;
@@ -52,14 +52,14 @@ impl Parser<'_> {
             self.expect_word("range")?;
             FrameUnit::Range
         };
-        let refused = |message: &str, at: usize| {
+        let frame_error = |message: &str, at: usize| {
             Err(SqlError::new(SqlState::WINDOWING_ERROR, format!("frame {message}")).at(at))
         };
         let is_between = self.eat_word("between")?;
         let first = self.token.start;
         let (start, start_is_following) = self.frame_bound()?;
         if start == FrameBound::Unbounded && start_is_following {
-            return refused("start cannot be UNBOUNDED FOLLOWING", first);
+            return frame_error("start cannot be UNBOUNDED FOLLOWING", first);
         }
         let mut end = FrameBound::CurrentRow;
         if is_between {
@@ -69,40 +69,40 @@ impl Parser<'_> {
             (end, is_following) = self.frame_bound()?;
             match (&start, &end) {
                 (_, FrameBound::Unbounded) if !is_following => {
-                    return refused("end cannot be UNBOUNDED PRECEDING", second);
+                    return frame_error("end cannot be UNBOUNDED PRECEDING", second);
                 }
                 (FrameBound::CurrentRow, FrameBound::Preceding(_)) => {
-                    return refused("starting from current row cannot have preceding rows", second);
+                    return frame_error("starting from current row cannot have preceding rows", second);
                 }
                 (FrameBound::Following(_), FrameBound::Preceding(_) | FrameBound::CurrentRow) => {
-                    return refused("starting from following row cannot have preceding rows", second);
+                    return frame_error("starting from following row cannot have preceding rows", second);
                 }
                 _ => {}
             }
         } else if let FrameBound::Following(_) = start {
-            return refused("starting from following row cannot end with current row", first);
+            return frame_error("starting from following row cannot end with current row", first);
         }
         let exclusion = if !self.eat_word("exclude")? || self.eat_words(&["no", "others"])? {
-            Exclusion::NoOthers
+            FrameExclusion::NoOthers
         } else if self.eat_words(&["current", "row"])? {
-            Exclusion::CurrentRow
+            FrameExclusion::CurrentRow
         } else if self.eat_word("group")? {
-            Exclusion::Group
+            FrameExclusion::Group
         } else {
             self.expect_word("ties")?;
-            Exclusion::Ties
+            FrameExclusion::Ties
         };
         Ok(Frame { unit, start, end, exclusion, is_between, position })
     }
 
-    /// A bound, and whether it says FOLLOWING.
+    /// Parses a frame bound. The returned flag is true for FOLLOWING.
     fn frame_bound(&mut self) -> Result<(FrameBound, bool)> {
         if self.eat_words(&["current", "row"])? {
             return Ok((FrameBound::CurrentRow, false));
         }
         let is_unbounded = self.is_word("unbounded")
             && (self.peek_is_word(1, "preceding")? || self.peek_is_word(1, "following")?);
-        let distance = if is_unbounded {
+        let offset = if is_unbounded {
             self.advance()?;
             None
         } else {
@@ -112,10 +112,10 @@ impl Parser<'_> {
         if !is_following {
             self.expect_word("preceding")?;
         }
-        let bound = match distance {
+        let bound = match offset {
             None => FrameBound::Unbounded,
-            Some(distance) if is_following => FrameBound::Following(distance),
-            Some(distance) => FrameBound::Preceding(distance),
+            Some(offset) if is_following => FrameBound::Following(offset),
+            Some(offset) => FrameBound::Preceding(offset),
         };
         Ok((bound, is_following))
     }

@@ -1,11 +1,12 @@
-//! Grouping: expressions over the FROM row become expressions over groups.
+//! GROUP BY: rewrites expressions over the FROM row into expressions over grouping keys and
+//! aggregates.
 //!
-//! With several grouping sets each row is there once for each of them, with the set's number as one more key; a key that
-//! a set does not have is NULL there.
+//! Grouping sets use a single aggregation. Each input row is repeated once per set, the set's
+//! number is an extra key, and keys that are not in the set are replaced with NULL.
 
 use super::Binder;
-use super::expr::equality;
-use super::scope::{AGGREGATED, APPLIED, Clause, GROUPING, Level};
+use super::expr::equality_operator;
+use super::scope::{AGGREGATE_BASE, Clause, GROUPING_BASE, PENDING_BASE, QueryLevel};
 use crate::ast::{Expr, GroupItem};
 use crate::error::{Result, SqlError, SqlState};
 use crate::expr::Scalar;
@@ -15,45 +16,49 @@ use crate::plan::logical::{Op, Plan};
 use crate::plan::physical::{AggregateCall, JoinKind};
 use crate::types::{Datum, Oid, Type, TypeKind};
 
-/// Virtual position of the number of a row's grouping set.
-const SET: usize = 1 << 43;
+/// Virtual column position of a row's grouping set number.
+const GROUPING_SET_COLUMN: usize = 1 << 43;
 
-/// Most grouping sets.
-const MAX_SETS: usize = 4096;
+const MAX_GROUPING_SETS: usize = 4096;
 
-/// The keys of a grouped query.
+/// The keys and grouping sets of a grouped query.
 #[derive(Default)]
 pub struct Grouping {
-    /// Keys, over the FROM row. Columns that depend on a primary key among them are added.
+    /// Grouping keys, over the FROM row. Columns that are functionally dependent on a grouped
+    /// primary key are added as they are found.
     pub keys: Vec<Scalar>,
-    /// Which of them each grouping set has; none: there is one set with all of them.
+    /// For each grouping set, its indexes into `keys`. Empty for a plain GROUP BY.
     pub sets: Vec<Vec<usize>>,
-    /// Volatile expressions with the columns that are computed once in their place.
-    pub once: Vec<(Scalar, Scalar)>,
-    /// Virtual positions of what is appended before the rows are grouped.
-    pub before: Vec<usize>,
-    /// The values of GROUPING.
+    /// Volatile grouping expressions, each with the column that evaluates it once per row.
+    pub volatile_keys: Vec<(Scalar, Scalar)>,
+    /// Virtual positions of the pending columns that are attached before grouping.
+    pub pre_grouping_columns: Vec<usize>,
+    /// The value of each `GROUPING_BASE(...)` call.
     pub masks: Vec<Scalar>,
-    /// Tables on whose primary keys it rests that a column is the same in a group.
-    pub by_key: Vec<Oid>,
+    /// Tables whose primary key was used to prove a functional dependency.
+    pub primary_key_dependencies: Vec<Oid>,
 }
 
-/// Fails for more grouping sets than there may be: before they are made, as each may be as long as the statement.
-fn check_sets(count: usize) -> Result<()> {
-    if count > MAX_SETS {
-        let message = format!("too many grouping sets present (maximum {MAX_SETS})");
+/// Fails if `count` exceeds the limit on grouping sets. Call this before building the sets, because
+/// each one can be as large as the statement.
+fn check_set_count(count: usize) -> Result<()> {
+    if count > MAX_GROUPING_SETS {
+        let message = format!("too many grouping sets present (maximum {MAX_GROUPING_SETS})");
         return Err(SqlError::new(SqlState::STATEMENT_TOO_COMPLEX, message));
     }
     Ok(())
 }
 
-/// The sets that an item of GROUP BY stands for; `key` gives the number of an expression's key.
-fn sets_of(item: &GroupItem, key: &mut dyn FnMut(&Expr) -> Result<usize>) -> Result<Vec<Vec<usize>>> {
+/// Expands one GROUP BY item into grouping sets. `key` returns the key index of an expression.
+fn expand_group_item(
+    item: &GroupItem,
+    key: &mut dyn FnMut(&Expr) -> Result<usize>,
+) -> Result<Vec<Vec<usize>>> {
     let mut keys = |exprs: &[Expr]| exprs.iter().map(&mut *key).collect::<Result<Vec<usize>>>();
     Ok(match item {
         GroupItem::Exprs(exprs) => vec![keys(exprs)?],
         GroupItem::Rollup(lists) => {
-            check_sets(lists.len() + 1)?;
+            check_set_count(lists.len() + 1)?;
             let lists = lists.iter().map(|list| keys(list)).collect::<Result<Vec<_>>>()?;
             (0..=lists.len()).rev().map(|count| lists[..count].concat()).collect()
         }
@@ -71,15 +76,15 @@ fn sets_of(item: &GroupItem, key: &mut dyn FnMut(&Expr) -> Result<usize>) -> Res
         GroupItem::Sets(items) => {
             let mut sets = Vec::new();
             for item in items {
-                sets.append(&mut sets_of(item, key)?);
-                check_sets(sets.len())?;
+                sets.append(&mut expand_group_item(item, key)?);
+                check_set_count(sets.len())?;
             }
             sets
         }
     })
 }
 
-/// The grouping sets of GROUP BY: one of each item, together.
+/// Expands a GROUP BY clause into grouping sets: the cross product of the sets of its items.
 pub fn grouping_sets(
     items: &[GroupItem],
     distinct: bool,
@@ -87,8 +92,8 @@ pub fn grouping_sets(
 ) -> Result<Vec<Vec<usize>>> {
     let mut sets: Vec<Vec<usize>> = vec![Vec::new()];
     for item in items {
-        let more = sets_of(item, key)?;
-        check_sets(sets.len() * more.len())?;
+        let more = expand_group_item(item, key)?;
+        check_set_count(sets.len() * more.len())?;
         let both = |set: &Vec<usize>, other: &Vec<usize>| [&set[..], other].concat();
         sets = sets.iter().flat_map(|set| more.iter().map(move |other| both(set, other))).collect();
     }
@@ -104,32 +109,33 @@ pub fn grouping_sets(
 }
 
 impl Binder<'_> {
-    /// `GROUPING(…)`: a number that tells which of its arguments the row is not grouped by.
-    pub(super) fn grouping(&mut self, args: &[Expr], position: usize) -> Result<Scalar> {
+    /// Binds `GROUPING_BASE(...)`, a bit mask of the arguments that are not in the row's grouping
+    /// set.
+    pub(super) fn bind_grouping_call(&mut self, args: &[Expr], position: usize) -> Result<Scalar> {
         if args.len() > 31 {
             let message = "GROUPING must have fewer than 32 arguments";
             return Err(SqlError::new(SqlState(*b"54023"), message).at(position));
         }
-        let refused = match self.levels.last().map(|level| level.clause) {
+        let forbidden_in = match self.levels.last().map(|level| level.clause) {
             Some(Clause::Grouped | Clause::AggregateArgument) => None,
             Some(Clause::Other(clause)) => Some(clause),
             None => Some("this context"),
         };
-        if let Some(clause) = refused {
+        if let Some(clause) = forbidden_in {
             let message = format!("grouping operations are not allowed in {clause}");
             return Err(SqlError::new(SqlState::GROUPING_ERROR, message).at(position));
         }
-        let args = args.iter().map(|arg| Ok((self.expr(arg)?, arg.position)));
+        let args = args.iter().map(|arg| Ok((self.bind_expr(arg)?, arg.position)));
         let args = args.collect::<Result<Vec<_>>>()?;
         let groupings = &mut self.level().groupings;
         groupings.push(args);
-        let index = GROUPING + groupings.len() - 1;
+        let index = GROUPING_BASE + groupings.len() - 1;
         Ok(Scalar::Column { index, ty: Type::new(TypeKind::Int4) })
     }
 }
 
-/// The arguments of an aggregate that stand before WITHIN GROUP.
-fn direct(call: &mut AggregateCall) -> &mut [Scalar] {
+/// Returns the direct arguments of an ordered-set aggregate (those before WITHIN GROUP).
+fn direct_args(call: &mut AggregateCall) -> &mut [Scalar] {
     let sorted = call.order.len();
     match call.function.direct() {
         None => &mut [],
@@ -139,19 +145,21 @@ fn direct(call: &mut AggregateCall) -> &mut [Scalar] {
 }
 
 impl Grouping {
-    fn key(&self, scalar: &Scalar) -> Option<usize> {
-        let known = self.once.iter().find(|(written, _)| written.same(scalar)).map(|(_, column)| column);
+    fn find_key(&self, scalar: &Scalar) -> Option<usize> {
+        let known =
+            self.volatile_keys.iter().find(|(written, _)| written.is_same(scalar)).map(|(_, column)| column);
         let scalar = known.unwrap_or(scalar);
-        self.keys.iter().position(|key| key.same(scalar) && !matches!(key, Scalar::Const { .. }))
+        self.keys.iter().position(|key| key.is_same(scalar) && !matches!(key, Scalar::Const { .. }))
     }
 
-    /// Finds out what calls of GROUPING come to.
+    /// Computes the value of each `GROUPING_BASE(...)` call as a function of the grouping set
+    /// number.
     pub fn set_masks(&mut self, groupings: &[Vec<(Scalar, usize)>]) -> Result<()> {
         for args in groupings {
             let mut keys = Vec::with_capacity(args.len());
             for (arg, position) in args {
-                let constant = || self.keys.iter().position(|key| key.same(arg));
-                keys.push(self.key(arg).or_else(constant).ok_or_else(|| {
+                let constant = || self.keys.iter().position(|key| key.is_same(arg));
+                keys.push(self.find_key(arg).or_else(constant).ok_or_else(|| {
                     let message =
                         "arguments to GROUPING must be grouping expressions of the associated query level";
                     SqlError::new(SqlState::GROUPING_ERROR, message).at(*position)
@@ -166,7 +174,7 @@ impl Grouping {
             } else {
                 let masks = Datum::array(TypeKind::Int4, self.sets.iter().map(mask).collect());
                 let masks = Scalar::constant(masks, TypeKind::Int4Array);
-                let args = vec![masks, Scalar::Column { index: SET, ty: int4 }];
+                let args = vec![masks, Scalar::Column { index: GROUPING_SET_COLUMN, ty: int4 }];
                 let function = lookup_function("array_subscript")[0];
                 Scalar::Call { function, args, ty: int4, position: usize::MAX }
             });
@@ -174,32 +182,34 @@ impl Grouping {
         Ok(())
     }
 
-    /// Rewrites an expression over the FROM row into one over keys and aggregates; the latter stay
-    /// virtual until [`Grouping::place`].
-    pub fn regroup(&mut self, scalar: &mut Scalar, level: &Level) -> Result<()> {
-        if let Some(k) = self.key(scalar) {
+    /// Rewrites an expression over the FROM row into one over keys and aggregates. Aggregates keep
+    /// their virtual positions until [`Grouping::resolve_columns`].
+    pub fn rewrite(&mut self, scalar: &mut Scalar, level: &QueryLevel) -> Result<()> {
+        if let Some(k) = self.find_key(scalar) {
             *scalar = Scalar::Column { index: k, ty: scalar.ty() };
             return Ok(());
         }
         if let Scalar::Column { index, ty } = scalar {
-            if *index >= GROUPING {
-                *scalar = self.masks[*index - GROUPING].clone();
+            if *index >= GROUPING_BASE {
+                *scalar = self.masks[*index - GROUPING_BASE].clone();
                 return Ok(());
             }
-            if *index >= APPLIED && !self.before.contains(index) {
+            if *index >= PENDING_BASE && !self.pre_grouping_columns.contains(index) {
                 return Ok(());
             }
-            let k = self.column(*index, level)?;
+            let k = self.key_for_column(*index, level)?;
             *scalar = Scalar::Column { index: k, ty: *ty };
             return Ok(());
         }
         for child in scalar.children_mut() {
-            self.regroup(child, level)?;
+            self.rewrite(child, level)?;
         }
         Ok(())
     }
 
-    fn column(&mut self, index: usize, level: &Level) -> Result<usize> {
+    /// Returns the key index for a column of the FROM row. Adds a key if the column is functionally
+    /// dependent on a grouped primary key, and fails with 42803 if it is not grouped.
+    fn key_for_column(&mut self, index: usize, level: &QueryLevel) -> Result<usize> {
         let is = |key: &Scalar, i: usize| matches!(key, Scalar::Column { index, .. } if *index == i);
         if let Some(k) = self.keys.iter().position(|key| is(key, index)) {
             return Ok(k);
@@ -207,7 +217,8 @@ impl Grouping {
         for relation in &level.scope.relations {
             let Some((table, key)) = &relation.table else { continue };
             let column = relation.columns.iter().find(|column| is(&column.value, index));
-            // By its encoded key a whole row knows that it is there.
+            // A whole-row reference also reads the encoded key, to tell whether the row is
+            // NULL-extended.
             let key = (*key == index).then_some(Scalar::Column { index, ty: Type::new(TypeKind::Bytea) });
             let Some(value) = column.map(|column| column.value.clone()).or(key) else { continue };
             let primary = &table.indexes[0];
@@ -220,14 +231,14 @@ impl Grouping {
                     _ => false,
                 });
             if determined {
-                self.by_key.push(table.id);
+                self.primary_key_dependencies.push(table.id);
                 self.keys.push(value);
                 let k = self.keys.len() - 1;
                 self.sets.iter_mut().for_each(|set| set.push(k));
                 return Ok(k);
             }
         }
-        let named = level.named.iter().rev().find(|(i, _, _)| *i == index);
+        let named = level.column_refs.iter().rev().find(|(i, _, _)| *i == index);
         let (position, name) = match named {
             Some((_, position, name)) => (Some(*position), name.clone()),
             None => (None, "?column?".into()),
@@ -244,35 +255,41 @@ impl Grouping {
         })
     }
 
-    /// Arguments before WITHIN GROUP have to be the same for all rows of a group: they become expressions over keys.
-    pub fn regroup_direct(&mut self, call: &mut AggregateCall, level: &Level) -> Result<()> {
-        for arg in direct(call) {
-            self.regroup(arg, level).map_err(|error| {
+    /// Rewrites the direct arguments of an ordered-set aggregate over the grouping keys. This
+    /// verifies that they are constant within a group.
+    pub fn rewrite_direct_args(&mut self, call: &mut AggregateCall, level: &QueryLevel) -> Result<()> {
+        for arg in direct_args(call) {
+            self.rewrite(arg, level).map_err(|error| {
                 error.detail("Direct arguments of an ordered-set aggregate must use only grouped columns.")
             })?;
         }
         Ok(())
     }
 
-    /// Makes them expressions over the rows again, from which the keys are computed.
-    pub fn place_direct(&self, call: &mut AggregateCall) {
-        direct(call).iter_mut().for_each(|arg| arg.substitute(&self.keys));
+    /// Turns the direct arguments back into expressions over the input row by substituting the
+    /// keys.
+    pub fn restore_direct_args(&self, call: &mut AggregateCall) {
+        direct_args(call).iter_mut().for_each(|arg| arg.substitute(&self.keys));
     }
 
-    /// Gives aggregates their real positions, behind the keys, of which the set's number is the last.
-    pub fn place(&self, scalar: &mut Scalar) {
+    /// Replaces the virtual positions of aggregates with real ones. Aggregates follow the keys, and
+    /// the grouping set number is the last key.
+    pub fn resolve_columns(&self, scalar: &mut Scalar) {
         let set = self.keys.len();
         let keys = set + usize::from(!self.sets.is_empty());
         scalar.map_columns(&mut |i| match i {
-            SET => set,
-            i if i >= AGGREGATED => i - AGGREGATED + keys,
+            GROUPING_SET_COLUMN => set,
+            i if i >= AGGREGATE_BASE => i - AGGREGATE_BASE + keys,
             i => i,
         });
     }
 
-    /// The rows that are grouped: as they are, or once for each grouping set. The keys become those over them, and the
-    /// numbers of sets without any are returned: there is a group of each, whatever the rows.
-    pub fn spread(&mut self, plan: Plan) -> (Plan, Vec<i32>) {
+    /// Repeats each input row once per grouping set and rewrites the keys to match. Does nothing
+    /// for a plain GROUP BY.
+    ///
+    /// Also returns the numbers of the empty grouping sets, each of which produces a group even if
+    /// there are no input rows.
+    pub fn expand_input(&mut self, plan: Plan) -> (Plan, Vec<i32>) {
         if self.sets.is_empty() {
             return (plan, Vec::new());
         }
@@ -283,22 +300,23 @@ impl Grouping {
         let sets = Plan { op: Op::Values { rows }, schema: vec![column.clone()] };
         let set = Scalar::Column { index: plan.schema.len(), ty: column.ty };
         for (k, key) in self.keys.iter_mut().enumerate() {
-            let having: Vec<usize> =
+            let containing_sets: Vec<usize> =
                 (0..self.sets.len()).filter(|set| self.sets[*set].contains(&k)).collect();
-            if having.len() == self.sets.len() {
+            if containing_sets.len() == self.sets.len() {
                 continue;
             }
-            let items = having.into_iter().map(constant).collect();
-            let equals = equality(TypeKind::Int4).expect("integers are compared");
+            let items = containing_sets.into_iter().map(constant).collect();
+            let equals = equality_operator(TypeKind::Int4).expect("int4 has an equality operator");
             let is_in = Scalar::InList { left: Box::new(set.clone()), items, equals };
             let ty = key.ty();
-            let own = std::mem::replace(key, Scalar::And(Vec::new()));
-            *key = Scalar::Case { whens: vec![(is_in, own)], otherwise: None, ty };
+            let original = std::mem::replace(key, Scalar::And(Vec::new()));
+            *key = Scalar::Case { whens: vec![(is_in, original)], otherwise: None, ty };
         }
         self.keys.push(set);
         let mut schema = plan.schema.clone();
         schema.push(column);
-        // Every row has a partner. The rows come first, whatever the numbers of both.
+        // Every row matches, so this is a cross join. A left join keeps the input on the left side,
+        // regardless of row estimates.
         let (left, right) = (Box::new(plan), Box::new(sets));
         let totals = (0..self.sets.len()).filter(|set| self.sets[*set].is_empty()).map(|set| set as i32 + 1);
         let totals = totals.collect();

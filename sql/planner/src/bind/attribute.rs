@@ -1,124 +1,128 @@
-//! The attributes of definitions: `name = value, …`.
+//! Typed access to the `name = value, ...` lists of statements such as CREATE AGGREGATE and CREATE
+//! OPERATOR. Compare PostgreSQL's `commands/define.c`.
 
-use crate::ast::{Attribute, AttributeValue, ObjectName, OperatorName, TypeName};
+use crate::ast::{DefElem, DefElemValue, ObjectName, OperatorName, TypeName};
 use crate::bind::INVALID_DEFINITION;
 use crate::{Result, SqlError, SqlState};
 
-/// Those of one definition. Of several with a name the last one counts.
-pub(super) struct Attributes<'a>(Vec<&'a Attribute>);
+/// The attributes of one definition. If a name is repeated, the last value wins.
+pub(super) struct Attributes<'a>(Vec<&'a DefElem>);
 
-fn invalid(message: String) -> SqlError {
+fn syntax_error(message: String) -> SqlError {
     SqlError::new(SqlState::SYNTAX_ERROR, message)
 }
 
-/// A value as a word.
-fn word(value: &AttributeValue) -> String {
+fn value_to_string(value: &DefElemValue) -> String {
     match value {
-        AttributeValue::Name(name) | AttributeValue::SetOf(name) => match &name.schema {
+        DefElemValue::Name(name) | DefElemValue::SetOf(name) => match &name.schema {
             Some(schema) => format!("{schema}.{}", name.name),
             None => name.name.clone(),
         },
-        AttributeValue::Operator(name) => name.symbol.clone(),
-        AttributeValue::Text(text) => text.clone(),
+        DefElemValue::Operator(name) => name.symbol.clone(),
+        DefElemValue::Text(text) => text.clone(),
     }
 }
 
-/// A warning for each attribute that is not known; `what` has them.
-pub(super) fn unknown(all: &[Attribute], known: &[&str], what: &str) -> Vec<SqlError> {
+/// Returns a warning for each attribute that is not in `known`. `object_kind` names the kind of
+/// object being defined.
+pub(super) fn unknown_attribute_warnings(
+    all: &[DefElem],
+    known: &[&str],
+    object_kind: &str,
+) -> Vec<SqlError> {
     let others = all.iter().filter(|attribute| !known.contains(&attribute.name.name.as_str()));
-    let warning = |other: &Attribute| format!("{what} attribute \"{}\" not recognized", other.name.name);
-    others.map(|other| invalid(warning(other))).collect()
+    let warning = |other: &DefElem| format!("{object_kind} attribute \"{}\" not recognized", other.name.name);
+    others.map(|other| syntax_error(warning(other))).collect()
 }
 
 impl<'a> Attributes<'a> {
-    /// Those that are known.
-    pub fn new(all: &'a [Attribute], known: &[&str]) -> Attributes<'a> {
+    /// Keeps only the attributes listed in `known`.
+    pub fn new(all: &'a [DefElem], known: &[&str]) -> Attributes<'a> {
         Attributes(all.iter().filter(|attribute| known.contains(&attribute.name.name.as_str())).collect())
     }
 
-    fn find(&self, name: &str) -> Option<&'a Attribute> {
-        // Some have an old name with a number.
-        let is_meant = |given: &str| given == name || given.strip_suffix('1') == Some(name);
-        self.0.iter().rev().copied().find(|attribute| is_meant(&attribute.name.name))
+    fn find(&self, name: &str) -> Option<&'a DefElem> {
+        // Some attributes have an obsolete spelling with the suffix `1`, such as `sfunc1`.
+        let matches_name = |given: &str| given == name || given.strip_suffix('1') == Some(name);
+        self.0.iter().rev().copied().find(|attribute| matches_name(&attribute.name.name))
     }
 
-    /// Whether one is given.
     pub fn has(&self, name: &str) -> bool {
         self.find(name).is_some()
     }
 
-    fn value(&self, name: &str) -> Result<Option<&'a AttributeValue>> {
+    fn value(&self, name: &str) -> Result<Option<&'a DefElemValue>> {
         let Some(found) = self.find(name) else { return Ok(None) };
-        found.value.as_ref().map(Some).ok_or_else(|| invalid(format!("{name} requires a parameter")))
+        found.value.as_ref().map(Some).ok_or_else(|| syntax_error(format!("{name} requires a parameter")))
     }
 
-    /// A text, or a word.
+    /// Returns the attribute as a string. Names are accepted too.
     pub fn text(&self, name: &str) -> Result<Option<String>> {
-        Ok(self.value(name)?.map(word))
+        Ok(self.value(name)?.map(value_to_string))
     }
 
-    /// A function's name.
+    /// Returns the attribute as a function name.
     pub fn function(&self, name: &str) -> Result<Option<ObjectName>> {
         let named = |schema: Option<String>, name: String, position: usize| {
             Some(ObjectName { schema, name, position, only: false })
         };
         Ok(match self.value(name)? {
             None => None,
-            Some(AttributeValue::Name(found)) if !found.array => {
+            Some(DefElemValue::Name(found)) if !found.array => {
                 named(found.schema.clone(), found.name.clone(), found.position)
             }
-            Some(AttributeValue::Text(text)) => named(None, text.clone(), 0),
-            Some(_) => return Err(invalid(format!("argument of {name} must be a name"))),
+            Some(DefElemValue::Text(text)) => named(None, text.clone(), 0),
+            Some(_) => return Err(syntax_error(format!("argument of {name} must be a name"))),
         })
     }
 
-    /// An operator's name.
+    /// Returns the attribute as an operator name.
     pub fn operator(&self, name: &str) -> Result<Option<OperatorName>> {
         Ok(match self.value(name)? {
             None => None,
-            Some(AttributeValue::Operator(found)) => Some(found.clone()),
-            Some(AttributeValue::Text(symbol)) => Some(OperatorName { schema: None, symbol: symbol.clone() }),
-            Some(_) => return Err(invalid(format!("argument of {name} must be a name"))),
+            Some(DefElemValue::Operator(found)) => Some(found.clone()),
+            Some(DefElemValue::Text(symbol)) => Some(OperatorName { schema: None, symbol: symbol.clone() }),
+            Some(_) => return Err(syntax_error(format!("argument of {name} must be a name"))),
         })
     }
 
-    /// A type.
+    /// Returns the attribute as a type name.
     pub fn ty(&self, name: &str) -> Result<Option<TypeName>> {
         Ok(match self.value(name)? {
             None => None,
-            Some(AttributeValue::Name(found)) => Some(found.clone()),
-            Some(AttributeValue::Text(text)) => Some(TypeName {
+            Some(DefElemValue::Name(found)) => Some(found.clone()),
+            Some(DefElemValue::Text(text)) => Some(TypeName {
                 schema: None,
                 name: text.clone(),
                 modifiers: Vec::new(),
                 array: false,
                 position: 0,
             }),
-            Some(AttributeValue::SetOf(_)) => {
+            Some(DefElemValue::SetOf(_)) => {
                 let message = "SETOF type not allowed for operator argument";
                 return Err(SqlError::new(INVALID_DEFINITION, message));
             }
-            Some(AttributeValue::Operator(_)) => {
-                return Err(invalid(format!("argument of {name} must be a type name")));
+            Some(DefElemValue::Operator(_)) => {
+                return Err(syntax_error(format!("argument of {name} must be a type name")));
             }
         })
     }
 
-    /// True where nothing but the name is given, too.
+    /// Returns the attribute as a Boolean: false if it is absent, true if it has no value.
     pub fn flag(&self, name: &str) -> Result<bool> {
         let Some(found) = self.find(name) else { return Ok(false) };
-        match found.value.as_ref().map(word).as_deref() {
+        match found.value.as_ref().map(value_to_string).as_deref() {
             None | Some("true" | "on" | "1") => Ok(true),
             Some("false" | "off" | "0") => Ok(false),
-            Some(_) => Err(invalid(format!("{name} requires a Boolean value"))),
+            Some(_) => Err(syntax_error(format!("{name} requires a Boolean value"))),
         }
     }
 
-    /// A number; 0 where none is given.
+    /// Returns the attribute as an integer, or 0 if it is absent.
     pub fn number(&self, name: &str) -> Result<i32> {
         let given = self.text(name)?;
-        let number =
-            given.map(|text| text.parse().map_err(|_| invalid(format!("{name} requires an integer value"))));
+        let number = given
+            .map(|text| text.parse().map_err(|_| syntax_error(format!("{name} requires an integer value"))));
         Ok(number.transpose()?.unwrap_or(0))
     }
 }

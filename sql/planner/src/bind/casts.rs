@@ -1,36 +1,35 @@
-//! The users' casts, where types convert.
+//! Looks up and applies user-defined casts (CREATE CAST).
 
 use super::Binder;
-use super::coerce::NOWHERE;
-use crate::catalog::cast::Conversion;
+use super::coerce::NO_POSITION;
+use crate::catalog::cast::UserCastMethod;
 use crate::catalog::{CastDesc, Catalog, FunctionRef};
 use crate::error::Result;
 use crate::expr::Scalar;
 use crate::func::{FROM_TEXT, TO_TEXT};
 use crate::types::{Category, Datum, Type, TypeKind};
 
-/// The casts that a catalog has besides the built-in ones.
+/// The user-defined casts of a catalog.
 #[derive(Clone, Copy, Default)]
-pub struct Casts<'a>(Option<&'a Catalog>);
+pub struct UserCasts<'a>(Option<&'a Catalog>);
 
-impl<'a> Casts<'a> {
-    /// The one from a type to another, which comes before what is built in.
+impl<'a> UserCasts<'a> {
+    /// Returns the user-defined cast between two types. It takes precedence over a built-in cast.
     pub fn find(self, from: TypeKind, to: TypeKind) -> Option<&'a CastDesc> {
         self.0?.cast(from, to)?.cast.as_ref()
     }
 }
 
 impl<'a> Binder<'a> {
-    /// The users' casts.
-    pub(super) fn casts(&self) -> Casts<'a> {
+    pub(super) fn user_casts(&self) -> UserCasts<'a> {
         let catalog = self.catalog;
-        Casts(catalog.whole())
+        UserCasts(catalog.full_catalog())
     }
 }
 
 impl Binder<'_> {
-    /// A value as a user's cast makes it.
-    pub(super) fn by_cast(
+    /// Converts `value` to the type `to` with a user-defined cast.
+    pub(super) fn apply_user_cast(
         &mut self,
         cast: &CastDesc,
         value: Scalar,
@@ -40,36 +39,37 @@ impl Binder<'_> {
     ) -> Result<Scalar> {
         let plain = Type::new(to.kind);
         if !explicit {
-            self.note_cast(position, value.ty(), to);
+            self.annotate_cast(position, value.ty(), to);
         }
         let value = match &cast.method {
-            // What is looked for in an index must not be taken for the other type's value.
-            Conversion::Relabel => Scalar::Coalesce { args: vec![value], ty: plain },
-            Conversion::ByText => {
+            // The COALESCE wrapper keeps an index lookup from treating this as a value of the other
+            // type.
+            UserCastMethod::Relabel => Scalar::Coalesce { args: vec![value], ty: plain },
+            UserCastMethod::InOut => {
                 let text = match value.ty().kind.category() {
                     Category::String => value,
-                    _ => self.call(&TO_TEXT, vec![value], Type::new(TypeKind::Text), position)?,
+                    _ => self.build_call(&TO_TEXT, vec![value], Type::new(TypeKind::Text), position)?,
                 };
                 match to.kind.category() {
                     Category::String => text.retyped(plain),
-                    _ => self.call(&FROM_TEXT, vec![text], plain, position)?,
+                    _ => self.build_call(&FROM_TEXT, vec![text], plain, position)?,
                 }
             }
-            Conversion::Function(function) => {
-                let more = [
+            UserCastMethod::Function(function) => {
+                let extra_args = [
                     Scalar::constant(Datum::Int4(to.modifier), TypeKind::Int4),
                     Scalar::constant(Datum::Bool(explicit), TypeKind::Bool),
                 ];
-                let wanted = self.argument_count(function).saturating_sub(1);
-                let more = more.into_iter().take(wanted).map(|arg| (arg, NOWHERE));
-                let args = std::iter::once((value, position)).chain(more).collect();
-                self.need_component(0, function);
-                let made = self.call_component(function, args, position)?.retyped(plain);
-                if wanted > 0 {
-                    // It has seen to the length.
-                    return Ok(made);
+                let extra_count = self.argument_count(function).saturating_sub(1);
+                let extra_args = extra_args.into_iter().take(extra_count).map(|arg| (arg, NO_POSITION));
+                let args = std::iter::once((value, position)).chain(extra_args).collect();
+                self.require_execute(0, function);
+                let result = self.call_support_function(function, args, position)?.retyped(plain);
+                if extra_count > 0 {
+                    // The cast function received the type modifier and has applied it.
+                    return Ok(result);
                 }
-                made
+                result
             }
         };
         self.apply_modifier(value, to, explicit, position)

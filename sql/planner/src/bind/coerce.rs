@@ -1,27 +1,31 @@
-//! Type conversion and overload resolution, by the rules of PostgreSQL's chapter 10.
+//! Type coercion and overload resolution for functions and operators. Follows chapter 10 ("Type
+//! Conversion") of the PostgreSQL manual.
 
 use super::Binder;
-use super::casts::Casts;
-use super::open::{concrete, element_of, is_over_ranges, is_wider, polymorphic_ok, result_type};
+use super::casts::UserCasts;
+use super::polymorphic::{
+    infer_polymorphic, is_polymorphic_match, is_polymorphic_range, is_wider, resolve_polymorphic, result_type,
+};
 use crate::ast::CastContext;
-use crate::catalog::absent;
+use crate::catalog::unsupported;
 use crate::error::{Result, SqlError, SqlState};
 use crate::expr::{EvalContext, Scalar};
 use crate::func::{
-    Body, Builtin, CastMethod, NAMED_ROW, ROW, Volatility, cast, goes_by_result, length_coercion,
+    Body, Builtin, CastMethod, NAMED_ROW, ROW, Volatility, cast, depends_on_result_type, length_coercion,
     lookup_operator,
 };
 use crate::types::{Category, Datum, Repr, Type, TypeKind, modifier, parse_text};
 
-/// No position in the text.
-pub const NOWHERE: usize = usize::MAX;
+/// Text position of an expression that does not appear in the statement.
+pub const NO_POSITION: usize = usize::MAX;
 
-pub(super) fn at(error: SqlError, position: usize) -> SqlError {
-    if position == NOWHERE { error } else { error.at(position) }
+pub(super) fn with_position(error: SqlError, position: usize) -> SqlError {
+    if position == NO_POSITION { error } else { error.at(position) }
 }
 
-/// A signature's argument types for `count` arguments: a variadic last one repeats.
-pub fn signature(args: &'static [TypeKind], variadic: bool, count: usize) -> Option<Vec<TypeKind>> {
+/// Returns a signature's parameter types for a call with `count` arguments, repeating the last one
+/// if it is variadic. Returns `None` if the count does not match.
+pub fn expand_signature(args: &'static [TypeKind], variadic: bool, count: usize) -> Option<Vec<TypeKind>> {
     if variadic && count >= args.len() && !args.is_empty() {
         let last = args[args.len() - 1];
         let last = last.element().filter(|_| last != TypeKind::AnyArray).unwrap_or(last);
@@ -32,8 +36,8 @@ pub fn signature(args: &'static [TypeKind], variadic: bool, count: usize) -> Opt
     (args.len() == count).then(|| args.to_vec())
 }
 
-/// Whether `from` converts to `to` without being told.
-pub(super) fn converts(from: TypeKind, to: TypeKind, casts: Casts<'_>) -> bool {
+/// Returns true if `from` can be cast to `to` implicitly.
+pub(super) fn can_coerce_implicitly(from: TypeKind, to: TypeKind, casts: UserCasts<'_>) -> bool {
     match to {
         _ if from == to || from == TypeKind::Unknown => true,
         TypeKind::Any | TypeKind::AnyElement | TypeKind::AnyCompatible => true,
@@ -52,29 +56,33 @@ pub(super) fn converts(from: TypeKind, to: TypeKind, casts: Casts<'_>) -> bool {
     }
 }
 
-/// The best of several signatures for arguments of the given types: its number, if there is one.
-/// `Err(())`: several are equally good.
-pub fn choose(
+/// Selects the best signature for arguments of the `given` types and returns its index, like
+/// PostgreSQL's `func_select_candidate`. Returns `Ok(None)` if no candidate matches and `Err(())`
+/// if the call is ambiguous.
+pub fn select_candidate(
     candidates: &[Vec<TypeKind>],
     given: &[TypeKind],
-    casts: Casts<'_>,
+    casts: UserCasts<'_>,
 ) -> std::result::Result<Option<usize>, ()> {
     let exact = |c: &[TypeKind]| c.iter().zip(given).filter(|(c, g)| c == g).count();
     if let Some(i) = candidates.iter().position(|c| exact(c) == given.len()) {
         return Ok(Some(i));
     }
     let mut left: Vec<usize> = (0..candidates.len())
-        .filter(|&i| candidates[i].iter().zip(given).all(|(to, from)| converts(*from, *to, casts)))
-        .filter(|&i| polymorphic_ok(&candidates[i], given, casts))
+        .filter(|&i| {
+            candidates[i].iter().zip(given).all(|(to, from)| can_coerce_implicitly(*from, *to, casts))
+        })
+        .filter(|&i| is_polymorphic_match(&candidates[i], given, casts))
         .collect();
     if left.len() <= 1 {
         return Ok(left.pop());
     }
-    // Without its extension PostgreSQL would not take an unknown literal for one of an extension's types.
+    // Extension types are built in here. Unless an argument has such a type, prefer the candidates
+    // that PostgreSQL has without the extension.
     if !given.iter().any(|kind| kind.is_extension()) {
-        let is_own = |i: &usize| !candidates[*i].iter().any(|kind| kind.is_extension());
-        if left.iter().any(is_own) {
-            left.retain(is_own);
+        let is_core = |i: &usize| !candidates[*i].iter().any(|kind| kind.is_extension());
+        if left.iter().any(is_core) {
+            left.retain(is_core);
         }
     }
     let keep_best = |left: &mut Vec<usize>, score: &dyn Fn(&[TypeKind]) -> usize| {
@@ -91,8 +99,8 @@ pub fn choose(
     if left.len() == 1 {
         return Ok(left.pop());
     }
-    // Unknown literals: strings where any candidate takes one, else the one category that all take; where there is none for
-    // one of them, nothing is known of the others.
+    // For each unknown literal, choose the string category if any candidate accepts it, or else the
+    // category that all candidates share. If that fails for one literal, skip this step for all.
     let category = |n: usize| {
         let categories: Vec<Category> = left.iter().map(|&i| candidates[i][n].category()).collect();
         let is_one = categories.iter().all(|category| *category == categories[0]);
@@ -117,19 +125,19 @@ pub fn choose(
     if left.len() == 1 {
         return Ok(left.pop());
     }
-    // All known arguments of one type: the unknown ones are assumed to be of it.
+    // If all known arguments have the same type, assume that the unknown ones have it too.
     let mut known = given.iter().copied().filter(|k| *k != TypeKind::Unknown);
     if given.contains(&TypeKind::Unknown)
         && let Some(first) = known.next()
         && known.all(|k| k == first)
     {
-        let alike = vec![first; given.len()];
+        let assumed = vec![first; given.len()];
         let fits = |i: &usize| {
-            candidates[*i].iter().all(|c| converts(first, *c, casts))
-                && polymorphic_ok(&candidates[*i], &alike, casts)
+            candidates[*i].iter().all(|c| can_coerce_implicitly(first, *c, casts))
+                && is_polymorphic_match(&candidates[*i], &assumed, casts)
         };
-        let fitting: Vec<usize> = left.iter().copied().filter(fits).collect();
-        if let [one] = fitting[..] {
+        let matching: Vec<usize> = left.iter().copied().filter(fits).collect();
+        if let [one] = matching[..] {
             return Ok(Some(one));
         }
         if let Some(&i) = left.iter().find(|&&i| candidates[i].iter().all(|c| *c == first)) {
@@ -140,12 +148,12 @@ pub fn choose(
 }
 
 impl Binder<'_> {
-    /// A type's name for messages.
-    pub(super) fn shown(&self, ty: impl Into<Type>) -> String {
+    /// Formats a type name for messages.
+    pub(super) fn format_type(&self, ty: impl Into<Type>) -> String {
         self.settings.text.type_name(ty)
     }
 
-    /// Converts to a type where `context` allows it.
+    /// Casts `scalar` to the type `to`. Fails if no cast is allowed in `context`.
     pub(super) fn coerce(
         &mut self,
         scalar: Scalar,
@@ -155,9 +163,10 @@ impl Binder<'_> {
     ) -> Result<Scalar> {
         match self.try_coerce(scalar, to, context, position)? {
             Ok(scalar) => Ok(scalar),
-            Err(from) if absent::is_cast(from.kind, to.kind) => {
-                let what = format!("a cast from {} to {}", self.shown(from.kind), self.shown(to.kind));
-                Err(at(SqlError::unsupported(what), position))
+            Err(from) if unsupported::is_cast(from.kind, to.kind) => {
+                let what =
+                    format!("a cast from {} to {}", self.format_type(from.kind), self.format_type(to.kind));
+                Err(with_position(SqlError::unsupported(what), position))
             }
             Err(from) => {
                 let verb = if context == CastContext::Explicit || from.kind == TypeKind::Record {
@@ -165,13 +174,15 @@ impl Binder<'_> {
                 } else {
                     "convert"
                 };
-                let message = format!("cannot {verb} type {} to {}", self.shown(from.kind), self.shown(to));
-                Err(at(SqlError::new(SqlState::CANNOT_COERCE, message), position))
+                let message =
+                    format!("cannot {verb} type {} to {}", self.format_type(from.kind), self.format_type(to));
+                Err(with_position(SqlError::new(SqlState::CANNOT_COERCE, message), position))
             }
         }
     }
 
-    /// Likewise; the inner error is the type that does not convert.
+    /// Like [`Binder::coerce`], but if there is no cast, returns the source type as the inner
+    /// error.
     pub(super) fn try_coerce(
         &mut self,
         scalar: Scalar,
@@ -188,7 +199,7 @@ impl Binder<'_> {
                     || cast(ty.kind, to.kind).is_some_and(|cast| cast.context <= context) =>
             {
                 if ty.kind == TypeKind::Unknown {
-                    self.note_constant(position, &Datum::Null, to);
+                    self.annotate_constant(position, &Datum::Null, to);
                 }
                 return Ok(Ok(Scalar::Const { value: Datum::Null, ty: to }));
             }
@@ -196,13 +207,15 @@ impl Binder<'_> {
                 if to.kind == TypeKind::Unknown {
                     return Ok(Ok(Scalar::Const { value: Datum::Text(text), ty: to }));
                 }
-                let fail = |error| at(error, position);
-                if self.notes.is_none() && is_moving(&text, to.kind) {
-                    // Its meaning depends on when the plan runs. What the catalog keeps means the moment that it is made.
+                let fail = |error| with_position(error, position);
+                if self.annotations.is_none() && is_relative_time(&text, to.kind) {
+                    // The value depends on when the plan runs, so parse it at run time. An
+                    // expression that is being stored in the catalog uses the time of its
+                    // definition instead.
                     let text = Scalar::constant(Datum::Text(text), TypeKind::Text);
                     return self.try_coerce(text, to, CastContext::Explicit, position);
                 }
-                // What a bare number in an interval counts is up to the type's fields.
+                // The interval's field restriction determines the unit of a bare number.
                 let read = if to.kind == TypeKind::Interval { to } else { Type::new(to.kind) };
                 let value = parse_text(&text, read, &self.settings.text).map_err(fail)?;
                 let value = if to.modifier >= 0 {
@@ -210,14 +223,17 @@ impl Binder<'_> {
                 } else {
                     value
                 };
-                self.note_constant(position, &value, to);
+                self.annotate_constant(position, &value, to);
                 return Ok(Ok(Scalar::Const { value, ty: to }));
             }
             Scalar::Array { items, .. } if from.kind != to.kind && to.kind.element().is_some() => {
-                let element = Type { kind: to.kind.element().expect("it has one"), modifier: to.modifier };
+                let element = Type {
+                    kind: to.kind.element().expect("the target is an array type"),
+                    modifier: to.modifier,
+                };
                 let mut converted = Vec::with_capacity(items.len());
                 for item in items {
-                    // Arrays in it are its parts.
+                    // Nested arrays are subarrays and take the array type.
                     let element = if item.ty().kind.is_array() { to } else { element };
                     match self.try_coerce(item, element, context, position)? {
                         Ok(item) => converted.push(item),
@@ -225,8 +241,8 @@ impl Binder<'_> {
                     }
                 }
                 if !explicit {
-                    // Not as what its elements are.
-                    self.note_cast(position, from, to);
+                    // Record the cast of the whole array, not that of its elements.
+                    self.annotate_cast(position, from, to);
                 }
                 return Ok(Ok(Scalar::Array { items: converted, ty: to }));
             }
@@ -240,12 +256,12 @@ impl Binder<'_> {
                     // The first argument of a whole-row value lists the field names.
                     args.remove(0);
                 }
-                return self.row_as(args, written_at, to, context, position).map(Ok);
+                return self.coerce_row(args, written_at, to, context, position).map(Ok);
             }
             Scalar::Param { index, ty } if ty.kind == TypeKind::Unknown => {
                 let ty = Type::new(to.kind);
                 let ty = match self.params[index] {
-                    // A second use in the same expression: the first one decided.
+                    // An earlier use in the same expression has already determined the type.
                     Some(known) if known.kind != TypeKind::Unknown => known,
                     _ => {
                         self.params[index] = Some(ty);
@@ -266,9 +282,9 @@ impl Binder<'_> {
         if from.kind == to.kind {
             return Ok(Ok(self.apply_modifier(scalar, to, explicit, position)?));
         }
-        if let Some(defined) = self.casts().find(from.kind, to.kind) {
+        if let Some(defined) = self.user_casts().find(from.kind, to.kind) {
             return match defined.context <= context {
-                true => self.by_cast(defined, scalar, to, explicit, position).map(Ok),
+                true => self.apply_user_cast(defined, scalar, to, explicit, position).map(Ok),
                 false => Ok(Err(from)),
             };
         }
@@ -276,23 +292,24 @@ impl Binder<'_> {
             return Ok(Err(from));
         };
         if !explicit {
-            self.note_cast(position, from, to);
+            self.annotate_cast(position, from, to);
         }
         let plain = Type::new(to.kind);
-        let keeps_type = matches!(&scalar, Scalar::Call { function, .. } if goes_by_result(function));
+        let keeps_type = matches!(&scalar, Scalar::Call { function, .. } if depends_on_result_type(function));
         let scalar = match cast.method {
             CastMethod::Relabel if keeps_type => Scalar::Coalesce { args: vec![scalar], ty: plain },
             CastMethod::Relabel => scalar.retyped(plain),
             CastMethod::Call(function) if function.args.len() == 2 => {
                 let modifier = Scalar::constant(Datum::Int4(to.modifier), TypeKind::Int4);
-                return Ok(Ok(self.call(function, vec![scalar, modifier], to, position)?));
+                return Ok(Ok(self.build_call(function, vec![scalar, modifier], to, position)?));
             }
-            CastMethod::Call(function) => self.call(function, vec![scalar], plain, position)?,
+            CastMethod::Call(function) => self.build_call(function, vec![scalar], plain, position)?,
         };
         Ok(Ok(self.apply_modifier(scalar, to, explicit, position)?))
     }
 
-    /// Brings a value of the right type to its length or precision.
+    /// Applies the type modifier (length or precision) of `to` to a value that already has that
+    /// type.
     pub(super) fn apply_modifier(
         &mut self,
         scalar: Scalar,
@@ -309,22 +326,23 @@ impl Binder<'_> {
             Scalar::constant(Datum::Int4(to.modifier), TypeKind::Int4),
             Scalar::constant(Datum::Bool(explicit), TypeKind::Bool),
         ];
-        self.call(function, args, to, position)
+        self.build_call(function, args, to, position)
     }
 
-    /// A call, folded when it is immutable and its arguments are constants.
-    pub(super) fn call(
+    /// Builds a call of a built-in function. Folds it to a constant if the function is immutable
+    /// and all arguments are constants.
+    pub(super) fn build_call(
         &mut self,
         function: &'static Builtin,
         args: Vec<Scalar>,
         ty: Type,
         position: usize,
     ) -> Result<Scalar> {
-        if function.is_internal() && self.within.last().is_none_or(|view| view.sequence.is_none()) {
-            return Err(crate::plan::needs::no_right("function", function.name));
+        if function.is_internal() && self.view_stack.last().is_none_or(|view| view.sequence.is_none()) {
+            return Err(crate::plan::privileges::missing_privilege("function", function.name));
         }
-        if let Body::Waits(_) = function.body {
-            return Ok(self.waiting_call(function, args, ty));
+        if let Body::Async(_) = function.body {
+            return Ok(self.bind_blocking_call(function, args, ty));
         }
         let constant = function.volatility == Volatility::Immutable
             && args.iter().all(|arg| matches!(arg, Scalar::Const { .. }));
@@ -333,28 +351,28 @@ impl Binder<'_> {
                 .iter()
                 .map(|arg| match arg {
                     Scalar::Const { value, ty } => (*ty, value.clone()),
-                    _ => unreachable!("all are constants"),
+                    _ => unreachable!("all arguments are constants"),
                 })
                 .unzip();
             types.push(ty);
             let mut context = EvalContext::planning();
             context.text = self.settings.text.clone();
-            // An error is left to the execution: the call may never be reached.
+            // Defer errors to execution, because the call may never be evaluated.
             if let Ok(value) = function.call(&context, &types, &values) {
                 return Ok(Scalar::Const { value, ty });
             }
         }
-        self.depth_of_call(position)?;
+        self.check_chain_depth(position)?;
         Ok(Scalar::Call { function, args, ty, position })
     }
 
-    /// The type that several expressions are brought to (UNION, CASE, VALUES and so on).
+    /// Selects the common type of several expressions, as for UNION, CASE or VALUES.
     pub(super) fn common_type(&self, items: &[(Type, usize)], construct: &str) -> Result<Type> {
         let mut known = items.iter().filter(|(ty, _)| ty.kind != TypeKind::Unknown);
         let Some(&(first, _)) = known.next() else { return Ok(Type::new(TypeKind::Text)) };
         let mut best = first;
         if items.iter().any(|(ty, _)| ty.kind == TypeKind::Unknown) {
-            // A constant keeps its length.
+            // An unknown literal must not be truncated to the length of the other values.
             best.modifier = -1;
         }
         for &(ty, position) in known {
@@ -365,19 +383,19 @@ impl Binder<'_> {
                 continue;
             }
             if ty.kind.category() != best.kind.category() {
-                return Err(at(
+                return Err(with_position(
                     SqlError::new(
                         SqlState::DATATYPE_MISMATCH,
                         format!(
                             "{construct} types {} and {} cannot be matched",
-                            self.shown(best.kind),
-                            self.shown(ty.kind)
+                            self.format_type(best.kind),
+                            self.format_type(ty.kind)
                         ),
                     ),
                     position,
                 ));
             }
-            if is_wider(ty.kind, best.kind, self.casts()) {
+            if is_wider(ty.kind, best.kind, self.user_casts()) {
                 best = Type::new(ty.kind);
             } else {
                 best.modifier = -1;
@@ -386,8 +404,8 @@ impl Binder<'_> {
         Ok(best)
     }
 
-    /// An operator's call: `operands` has one element for a prefix operator.
-    pub(super) fn operator(
+    /// Resolves an operator and builds its call. `operands` has one element for a prefix operator.
+    pub(super) fn bind_operator(
         &mut self,
         schema: Option<&str>,
         symbol: &str,
@@ -395,14 +413,14 @@ impl Binder<'_> {
         position: usize,
     ) -> Result<Scalar> {
         let given: Vec<TypeKind> = operands.iter().map(|(s, _)| s.ty().kind).collect();
-        if let Some(defined) = self.defined_operator(schema, symbol, &given, position)? {
-            return self.call_operator(&defined, operands, position);
+        if let Some(defined) = self.resolve_user_operator(schema, symbol, &given, position)? {
+            return self.call_user_operator(&defined, operands, position);
         }
         let builtin = self.find_operator(schema, symbol, &given, position)?;
-        self.apply(builtin, operands, position)
+        self.call_builtin(builtin, operands, position)
     }
 
-    /// Resolves an operator.
+    /// Resolves a built-in operator.
     pub(super) fn find_operator(
         &self,
         schema: Option<&str>,
@@ -429,8 +447,9 @@ impl Binder<'_> {
             }
         }
         let signatures: Vec<Vec<TypeKind>> = candidates.iter().map(|b| b.args.to_vec()).collect();
-        match choose(&signatures, given, self.casts()) {
-            // Other strings are compared with a name as texts: as names they would be cut.
+        match select_candidate(&signatures, given, self.user_casts()) {
+            // Compare `name` with other string types as `text`. A cast to `name` would truncate
+            // them.
             Ok(Some(i))
                 if candidates[i].args == [TypeKind::Name; 2]
                     && given.iter().any(|kind| matches!(*kind, TypeKind::Varchar | TypeKind::Bpchar)) =>
@@ -438,20 +457,23 @@ impl Binder<'_> {
                 self.find_operator(schema, symbol, &[TypeKind::Text; 2], position)
             }
             Ok(Some(i)) => Ok(candidates[i]),
-            Ok(None) if self.defined_operator(schema, symbol, given, position)?.is_some() => {
-                Err(at(SqlError::unsupported(format_args!("the user's operator {symbol} here")), position))
+            Ok(None) if self.resolve_user_operator(schema, symbol, given, position)?.is_some() => {
+                Err(with_position(
+                    SqlError::unsupported(format_args!("user-defined operator {symbol} here")),
+                    position,
+                ))
             }
             outcome => {
-                let types: Vec<String> = given.iter().map(|k| self.shown(*k)).collect();
+                let types: Vec<String> = given.iter().map(|k| self.format_type(*k)).collect();
                 let shown = match types.as_slice() {
                     [operand] => format!("{symbol} {operand}"),
                     [left, right] => format!("{left} {symbol} {right}"),
                     _ => unreachable!("operators have one or two operands"),
                 };
-                if outcome.is_ok() && absent::is_operator(symbol, given) {
-                    return Err(at(SqlError::unsupported(format!("operator {shown}")), position));
+                if outcome.is_ok() && unsupported::is_operator(symbol, given) {
+                    return Err(with_position(SqlError::unsupported(format!("operator {shown}")), position));
                 }
-                Err(at(
+                Err(with_position(
                     if outcome.is_err() {
                         SqlError::new(SqlState::AMBIGUOUS_FUNCTION, format!("operator is not unique: {shown}"))
                             .hint("Could not choose a best candidate operator. You might need to add explicit type casts.")
@@ -468,39 +490,40 @@ impl Binder<'_> {
         }
     }
 
-    /// Calls a builtin with its arguments converted.
-    pub(super) fn apply(
+    /// Coerces the arguments and builds the call of a built-in function or operator.
+    pub(super) fn call_builtin(
         &mut self,
         builtin: &'static Builtin,
         operands: Vec<(Scalar, usize)>,
         position: usize,
     ) -> Result<Scalar> {
-        let (args, ty) = self.converted(builtin, operands, position)?;
+        let (args, ty) = self.coerce_arguments(builtin, operands, position)?;
         if let ([TypeKind::Record, TypeKind::Record], [left, right]) = (builtin.args, args.as_slice()) {
-            self.check_alike(left, right)?;
+            self.check_comparable_records(left, right)?;
         }
-        self.call(builtin, args, ty, position)
+        self.build_call(builtin, args, ty, position)
     }
 
-    /// Arguments converted to what a builtin takes, and the type of its result.
-    pub(super) fn converted(
+    /// Coerces the arguments to a built-in's parameter types. Returns them with the result type.
+    pub(super) fn coerce_arguments(
         &mut self,
         builtin: &'static Builtin,
         operands: Vec<(Scalar, usize)>,
         position: usize,
     ) -> Result<(Vec<Scalar>, Type)> {
         let given: Vec<TypeKind> = operands.iter().map(|(s, _)| s.ty().kind).collect();
-        let declared =
-            signature(builtin.args, builtin.variadic, operands.len()).expect("the signature was chosen");
-        let element = element_of(&declared, &given);
-        if element.is_none() && declared.iter().any(|kind| is_over_ranges(*kind)) {
+        let declared = expand_signature(builtin.args, builtin.variadic, operands.len())
+            .expect("overload resolution checked the argument count");
+        let element = infer_polymorphic(&declared, &given);
+        if element.is_none() && declared.iter().any(|kind| is_polymorphic_range(*kind)) {
             let message = "could not determine polymorphic type because input has type unknown";
-            return Err(at(SqlError::new(SqlState::DATATYPE_MISMATCH, message), position));
+            return Err(with_position(SqlError::new(SqlState::DATATYPE_MISMATCH, message), position));
         }
         let mut args = Vec::with_capacity(operands.len());
         for ((operand, at), to) in operands.into_iter().zip(&declared) {
-            let to = concrete(*to, element);
-            // `"any"` takes what comes, but no unknown.
+            let to = resolve_polymorphic(*to, element);
+            // `"any"` accepts the argument's own type. An unknown literal still goes through
+            // coercion.
             let to = if matches!(to, TypeKind::Any)
                 || operand.ty().kind != TypeKind::Unknown
                     && matches!(to, TypeKind::AnyElement | TypeKind::AnyArray)
@@ -510,13 +533,13 @@ impl Binder<'_> {
                 Type::new(to)
             };
             let any = [TypeKind::Any, TypeKind::AnyNonArray];
-            let keep = takes(builtin, args.len(), &any) && operand.ty().kind != TypeKind::Unknown;
+            let keep = param_is_one_of(builtin, args.len(), &any) && operand.ty().kind != TypeKind::Unknown;
             // A function that accepts a NULL row can learn the fields only from its type.
             let keep = keep
                 || !builtin.strict && to.kind == TypeKind::Record && operand.ty().kind.repr() == Repr::Record;
             let operand = if keep { operand } else { self.coerce(operand, to, CastContext::Implicit, at)? };
-            if !keep && takes(builtin, args.len(), &[TypeKind::Any]) {
-                self.note_without_type(at);
+            if !keep && param_is_one_of(builtin, args.len(), &[TypeKind::Any]) {
+                self.annotate_untyped(at);
             }
             args.push(operand);
         }
@@ -528,21 +551,22 @@ impl Binder<'_> {
     }
 }
 
-/// Whether a text stands for a moment relative to now.
-fn is_moving(text: &str, kind: TypeKind) -> bool {
-    let dated = matches!(
+/// Returns true if `text` is a date or time literal relative to the current time, such as `now` or
+/// `today`.
+fn is_relative_time(text: &str, kind: TypeKind) -> bool {
+    let is_datetime = matches!(
         kind,
         TypeKind::Date | TypeKind::Timestamp | TypeKind::TimestampTz | TypeKind::Time | TypeKind::TimeTz
     );
     let words = ["now", "today", "tomorrow", "yesterday"];
-    dated
+    is_datetime
         && text
             .split(|c: char| !c.is_ascii_alphabetic())
             .any(|w| words.iter().any(|n| w.eq_ignore_ascii_case(n)))
 }
 
-/// Whether a function's argument is declared as one of these.
-fn takes(builtin: &Builtin, n: usize, kinds: &[TypeKind]) -> bool {
+/// Returns true if parameter `n` is declared with one of `kinds`.
+fn param_is_one_of(builtin: &Builtin, n: usize, kinds: &[TypeKind]) -> bool {
     let last = builtin.args.len().saturating_sub(1);
     builtin.args.get(n.min(last)).is_some_and(|kind| kinds.contains(kind))
 }

@@ -1,7 +1,8 @@
-//! CHECK constraints: from a definition to the text that the catalog keeps, and back to an expression.
+//! CHECK constraints: converts a definition to the text that the catalog stores, and binds that
+//! text again for execution.
 
 use super::Binder;
-use super::row_expression::Purpose;
+use super::row_expression::RowExprKind;
 use crate::ast::CheckConstraint;
 use crate::catalog::{ColumnDesc, Inherited, TableDesc};
 use crate::error::Result;
@@ -9,14 +10,15 @@ use crate::expr::Scalar;
 use crate::plan::NewCheck;
 
 impl Binder<'_> {
-    /// A CHECK constraint of a table that has, or will have, these columns.
-    pub fn new_check(
+    /// Binds a new CHECK constraint for a table with the given columns. The table need not exist
+    /// yet.
+    pub fn bind_new_check(
         &mut self,
         check: &CheckConstraint,
         table: &str,
         columns: &[ColumnDesc],
     ) -> Result<NewCheck> {
-        let condition = self.new_row_expression(&check.condition, table, columns, Purpose::Check)?;
+        let condition = self.new_row_expression(&check.condition, table, columns, RowExprKind::Check)?;
         let named = |column: &&ColumnDesc| condition.columns.contains(&column.attnum);
         let used = columns.iter().filter(named).map(|column| (column.attnum, column.name.clone()));
         Ok(NewCheck {
@@ -29,21 +31,23 @@ impl Binder<'_> {
         })
     }
 
-    /// The CHECK constraints of a table, in the order in which they are looked at: names and conditions.
-    pub(super) fn checks(&mut self, table: &TableDesc) -> Result<Vec<(String, Scalar)>> {
+    /// Returns the names and bound conditions of a table's CHECK constraints. They are sorted by
+    /// name, which is the order of evaluation.
+    pub(super) fn bind_table_checks(&mut self, table: &TableDesc) -> Result<Vec<(String, Scalar)>> {
         let mut checks = Vec::with_capacity(table.checks.len());
         for check in &table.checks {
-            let condition = self.stored_over_row(&check.condition, &table.columns, Purpose::Check)?;
+            let condition =
+                self.bind_stored_over_row(&check.condition, &table.columns, RowExprKind::Check)?;
             checks.push((check.name.clone(), condition));
         }
         checks.sort_by(|a, b| a.0.cmp(&b.0));
         Ok(checks)
     }
 
-    /// One of a table's CHECK constraints.
-    pub fn check(&mut self, table: &TableDesc, name: &str) -> Result<Scalar> {
-        let checks = self.checks(table)?;
+    /// Binds the CHECK constraint `name`, which must exist.
+    pub fn bind_table_check(&mut self, table: &TableDesc, name: &str) -> Result<Scalar> {
+        let checks = self.bind_table_checks(table)?;
         let found = checks.into_iter().find(|(other, _)| other == name);
-        Ok(found.expect("the table has it").1)
+        Ok(found.expect("the constraint exists").1)
     }
 }

@@ -1,36 +1,43 @@
-//! Domains: from a definition to the texts that the catalog keeps, and the check of values.
+//! Binds domain definitions and enforces domain constraints.
+//!
+//! The catalog stores a domain's default and CHECK constraints as SQL text. Bound expressions carry
+//! only the base type, so the binder wraps each value that is converted to a domain in a call that
+//! checks the constraints. Domain values nested in arrays and composite values are checked at run
+//! time by [`check_domain`].
 
 use std::cell::Cell;
 
 use super::Binder;
-use super::coerce::NOWHERE;
-use super::scope::{Clause, Level, Relation, Scope, ScopeColumn};
-use super::shared::Shared;
+use super::coerce::NO_POSITION;
+use super::let_builder::LetBuilder;
+use super::scope::{Clause, QueryLevel, Relation, Scope, ScopeColumn};
 use crate::ast::{self, Expr, Ident};
 use crate::catalog::CatalogReader;
 use crate::catalog::session::CatalogSession;
 use crate::error::{Result, SqlError, SqlState};
 use crate::expr::{EvalContext, Program, Scalar};
 use crate::func::args::oid;
-use crate::func::{BELONGS, Body, Builtin};
+use crate::func::{Body, Builtin, DOMAIN_CHECK};
 use crate::plan::{PlanSettings, print, with_stack};
 use crate::types::builtin::{AnyElement, Oid};
-use crate::types::domain::{Domain, DomainCheck, split};
+use crate::types::domain::{Domain, DomainCheck, split_oid};
 use crate::types::{Datum, Oid, Type, TypeKind};
 
-/// What a value is called in conditions.
+/// The keyword that refers to the checked value in a domain constraint.
 const VALUE: &str = "VALUE";
 
-/// How deep conditions of domains and defaults of arguments may be bound one in another: they may call functions that ask for the
-/// same ones.
-const MAX_RESTRICTING: usize = 8;
+/// Maximum nesting depth of domain constraints and argument defaults. They can call functions that
+/// need the same constraints or defaults, which would otherwise recurse forever.
+const MAX_NESTING_DEPTH: usize = 8;
 
 thread_local! {
-    /// Calls of [`check_domain`] that are under way: a condition may make a value that has the domain in it again.
+    /// Number of active [`check_domain`] calls on this thread. A constraint can build a value that
+    /// contains the same domain, so the calls can nest.
     static CHECKING: Cell<usize> = const { Cell::new(0) };
 }
 
-/// Fails unless values belong to a domain that stand within another one, as its fields or elements.
+/// Checks `values` against the constraints of the domain `oid`. Used at run time for the fields of
+/// a composite value and the elements of an array.
 pub fn check_domain(
     catalog: &dyn CatalogReader,
     context: &EvalContext,
@@ -41,7 +48,7 @@ pub fn check_domain(
         return Ok(());
     };
     let depth = CHECKING.get();
-    if depth >= MAX_RESTRICTING {
+    if depth >= MAX_NESTING_DEPTH {
         return Err(too_deep());
     }
     CHECKING.set(depth + 1);
@@ -49,7 +56,8 @@ pub fn check_domain(
     with_stack(|| {
         let settings = PlanSettings { text: context.text.clone(), ..PlanSettings::default() };
         let value = Scalar::Column { index: 0, ty: base };
-        let program = Program::compile(&Binder::new(catalog, &settings, &[]).belonging(value, Some(oid))?)?;
+        let program =
+            Program::compile(&Binder::new(catalog, &settings, &[]).coerce_to_domain(value, Some(oid))?)?;
         values.chunks(1).try_for_each(|row| program.eval_row(context, row).map(drop))
     })
 }
@@ -68,38 +76,38 @@ fn too_deep() -> SqlError {
 }
 
 impl Binder<'_> {
-    /// CREATE DOMAIN.
-    pub(super) fn new_domain(&mut self, new: &ast::CreateDomain) -> Result<Domain> {
+    /// Binds CREATE DOMAIN.
+    pub(super) fn bind_create_domain(&mut self, new: &ast::CreateDomain) -> Result<Domain> {
         if new.null && new.not_null {
             let message = "conflicting NULL/NOT NULL constraints";
             return Err(SqlError::new(SqlState::SYNTAX_ERROR, message));
         }
-        let (base, over) = self.resolve_domain(&new.base)?;
-        if over.is_some() && new.base.array {
+        let (base, parent_domain) = self.resolve_domain(&new.base)?;
+        if parent_domain.is_some() && new.base.array {
             return Err(SqlError::unsupported("a domain over an array of a domain"));
         }
-        let below = over.and_then(|oid| self.domain(oid));
-        let said = new.collation.as_ref().map(|collation| collation.name.clone());
-        self.check_collation(said.as_deref(), base)?;
-        let collation = said.or_else(|| below.as_ref()?.collation.clone());
+        let base_domain = parent_domain.and_then(|oid| self.domain(oid));
+        let specified = new.collation.as_ref().map(|collation| collation.name.clone());
+        self.check_collation(specified.as_deref(), base)?;
+        let collation = specified.or_else(|| base_domain.as_ref()?.collation.clone());
         let column = Ident { name: new.name.name.clone(), position: new.name.position };
         let default = match &new.default {
             Some(default) => self.default_text(&column, base, default)?,
-            None => below.and_then(|domain| domain.default),
+            None => base_domain.and_then(|domain| domain.default),
         };
         let mut domain =
-            Domain { base, over, collation, not_null: new.not_null, default, checks: Vec::new() };
+            Domain { base, parent_domain, collation, not_null: new.not_null, default, checks: Vec::new() };
         for (name, condition) in &new.checks {
-            let check = self.new_domain_check(&new.name.name, &domain, name.as_ref(), condition)?;
+            let check = self.bind_domain_check(&new.name.name, &domain, name.as_ref(), condition)?;
             domain.checks.push(check);
         }
         Ok(domain)
     }
 
-    /// Another constraint for a domain, which is called so.
-    pub fn new_domain_check(
+    /// Binds a new CHECK constraint of a domain. Generates a constraint name if `name` is `None`.
+    pub fn bind_domain_check(
         &mut self,
-        called: &str,
+        domain_name: &str,
         domain: &Domain,
         name: Option<&Ident>,
         condition: &Expr,
@@ -107,33 +115,33 @@ impl Binder<'_> {
         let is_free = |name: &str| domain.checks.iter().all(|check| check.name != name);
         let name = match name {
             Some(Ident { name, .. }) if !is_free(name) => {
-                let message = format!("constraint \"{name}\" for domain \"{called}\" already exists");
+                let message = format!("constraint \"{name}\" for domain \"{domain_name}\" already exists");
                 return Err(SqlError::new(SqlState::DUPLICATE_OBJECT, message));
             }
             Some(name) => name.name.clone(),
             None => {
                 let numbers = (0..).map(|n| if n == 0 { String::new() } else { n.to_string() });
-                let mut names = numbers.map(|n| format!("{called}_check{n}"));
-                names.find(|name| is_free(name)).expect("some number is free")
+                let mut names = numbers.map(|n| format!("{domain_name}_check{n}"));
+                names.find(|name| is_free(name)).expect("some numeric suffix is unused")
             }
         };
-        let condition = self.condition_text(condition, domain.base)?;
+        let condition = self.domain_check_text(condition, domain.base)?;
         Ok(DomainCheck { name, condition, validated: true })
     }
 
-    /// A stored condition, in which column 0 is the value.
-    pub fn domain_condition(&mut self, text: &str, base: Type) -> Result<Scalar> {
+    /// Parses and binds a stored domain constraint. Column 0 of the result is the checked value.
+    pub fn bind_stored_domain_check(&mut self, text: &str, base: Type) -> Result<Scalar> {
         let condition = crate::parse::parse_expression(text)?;
-        self.stored(|binder| binder.value_condition(&condition, base)).map_err(|mut error| {
-            // It would point into the wrong statement.
+        self.in_stored_text(|binder| binder.bind_domain_condition(&condition, base)).map_err(|mut error| {
+            // The position refers to the stored text, not to the client's statement.
             error.fields_mut().position = None;
             error
         })
     }
 
-    /// A condition's text.
-    fn condition_text(&mut self, expr: &Expr, base: Type) -> Result<String> {
-        let (bound, notes) = self.with_notes(|binder| binder.value_condition(expr, base))?;
+    /// Binds a domain constraint and returns the text to store in the catalog.
+    fn domain_check_text(&mut self, expr: &Expr, base: Type) -> Result<String> {
+        let (bound, notes) = self.with_annotations(|binder| binder.bind_domain_condition(expr, base))?;
         if bound.any(&mut |s| matches!(s, Scalar::Param { .. })) {
             let message = "there is no parameter $1";
             return Err(SqlError::new(SqlState::UNDEFINED_PARAMETER, message).at(expr.position));
@@ -141,15 +149,15 @@ impl Binder<'_> {
         Ok(print::stored_expression(expr, &notes, &|_| VALUE.into()))
     }
 
-    /// A stored condition as people see it.
-    pub fn shown_condition(&self, text: &str, base: Type, pretty: bool) -> Result<String> {
+    /// Formats a stored domain constraint for display.
+    pub fn format_domain_check(&self, text: &str, base: Type, pretty: bool) -> Result<String> {
         let expr = crate::parse::parse_expression(text)?;
-        let bind = |binder: &mut Binder<'_>| binder.value_condition(&expr, base);
-        Ok(self.shown_stored(&expr, &|_| VALUE.into(), pretty, bind)?.text)
+        let bind = |binder: &mut Binder<'_>| binder.bind_domain_condition(&expr, base);
+        Ok(self.deparse_stored(&expr, &|_| VALUE.into(), pretty, bind)?.text)
     }
 
-    /// A condition in which column 0 is the value.
-    fn value_condition(&mut self, expr: &Expr, base: Type) -> Result<Scalar> {
+    /// Binds a domain constraint. Column 0 of the result is the checked value.
+    fn bind_domain_condition(&mut self, expr: &Expr, base: Type) -> Result<Scalar> {
         let value = ScopeColumn {
             name: VALUE.to_lowercase(),
             value: Scalar::Column { index: 0, ty: base },
@@ -159,13 +167,14 @@ impl Binder<'_> {
         };
         let columns = vec![value];
         let alias = String::new();
-        let relation = Relation { alias, schema: None, columns, table: None, row: None, position: NOWHERE };
-        let level = Level::new(Scope::of(relation), Clause::Other("check constraints"));
-        self.levels.push(Level { is_lone: true, ..level });
-        let bound = self.condition(expr, "CHECK");
-        let level = self.levels.pop().expect("it was pushed");
+        let relation =
+            Relation { alias, schema: None, columns, table: None, row: None, position: NO_POSITION };
+        let level = QueryLevel::new(Scope::of(relation), Clause::Other("check constraints"));
+        self.levels.push(QueryLevel { is_standalone: true, ..level });
+        let bound = self.bind_condition(expr, "CHECK");
+        let level = self.levels.pop().expect("the level was pushed above");
         let condition = bound?;
-        if !level.applies.is_empty() {
+        if !level.pending.is_empty() {
             let message = "cannot use subquery in check constraint";
             return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message).at(expr.position));
         }
@@ -176,37 +185,41 @@ impl Binder<'_> {
         self.settings.text.names.as_ref()?.domain(oid).cloned()
     }
 
-    /// A value of a domain's base type, which must belong to the domain if there is one.
-    pub(super) fn belonging(&mut self, value: Scalar, domain: Option<Oid>) -> Result<Scalar> {
+    /// Wraps `value`, which has the domain's base type, in a check of the domain's constraints.
+    /// Returns it unchanged if `domain` is `None`.
+    pub(super) fn coerce_to_domain(&mut self, value: Scalar, domain: Option<Oid>) -> Result<Scalar> {
         let Some(oid) = domain else { return Ok(value) };
-        if let (_, true) = split(oid) {
+        if let (_, true) = split_oid(oid) {
             let ty = value.ty();
             let args = vec![value, Scalar::constant(Datum::Oid(oid), TypeKind::Oid)];
-            return self.call(&ELEMENTS_BELONG, args, ty, NOWHERE);
+            return self.build_call(&DOMAIN_ARRAY_CHECK, args, ty, NO_POSITION);
         }
-        self.nested(|binder| binder.restricted(value, oid))
+        self.with_nesting_limit(|binder| binder.apply_domain_checks(value, oid))
     }
 
-    /// Binds a domain's conditions or an argument's default, but not without end.
-    pub(super) fn nested<T>(&mut self, bind: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
-        if self.restricting >= MAX_RESTRICTING {
+    /// Runs `bind` for a domain constraint or an argument default. Fails with 54001 if these nest
+    /// too deeply.
+    pub(super) fn with_nesting_limit<T>(&mut self, bind: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
+        if self.nesting_depth >= MAX_NESTING_DEPTH {
             return Err(too_deep());
         }
-        self.restricting += 1;
+        self.nesting_depth += 1;
         let bound = bind(self);
-        self.restricting -= 1;
+        self.nesting_depth -= 1;
         bound
     }
 
-    fn restricted(&mut self, value: Scalar, oid: Oid) -> Result<Scalar> {
+    /// Builds the call that checks the constraints of the domain and of the domains it is based on,
+    /// innermost base first. `value` is evaluated once.
+    fn apply_domain_checks(&mut self, value: Scalar, oid: Oid) -> Result<Scalar> {
         let mut domains = Vec::new();
         let mut next = Some(oid);
         while let Some(domain) = next.and_then(|oid| self.domain(oid)) {
-            next = domain.over;
+            next = domain.parent_domain;
             domains.push(domain);
         }
-        let mut shared = Shared::default();
-        let value = shared.take(value);
+        let mut shared = LetBuilder::default();
+        let value = shared.share(value);
         let mut args = vec![value.clone(), Scalar::constant(Datum::Oid(oid), TypeKind::Oid)];
         let name = |value| Scalar::constant(value, TypeKind::Text);
         for domain in domains.into_iter().rev() {
@@ -215,47 +228,48 @@ impl Binder<'_> {
                 args.push(name(Datum::Null));
             }
             for check in domain.checks {
-                let mut condition = self.domain_condition(&check.condition, domain.base)?;
-                put(&mut condition, &value);
+                let mut condition = self.bind_stored_domain_check(&check.condition, domain.base)?;
+                substitute_value(&mut condition, &value);
                 args.push(condition);
                 args.push(name(Datum::text(check.name)));
             }
         }
         let ty = value.ty();
-        let checked = self.call(&BELONGS, args, ty, NOWHERE)?;
-        Ok(shared.around(checked))
+        let checked = self.build_call(&DOMAIN_CHECK, args, ty, NO_POSITION)?;
+        Ok(shared.finish(checked))
     }
 }
 
-/// Puts the value in the place of column 0.
-fn put(condition: &mut Scalar, value: &Scalar) {
+/// Replaces column 0 in `condition` with `value`.
+fn substitute_value(condition: &mut Scalar, value: &Scalar) {
     match condition {
         Scalar::Column { .. } => *condition = value.clone(),
         Scalar::Let { values, body } => {
-            values.iter_mut().for_each(|inner| put(inner, value));
+            values.iter_mut().for_each(|inner| substitute_value(inner, value));
             match value {
-                // The body has locals of its own, among which it must be.
+                // The body sees only the locals of this `Let`, so `value` must be added to them.
                 Scalar::Local { ty, .. } if body.any(&mut |s| matches!(s, Scalar::Column { .. })) => {
                     values.push(value.clone());
-                    put(body, &Scalar::Local { index: values.len() - 1, ty: *ty });
+                    substitute_value(body, &Scalar::Local { index: values.len() - 1, ty: *ty });
                 }
-                _ => put(body, value),
+                _ => substitute_value(body, value),
             }
         }
-        other => other.children_mut().into_iter().for_each(|child| put(child, value)),
+        other => other.children_mut().into_iter().for_each(|child| substitute_value(child, value)),
     }
 }
 
-/// Gives an array back if its elements belong to a domain: the array, and the OID of its type.
-static ELEMENTS_BELONG: Builtin =
+/// Returns an array if all its elements satisfy the constraints of their domain. The arguments are
+/// the array and the OID of its type.
+static DOMAIN_ARRAY_CHECK: Builtin =
     Builtin::new("elements_belong", &[AnyElement, Oid], AnyElement, Body::Context(check_elements)).stable();
 
 fn check_elements(c: &EvalContext, args: &[Datum]) -> Result<Datum> {
-    // Conditions may ask for the time, the role or a setting.
+    // Constraint expressions may depend on the current time, the role or a setting.
     let catalog = c.session.catalog().and_then(|source| source.reader()).filter(|_| c.text.names.is_some());
-    let catalog = catalog.ok_or_else(|| SqlError::unsupported("an array of a domain here"))?;
+    let catalog = catalog.ok_or_else(|| SqlError::unsupported("an array of a domain in this context"))?;
     if let Datum::Array(array) = &args[0] {
-        check_domain(&catalog, c, split(oid(&args[1])).0, &array.items)?;
+        check_domain(&catalog, c, split_oid(oid(&args[1])).0, &array.items)?;
     }
     Ok(args[0].clone())
 }

@@ -1,32 +1,38 @@
-//! FROM: relations and joins.
+//! Binds the FROM clause: tables, views, CTE references, subqueries, table functions and joins.
+//!
+//! Each item yields a plan and a [`Scope`] that maps names to the columns of the plan's row. The
+//! right side of a join is bound while the left side is an enclosing query level. If it references
+//! that level (LATERAL), the join becomes a `LateralJoin`.
 
 use std::sync::Arc;
 
-use super::coerce::NOWHERE;
-use super::document::objects_of;
-use super::locking::chooses;
-use super::rule::CHANGED;
-use super::scope::{APPLIED, Applied, Clause, Level, Relation, Scope, ScopeColumn, relation_of};
-use super::system_column::{TABLE_OID, column_of_xmin, place, table_oid, xmin};
-use super::{Binder, Placed};
+use super::coerce::NO_POSITION;
+use super::locking::locking_applies_to;
+use super::rule::OLD_NEW_RELATION;
+use super::scope::{
+    Clause, PENDING_BASE, PendingColumn, QueryLevel, Relation, Scope, ScopeColumn, relation_of,
+};
+use super::system_column::{TABLE_OID, ctid_column, table_oid, xmin, xmin_output_column};
+use super::whole_row::json_record_function;
+use super::{AttachedColumns, Binder};
 use crate::ast::{
     Alias, CastContext, Expr, Ident, JoinClause, JoinCondition, JoinType, ObjectName, PolicyCommand, TableRef,
 };
 use crate::catalog::cache::RELATIONS_BY_OID;
-use crate::catalog::privilege::Rights;
-use crate::catalog::system::{SystemView, described};
+use crate::catalog::privilege::Privileges;
+use crate::catalog::system::{SystemView, descriptor};
 use crate::catalog::{ColumnDesc, RelationKind, TableDesc, ViewDesc};
 use crate::error::{Result, SqlError, SqlState};
 use crate::expr::Scalar;
-use crate::func::{SAMPLE, quote_literal};
+use crate::func::{TABLESAMPLE, quote_literal};
 use crate::plan::OutputColumn;
 use crate::plan::logical::{Op, Plan, ROW_MARKER};
 use crate::plan::physical::JoinKind;
 use crate::types::{Datum, Oid, Type, TypeKind};
 
 impl Binder<'_> {
-    /// A FROM list: its items joined without condition.
-    pub(super) fn from(&mut self, items: &[TableRef]) -> Result<(Plan, Scope)> {
+    /// Binds a FROM list as the cross join of its items.
+    pub(super) fn bind_from(&mut self, items: &[TableRef]) -> Result<(Plan, Scope)> {
         let outer = std::mem::replace(&mut self.from_start, self.levels.len());
         let bound = self.cross_join(items);
         self.from_start = outer;
@@ -36,12 +42,12 @@ impl Binder<'_> {
     fn cross_join(&mut self, items: &[TableRef]) -> Result<(Plan, Scope)> {
         let mut items = items.iter();
         let Some(first) = items.next() else { return Ok((Plan::single_row(), Scope::default())) };
-        let (mut plan, mut scope) = self.table_ref(first)?;
+        let (mut plan, mut scope) = self.bind_table_ref(first)?;
         for item in items {
-            (plan, scope) = self.lateral(
+            (plan, scope) = self.join_with(
                 plan,
                 scope,
-                |binder| binder.table_ref(item),
+                |binder| binder.bind_table_ref(item),
                 JoinKind::Inner,
                 |_, _| Ok(Vec::new()),
             )?;
@@ -49,8 +55,9 @@ impl Binder<'_> {
         Ok((plan, scope))
     }
 
-    /// Joins `left` with what `right` binds, which may refer to `left` if it is LATERAL.
-    fn lateral(
+    /// Joins `left` with the item that `right` binds, which may reference `left` if it is LATERAL.
+    /// `on` binds the join condition over the combined scope.
+    fn join_with(
         &mut self,
         mut left: Plan,
         left_scope: Scope,
@@ -58,12 +65,12 @@ impl Binder<'_> {
         kind: JoinKind,
         on: impl FnOnce(&mut Self, &Scope) -> Result<Vec<Scalar>>,
     ) -> Result<(Plan, Scope)> {
-        let mut level = Level::new(left_scope, Clause::Other("FROM"));
+        let mut level = QueryLevel::new(left_scope, Clause::Other("FROM"));
         level.visible = false;
         level.from_start = Some(self.from_start);
         self.levels.push(level);
         let bound = right(self);
-        let level = self.levels.pop().expect("it was pushed");
+        let level = self.levels.pop().expect("the level was pushed above");
         let (mut right, mut right_scope) = bound?;
         let mut scope = level.scope;
         if matches!(kind, JoinKind::Right | JoinKind::Full) {
@@ -86,30 +93,30 @@ impl Binder<'_> {
         Ok((Plan { op, schema }, scope))
     }
 
-    fn table_ref(&mut self, item: &TableRef) -> Result<(Plan, Scope)> {
+    fn bind_table_ref(&mut self, item: &TableRef) -> Result<(Plan, Scope)> {
         let position = match item {
             TableRef::Table { name, .. } => name.position,
             TableRef::Subquery { position, .. } => *position,
             TableRef::Functions { calls, .. } => calls[0].name.position,
-            TableRef::Sampled { .. } | TableRef::Renamed { .. } | TableRef::Joined { .. } => 0,
+            TableRef::Sampled { .. } | TableRef::AliasedJoin { .. } | TableRef::Joined { .. } => 0,
         };
         self.count_operator(position)?;
         if let TableRef::Table { name, .. } = item
-            && name.name == CHANGED
-            && let Some(rows) = self.changed()
+            && name.name == OLD_NEW_RELATION
+            && let Some(rows) = self.old_new_rows()
         {
             return Ok(rows);
         }
         match item {
             TableRef::Table { name, alias } => {
-                let called = alias.as_ref().map_or(&name.name, |alias| &alias.name.name);
-                let (plan, mut relation, id) = self.named_table(name, called)?;
+                let ref_name = alias.as_ref().map_or(&name.name, |alias| &alias.name.name);
+                let (plan, mut relation, id) = self.bind_named_relation(name, ref_name)?;
                 if let Some(alias) = alias {
                     relation.schema = None;
-                    rename(&mut relation, alias, "table")?;
+                    apply_alias(&mut relation, alias, "table")?;
                 }
                 relation.position = position;
-                self.note_relation(&relation, id);
+                self.annotate_relation(&relation, id);
                 Ok((plan, Scope::of(relation)))
             }
             TableRef::Subquery { query, alias, lateral, position } => {
@@ -118,56 +125,58 @@ impl Binder<'_> {
                         .hint("For example, FROM (SELECT ...) [AS] foo.")
                         .at(*position));
                 };
-                let plan = self.seeing(*lateral, |binder| binder.query(query))?;
+                let plan = self.with_lateral(*lateral, |binder| binder.bind_query(query))?;
                 let mut relation = relation_of(&alias.name.name, &plan.schema);
-                rename(&mut relation, alias, "table")?;
+                apply_alias(&mut relation, alias, "table")?;
                 relation.position = *position;
-                self.note_relation(&relation, None);
+                self.annotate_relation(&relation, None);
                 Ok((plan, Scope::of(relation)))
             }
             TableRef::Functions { calls, ordinality, alias, column_types } => {
                 if let [call] = calls.as_slice()
-                    && objects_of(&call.name.name).is_some()
+                    && json_record_function(&call.name.name).is_some()
                 {
                     let alias = alias.as_ref();
-                    return self.seeing(true, |binder| {
-                        binder.documents_in_from(call, *ordinality, alias, column_types)
+                    return self.with_lateral(true, |binder| {
+                        binder.bind_json_record_function(call, *ordinality, alias, column_types)
                     });
                 }
-                // Functions in FROM are LATERAL by nature.
-                self.seeing(true, |binder| {
-                    binder.functions_in_from(calls, *ordinality, alias.as_ref(), column_types)
+                // Functions in FROM are implicitly LATERAL.
+                self.with_lateral(true, |binder| {
+                    binder.bind_from_functions(calls, *ordinality, alias.as_ref(), column_types)
                 })
             }
             TableRef::Sampled { table, method, args, seed } => {
-                self.sample(table, method, args, seed.as_ref())
+                self.bind_tablesample(table, method, args, seed.as_ref())
             }
-            TableRef::Renamed { table, alias } => {
-                let (plan, mut scope) = self.table_ref(table)?;
+            TableRef::AliasedJoin { table, alias } => {
+                let (plan, mut scope) = self.bind_table_ref(table)?;
                 scope.columns.retain(|column| !column.hidden);
-                let mut relation = unnamed(&alias.name, scope.columns);
-                rename(&mut relation, alias, "join expression")?;
-                self.note_relation(&relation, None);
+                let mut relation = join_alias_relation(&alias.name, scope.columns);
+                apply_alias(&mut relation, alias, "join expression")?;
+                self.annotate_relation(&relation, None);
                 Ok((plan, Scope::of(relation)))
             }
             TableRef::Joined { first, joins } => {
-                // What may be filled with NULL is no place for a recursive table.
-                let fills = |join: &JoinClause| matches!(join.kind, JoinType::Right | JoinType::Full);
-                let (mut plan, mut scope) = if joins.iter().any(fills) {
-                    self.without_recursion("an outer join", |binder| binder.table_ref(first))?
+                // A recursive CTE must not reference itself on the nullable side of an outer join.
+                let nulls_left_side =
+                    |join: &JoinClause| matches!(join.kind, JoinType::Right | JoinType::Full);
+                let (mut plan, mut scope) = if joins.iter().any(nulls_left_side) {
+                    self.without_recursion("an outer join", |binder| binder.bind_table_ref(first))?
                 } else {
-                    self.table_ref(first)?
+                    self.bind_table_ref(first)?
                 };
                 for join in joins {
-                    (plan, scope) = self.join(plan, scope, join)?;
+                    (plan, scope) = self.bind_join(plan, scope, join)?;
                 }
                 Ok((plan, scope))
             }
         }
     }
 
-    /// Runs `bind` with or without sight of the left neighbours in FROM.
-    fn seeing<T>(&mut self, lateral: bool, bind: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
+    /// Runs `bind` with the preceding FROM items visible if `lateral` is true, and hidden
+    /// otherwise.
+    fn with_lateral<T>(&mut self, lateral: bool, bind: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
         // LATERAL applies to its own FROM clause only. Enclosing clauses keep their visibility.
         let depth = self.from_start;
         let saved: Vec<bool> = self.levels[depth..].iter().map(|l| l.visible).collect();
@@ -181,16 +190,16 @@ impl Binder<'_> {
         result
     }
 
-    /// A part of a table's rows. PostgreSQL's method SYSTEM takes whole pages, for speed; here it does what BERNOULLI
-    /// does.
-    fn sample(
+    /// Binds TABLESAMPLE. PostgreSQL's SYSTEM method samples whole pages for speed; here it behaves
+    /// like BERNOULLI.
+    fn bind_tablesample(
         &mut self,
         table: &TableRef,
         method: &ObjectName,
         args: &[Expr],
         seed: Option<&Expr>,
     ) -> Result<(Plan, Scope)> {
-        let (plan, scope) = self.table_ref(table)?;
+        let (plan, scope) = self.bind_table_ref(table)?;
         let Some((_, key)) = scope.relations.first().and_then(|relation| relation.table.clone()) else {
             let message = "TABLESAMPLE clause can only be applied to tables and materialized views";
             let error = SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message);
@@ -207,25 +216,35 @@ impl Binder<'_> {
             let message = format!("tablesample method {method} requires 1 argument, not {}", args.len());
             return Err(SqlError::new(SqlState(*b"2202H"), message).at(method.position));
         };
-        let value = self.lone_expr(percentage, "TABLESAMPLE")?;
-        let value = self.argument(value, TypeKind::Float4, "TABLESAMPLE", percentage.position)?;
+        let value = self.bind_standalone_expr(percentage, "TABLESAMPLE")?;
+        let value =
+            self.coerce_clause_argument(value, TypeKind::Float4, "TABLESAMPLE", percentage.position)?;
         let seed = match seed {
             Some(seed) => {
-                let value = self.lone_expr(seed, "REPEATABLE")?;
-                self.argument(value, TypeKind::Float8, "REPEATABLE", seed.position)?
+                let value = self.bind_standalone_expr(seed, "REPEATABLE")?;
+                self.coerce_clause_argument(value, TypeKind::Float8, "REPEATABLE", seed.position)?
             }
-            None => self.function_by_name("random", Vec::new(), method.position)?,
+            None => self.call_by_name("random", Vec::new(), method.position)?,
         };
         let key = Scalar::Column { index: key, ty: Type::new(TypeKind::Bytea) };
-        let is_chosen =
-            self.call(&SAMPLE, vec![key, value, seed], Type::new(TypeKind::Bool), method.position)?;
+        let is_chosen = self.build_call(
+            &TABLESAMPLE,
+            vec![key, value, seed],
+            Type::new(TypeKind::Bool),
+            method.position,
+        )?;
         Ok((plan.filter(vec![is_chosen]), scope))
     }
 
-    /// What a name in FROM stands for, with its OID where it is a relation of the catalog. `called`: what the query calls it.
-    fn named_table(&mut self, name: &ObjectName, called: &str) -> Result<(Plan, Relation, Option<Oid>)> {
+    /// Binds a relation name in FROM: a CTE, transition table, view or table. Also returns the OID
+    /// if it is a catalog relation. `ref_name` is the alias, or the name if there is none.
+    fn bind_named_relation(
+        &mut self,
+        name: &ObjectName,
+        ref_name: &str,
+    ) -> Result<(Plan, Relation, Option<Oid>)> {
         if name.schema.is_none() {
-            let place = self.no_recursion;
+            let place = self.recursion_forbidden_in;
             if let Some(table) = self.ctes.iter_mut().rev().find(|table| *table.name == *name.name) {
                 let plan = table.scan(name.position, place)?;
                 let mut relation = relation_of(&name.name, &plan.schema);
@@ -244,65 +263,69 @@ impl Binder<'_> {
         let sequence = self.catalog.table(name.schema.as_deref(), &name.name);
         let sequence = sequence.filter(|found| found.kind == RelationKind::Sequence);
         let found = match sequence {
-            Some(sequence) => Found::Table(sequence),
-            None => self.relation_named(name)?,
+            Some(sequence) => ResolvedRelation::Table(sequence),
+            None => self.lookup_relation(name)?,
         };
         let (plan, mut relation) = match &found {
-            Found::System(view) => match self.locking.iter().find(|clause| chooses(clause, called)) {
-                // Its rows are made for who reads them, and a lock would keep nobody from changing what they show. Nor
-                // does it in PostgreSQL's views of sessions and locks.
-                Some(clause) if view.is_table() => {
-                    let what = format!("{} of {}", clause.words, view.name);
-                    return Err(SqlError::unsupported(what).at(clause.position));
+            ResolvedRelation::System(view) => {
+                match self.locking.iter().find(|clause| locking_applies_to(clause, ref_name)) {
+                    // System tables are generated for each reader, so a row lock would not prevent
+                    // changes to the underlying state. The same is true of PostgreSQL's session and
+                    // lock views.
+                    Some(clause) if view.is_table() => {
+                        let what = format!("{} of {}", clause.keywords, view.name);
+                        return Err(SqlError::unsupported(what).at(clause.position));
+                    }
+                    _ => system_scan(view),
                 }
-                _ => system_scan(view),
-            },
-            Found::Table(table) if table.kind == RelationKind::Sequence => {
-                let plan = self.view(&self.as_view(table), called, name.position)?;
+            }
+            ResolvedRelation::Table(table) if table.kind == RelationKind::Sequence => {
+                let plan = self.expand_view(&self.sequence_as_view(table), ref_name, name.position)?;
                 let relation = relation_of(&table.name, &plan.schema);
                 (plan, relation)
             }
-            Found::Table(table) if table.is_view() => {
-                let plan = self.view(table, called, name.position)?;
+            ResolvedRelation::Table(table) if table.is_view() => {
+                let plan = self.expand_view(table, ref_name, name.position)?;
                 let relation = relation_of(&table.name, &plan.schema);
                 (plan, relation)
             }
-            Found::Table(table) => {
-                if table.view.as_ref().is_some_and(|view| view.is_empty) {
+            ResolvedRelation::Table(table) => {
+                if table.view.as_ref().is_some_and(|view| view.is_unpopulated) {
                     self.unpopulated.get_or_insert_with(|| table.name.clone());
                 }
-                self.bind_expressions(table)?;
-                let family = if name.only { None } else { self.family(table)? };
-                let (plan, relation) = family.map_or_else(|| scan(table), |family| self.family_scan(&family));
-                // Whose rows are locked may be changed.
-                let is_locked = self.locking.iter().any(|clause| chooses(clause, called));
+                self.bind_table_expressions(table)?;
+                let tree = if name.only { None } else { self.use_inheritance_tree(table)? };
+                let (plan, relation) =
+                    tree.map_or_else(|| table_scan(table), |tree| self.scan_inheritance_tree(&tree));
+                // Locking rows also requires them to pass the UPDATE policies.
+                let is_locked = self.locking.iter().any(|clause| locking_applies_to(clause, ref_name));
                 let commands = [PolicyCommand::Select, PolicyCommand::Update];
                 let commands = if is_locked { &commands[..] } else { &commands[..1] };
-                let by = self.on_behalf();
-                (self.secured(plan, &relation, table, by, commands)?, relation)
+                let role = self.privilege_role();
+                (self.apply_row_security(plan, &relation, table, role, commands)?, relation)
             }
         };
         relation.schema = match &found {
-            Found::System(view) => Some(view.schema.to_owned()),
-            Found::Table(table) => Some(self.catalog.schema_name(table.schema)),
+            ResolvedRelation::System(view) => Some(view.schema.to_owned()),
+            ResolvedRelation::Table(table) => Some(self.catalog.schema_name(table.schema)),
         };
         relation.row = match &found {
-            Found::Table(table) if table.kind != RelationKind::Sequence => Some(table.row_type()),
-            Found::Table(_) => None,
-            Found::System(view) => described(view.oid).map(TableDesc::row_type),
+            ResolvedRelation::Table(table) if table.kind != RelationKind::Sequence => Some(table.row_type()),
+            ResolvedRelation::Table(_) => None,
+            ResolvedRelation::System(view) => descriptor(view.oid).map(TableDesc::row_type),
         };
         let id = found.id();
-        self.need(id, Rights::SELECT);
-        if let Found::Table(table) = &found {
-            self.use_schema(name, table.schema)?;
+        self.require_privileges(id, Privileges::SELECT);
+        if let ResolvedRelation::Table(table) = &found {
+            self.require_schema_usage(name, table.schema)?;
         }
-        self.use_relation(&found, &relation);
-        self.name_as_stored(&mut relation, id);
+        self.record_dependency(&found, &relation);
+        self.apply_stored_names(&mut relation, id);
         Ok((plan, relation, Some(id)))
     }
 
-    /// What a sequence shows when it is read like a table.
-    fn as_view(&self, sequence: &TableDesc) -> Arc<TableDesc> {
+    /// Builds a view descriptor that returns a sequence's state, for `SELECT ... FROM sequence`.
+    fn sequence_as_view(&self, sequence: &TableDesc) -> Arc<TableDesc> {
         let (schema, name) = (self.catalog.schema_name(sequence.schema), &sequence.name);
         let query = format!(
             "SELECT pg_catalog.cairn_sequence_position('{0}'), 0::int8, pg_catalog.cairn_sequence_is_called('{0}') \
@@ -321,35 +344,37 @@ impl Binder<'_> {
         };
         Arc::new(TableDesc {
             columns: (1..).zip(columns).map(column).collect(),
-            view: Some(ViewDesc { query, relations: Vec::new(), options: Vec::new(), is_empty: false }),
+            view: Some(ViewDesc { query, relations: Vec::new(), options: Vec::new(), is_unpopulated: false }),
             ..sequence.clone()
         })
     }
 
-    /// A relation of the catalog that can be read.
-    pub(super) fn relation_named(&self, name: &ObjectName) -> Result<Found> {
+    /// Looks up a table, view or system view that can be read.
+    pub(super) fn lookup_relation(&self, name: &ObjectName) -> Result<ResolvedRelation> {
         if name.schema.as_deref() == Some(RELATIONS_BY_OID)
             && let Ok(oid) = name.name.parse::<Oid>()
         {
-            // Stored text.
-            let view = crate::catalog::system::all_views().find(|view| view.oid == oid).map(Found::System);
+            // Stored text refers to relations by OID.
+            let view = crate::catalog::system::all_views()
+                .find(|view| view.oid == oid)
+                .map(ResolvedRelation::System);
             let relation = || self.catalog.relation(oid).filter(|found| found.has_rows() || found.is_view());
-            let found = view.or_else(|| relation().map(Found::Table));
-            return found.ok_or_else(|| self.no_relation(name));
+            let found = view.or_else(|| relation().map(ResolvedRelation::Table));
+            return found.ok_or_else(|| self.undefined_relation(name));
         }
         if let Some(view) = self.catalog.system_view(name.schema.as_deref(), &name.name) {
-            return Ok(Found::System(view));
+            return Ok(ResolvedRelation::System(view));
         }
         let Some(table) = self.catalog.table(name.schema.as_deref(), &name.name) else {
-            return Err(self.no_relation(name));
+            return Err(self.undefined_relation(name));
         };
         if !table.has_rows() && !table.is_view() {
             return Err(SqlError::unsupported("reading a sequence as a table").at(name.position));
         }
-        Ok(Found::Table(table))
+        Ok(ResolvedRelation::Table(table))
     }
 
-    fn join(&mut self, left: Plan, left_scope: Scope, join: &JoinClause) -> Result<(Plan, Scope)> {
+    fn bind_join(&mut self, left: Plan, left_scope: Scope, join: &JoinClause) -> Result<(Plan, Scope)> {
         let kind = match join.kind {
             JoinType::Inner | JoinType::Cross => JoinKind::Inner,
             JoinType::Left => JoinKind::Left,
@@ -363,27 +388,27 @@ impl Binder<'_> {
             _ => None,
         };
         let mut subqueries = Vec::new();
-        let (mut plan, mut scope) = self.lateral(
+        let (mut plan, mut scope) = self.join_with(
             left,
             left_scope,
             |binder| match join.kind {
                 JoinType::Left | JoinType::Full => {
-                    binder.without_recursion("an outer join", |binder| binder.table_ref(&join.right))
+                    binder.without_recursion("an outer join", |binder| binder.bind_table_ref(&join.right))
                 }
-                _ => binder.table_ref(&join.right),
+                _ => binder.bind_table_ref(&join.right),
             },
             kind,
             |binder, scope| {
                 let names = match &join.condition {
                     JoinCondition::None => return Ok(Vec::new()),
                     JoinCondition::On(condition) => {
-                        binder.levels.push(Level::new(scope.clone(), Clause::Other("JOIN conditions")));
+                        binder.levels.push(QueryLevel::new(scope.clone(), Clause::Other("JOIN conditions")));
                         let bound = match kind {
-                            JoinKind::Inner => binder.drawn_below(condition, "JOIN/ON"),
-                            _ => binder.predicates(condition, "JOIN/ON"),
+                            JoinKind::Inner => binder.bind_filter_conjuncts(condition, "JOIN/ON"),
+                            _ => binder.bind_conjuncts(condition, "JOIN/ON"),
                         };
-                        let level = binder.levels.pop().expect("it was pushed");
-                        subqueries = level.applies;
+                        let level = binder.levels.pop().expect("the level was pushed above");
+                        subqueries = level.pending;
                         return bound;
                     }
                     JoinCondition::Using(names, _) => names.clone(),
@@ -396,19 +421,25 @@ impl Binder<'_> {
                     }
                 };
                 let mut on = Vec::new();
-                binder.note(|notes| {
+                binder.annotate(|notes| {
                     let names = names.iter().map(|name| name.name.clone()).collect();
                     notes.using.insert(join.position, names);
                 });
                 for name in &names {
                     let (l, r) = using_columns(scope, left_columns, name)?;
-                    binder.note(|notes| [l, r].into_iter().for_each(|side| notes.use_column(side.source)));
+                    binder
+                        .annotate(|notes| [l, r].into_iter().for_each(|side| notes.use_column(side.source)));
                     for column in [l, r] {
-                        binder.need_column(column.source, Rights::SELECT);
+                        binder.require_column_privileges(column.source, Privileges::SELECT);
                     }
                     let (l, r) = (l.value.clone(), r.value.clone());
-                    binder.common_type(&[(l.ty(), NOWHERE), (r.ty(), NOWHERE)], "JOIN/USING")?;
-                    on.push(binder.operator(None, "=", vec![(l, NOWHERE), (r, NOWHERE)], name.position)?);
+                    binder.common_type(&[(l.ty(), NO_POSITION), (r.ty(), NO_POSITION)], "JOIN/USING")?;
+                    on.push(binder.bind_operator(
+                        None,
+                        "=",
+                        vec![(l, NO_POSITION), (r, NO_POSITION)],
+                        name.position,
+                    )?);
                 }
                 using = Some(names);
                 Ok(on)
@@ -426,88 +457,92 @@ impl Binder<'_> {
         } else if !subqueries.is_empty() {
             // The condition moves above the join, where subqueries can be attached.
             let (Op::Join { on, .. } | Op::LateralJoin { on, .. }) = &mut plan.op else {
-                unreachable!("it is a join")
+                unreachable!("expected a join")
             };
             let mut predicates = std::mem::take(on);
             let schema = plan.schema.clone();
-            let (attached, placed) = self.attach(plan, subqueries)?;
-            predicates.iter_mut().for_each(|p| placed.place(p));
+            let (attached, placed) = self.attach_pending(plan, subqueries)?;
+            predicates.iter_mut().for_each(|p| placed.resolve(p));
             let filtered = attached.filter(predicates);
             let exprs =
                 schema.iter().enumerate().map(|(index, c)| Scalar::Column { index, ty: c.ty }).collect();
             plan = Plan { op: Op::Project { input: Box::new(filtered), exprs }, schema };
         }
         if let Some(names) = using {
-            let merged = self.merge_columns(&mut scope, left_columns, &names, join.kind)?;
+            let merged = self.merge_using_columns(&mut scope, left_columns, &names, join.kind)?;
             if let Some(alias) = alias {
-                let named = Scope { relations: vec![unnamed(alias, merged)], columns: Vec::new() };
+                let named =
+                    Scope { relations: vec![join_alias_relation(alias, merged)], columns: Vec::new() };
                 scope.join(named).map_err(|error| error.at(alias.position))?;
             }
         }
         Ok((plan, scope))
     }
 
-    /// An outer join with the subqueries of its condition, each below the side that it reads.
+    /// Attaches the subqueries of an outer join's condition, each to the input whose columns it
+    /// reads. Fails if a subquery reads both inputs.
     pub(super) fn attach_to_sides(
         &mut self,
         plan: Plan,
-        subqueries: Vec<Applied>,
+        subqueries: Vec<PendingColumn>,
         position: usize,
     ) -> Result<Plan> {
         let Plan { mut op, schema } = plan;
         let (Op::Join { left, right, on, .. } | Op::LateralJoin { left, right, on, .. }) = &mut op else {
-            unreachable!("it is a join")
+            unreachable!("expected a join")
         };
         let (width, other_width) = (left.schema.len(), right.schema.len());
-        let (mut of_left, mut of_right) = (Vec::new(), Vec::new());
+        let (mut left_subqueries, mut right_subqueries) = (Vec::new(), Vec::new());
         for mut applied in subqueries {
             let (mut reads_left, mut reads_right) = (false, false);
             for scalar in applied.scalars_mut() {
                 scalar.for_each_column(&mut |index| {
-                    let is_known =
-                        |side: &[Applied]| side.iter().any(|known| APPLIED + known.number == index);
-                    reads_left |= index < width || is_known(&of_left);
-                    reads_right |= (width..APPLIED).contains(&index) || is_known(&of_right);
+                    let is_known = |side: &[PendingColumn]| {
+                        side.iter().any(|known| PENDING_BASE + known.number == index)
+                    };
+                    reads_left |= index < width || is_known(&left_subqueries);
+                    reads_right |= (width..PENDING_BASE).contains(&index) || is_known(&right_subqueries);
                 });
             }
             if reads_left && reads_right {
-                let feature = "a subquery over both sides of an outer join";
+                let feature = "a subquery that references both sides of an outer join";
                 return Err(SqlError::unsupported(feature).at(position));
             }
             if reads_right {
-                let shift = &mut |index: usize| if index < APPLIED { index - width } else { index };
+                let shift = &mut |index: usize| if index < PENDING_BASE { index - width } else { index };
                 applied.scalars_mut().into_iter().for_each(|scalar| scalar.map_columns(shift));
-                of_right.push(applied);
+                right_subqueries.push(applied);
             } else {
-                of_left.push(applied);
+                left_subqueries.push(applied);
             }
         }
         let take = |side: &mut Plan| std::mem::replace(side, Plan::single_row());
-        let (new_left, placed) = self.attach(take(left), of_left)?;
-        let (new_right, other_placed) = self.attach(take(right), of_right)?;
-        let begin = new_left.schema.len();
-        let find = |placed: &Placed, index: usize| {
-            placed.0.iter().find(|(number, _)| APPLIED + number == index).map(|(_, place)| *place)
+        let (new_left, placed) = self.attach_pending(take(left), left_subqueries)?;
+        let (new_right, right_attached) = self.attach_pending(take(right), right_subqueries)?;
+        let right_start = new_left.schema.len();
+        let find = |placed: &AttachedColumns, index: usize| {
+            placed.0.iter().find(|(number, _)| PENDING_BASE + number == index).map(|(_, place)| *place)
         };
         let moved = |index: usize| match index {
             _ if index < width => index,
-            _ if index < APPLIED => index - width + begin,
+            _ if index < PENDING_BASE => index - width + right_start,
             _ => {
-                let other = || find(&other_placed, index).map(|place| begin + place);
-                find(&placed, index).or_else(other).expect("each is on one side")
+                let other = || find(&right_attached, index).map(|place| right_start + place);
+                find(&placed, index).or_else(other).expect("every subquery was attached to one input")
             }
         };
         on.iter_mut().for_each(|predicate| predicate.map_columns(&mut |index| moved(index)));
         let both = new_left.schema.iter().chain(&new_right.schema).cloned().collect();
         (**left, **right) = (new_left, new_right);
-        let places = (0..width).chain(begin..begin + other_width);
-        let exprs = places.zip(&schema).map(|(index, c)| Scalar::Column { index, ty: c.ty }).collect();
+        let indexes = (0..width).chain(right_start..right_start + other_width);
+        let exprs = indexes.zip(&schema).map(|(index, c)| Scalar::Column { index, ty: c.ty }).collect();
         let input = Box::new(Plan { op, schema: both });
         Ok(Plan { op: Op::Project { input, exprs }, schema })
     }
 
-    /// USING: each named pair becomes one column, which comes first. Returns those.
-    fn merge_columns(
+    /// Merges each pair of USING columns into one column at the front of the scope. Returns the
+    /// merged columns.
+    fn merge_using_columns(
         &mut self,
         scope: &mut Scope,
         left: usize,
@@ -518,7 +553,7 @@ impl Binder<'_> {
         for name in names {
             let (l, r) = using_columns(scope, left, name)?;
             let (l, r) = (l.clone(), r.clone());
-            let types = [(l.value.ty(), NOWHERE), (r.value.ty(), NOWHERE)];
+            let types = [(l.value.ty(), NO_POSITION), (r.value.ty(), NO_POSITION)];
             let ty = self.common_type(&types, "JOIN/USING")?;
             let l_value = self.coerce(l.value.clone(), ty, CastContext::Implicit, name.position)?;
             let r_value = self.coerce(r.value.clone(), ty, CastContext::Implicit, name.position)?;
@@ -565,8 +600,8 @@ fn with_row_marker(plan: Plan, scope: &mut Scope) -> Plan {
     Plan { op: Op::Project { input: Box::new(plan), exprs }, schema }
 }
 
-/// A relation that is no table, of columns that others have.
-fn unnamed(alias: &Ident, mut columns: Vec<ScopeColumn>) -> Relation {
+/// Builds the scope entry for a join alias, over columns that belong to the joined relations.
+fn join_alias_relation(alias: &Ident, mut columns: Vec<ScopeColumn>) -> Relation {
     // In PostgreSQL 15, an outer join makes a join alias a row of NULLs, never NULL itself.
     let (name, value) = (ROW_MARKER.to_owned(), Scalar::constant(Datum::Bool(true), TypeKind::Bool));
     columns.push(ScopeColumn { name, value, source: (0, 0), hidden: true, is_system: false });
@@ -599,14 +634,15 @@ fn using_columns<'s>(
     Ok((find(l, "left")?, find(r, "right")?))
 }
 
-/// Gives a relation's columns the names of an alias.
-pub(super) fn rename(relation: &mut Relation, alias: &Alias, what: &str) -> Result<()> {
-    let shown = relation.columns.iter().filter(|c| !c.hidden).count();
-    if alias.columns.len() > shown {
+/// Applies a table alias and its column aliases. `what` names the kind of relation in the error
+/// message.
+pub(super) fn apply_alias(relation: &mut Relation, alias: &Alias, what: &str) -> Result<()> {
+    let visible_count = relation.columns.iter().filter(|c| !c.hidden).count();
+    if alias.columns.len() > visible_count {
         return Err(SqlError::new(
             SqlState::INVALID_COLUMN_REFERENCE,
             format!(
-                "{what} \"{}\" has {shown} columns available but {} columns specified",
+                "{what} \"{}\" has {visible_count} columns available but {} columns specified",
                 alias.name.name,
                 alias.columns.len()
             ),
@@ -620,17 +656,17 @@ pub(super) fn rename(relation: &mut Relation, alias: &Alias, what: &str) -> Resu
     Ok(())
 }
 
-/// A relation of the catalog that a name stands for.
-pub(super) enum Found {
+/// The catalog relation that a name resolved to.
+pub(super) enum ResolvedRelation {
     System(&'static SystemView),
     Table(Arc<TableDesc>),
 }
 
-impl Found {
+impl ResolvedRelation {
     fn id(&self) -> Oid {
         match self {
-            Found::System(view) => view.oid,
-            Found::Table(table) => table.id,
+            ResolvedRelation::System(view) => view.oid,
+            ResolvedRelation::Table(table) => table.id,
         }
     }
 }
@@ -638,27 +674,30 @@ impl Found {
 fn system_scan(view: &'static SystemView) -> (Plan, Relation) {
     let column = |(i, column): (usize, &(&str, TypeKind))| OutputColumn {
         name: column.0.to_owned(),
-        ty: type_of_column(view, column),
+        ty: system_column_type(view, column),
         source: (view.oid, i as i16 + 1),
     };
     let schema: Vec<OutputColumn> = view.columns.iter().enumerate().map(column).collect();
     let mut relation = relation_of(view.name, &schema);
-    // Their first columns are never NULL.
+    // The first column of a system view is never NULL, so it shows whether the row is
+    // NULL-extended.
     relation.columns.push(table_oid(&relation.columns[0].value, view.oid));
     let columns = (0..view.columns.len()).collect();
     (Plan { op: Op::SystemScan { view, columns }, schema }, relation)
 }
 
-/// The type of a system view's column. In the standard's schema, what is YES or NO is a `varchar(3)`.
-fn type_of_column(view: &SystemView, (name, kind): &(&str, TypeKind)) -> Type {
-    const OTHERS: [&str; 4] = ["identity_cycle", "initially_deferred", "with_hierarchy", "cycle_option"];
-    let is_short = name.starts_with("is_") && *name != "is_generated" || OTHERS.contains(name);
-    let modifier = if view.schema == "information_schema" && is_short { 7 } else { -1 };
+/// Returns the type of a system view's column. YES/NO columns of `information_schema` are
+/// `varchar(3)`.
+fn system_column_type(view: &SystemView, (name, kind): &(&str, TypeKind)) -> Type {
+    const OTHER_YES_NO_COLUMNS: [&str; 4] =
+        ["identity_cycle", "initially_deferred", "with_hierarchy", "cycle_option"];
+    let is_yes_no = name.starts_with("is_") && *name != "is_generated" || OTHER_YES_NO_COLUMNS.contains(name);
+    let modifier = if view.schema == "information_schema" && is_yes_no { 7 } else { -1 };
     Type { kind: *kind, modifier }
 }
 
-/// A scan of a table: all columns, then the encoded key, and `xmin`.
-pub fn scan(table: &Arc<TableDesc>) -> (Plan, Relation) {
+/// Builds a table scan that returns all columns, then the encoded key, then `xmin`.
+pub fn table_scan(table: &Arc<TableDesc>) -> (Plan, Relation) {
     let mut schema: Vec<OutputColumn> = table
         .columns
         .iter()
@@ -670,12 +709,12 @@ pub fn scan(table: &Arc<TableDesc>) -> (Plan, Relation) {
     }
     let key = Scalar::Column { index: table.columns.len(), ty: Type::new(TypeKind::Bytea) };
     relation.columns.push(table_oid(&key, table.id));
-    relation.columns.extend(place(&key, table, 0));
+    relation.columns.extend(ctid_column(&key, table, 0));
     relation.columns.push(xmin(table.columns.len() + 1));
     relation.table = Some((table.clone(), table.columns.len()));
     relation.row = Some(table.row_type());
     schema.push(OutputColumn { name: String::new(), ty: Type::new(TypeKind::Bytea), source: (0, 0) });
-    schema.push(column_of_xmin(table));
+    schema.push(xmin_output_column(table));
     let columns = (0..schema.len()).collect();
     (Plan { op: Op::Scan { table: table.clone(), columns }, schema }, relation)
 }

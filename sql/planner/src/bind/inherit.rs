@@ -1,13 +1,14 @@
-//! What a new table has from those that it inherits from, or is a partition of.
+//! Merges the columns and constraints of parent tables into a new table, for INHERITS and PARTITION
+//! OF. Compare `MergeAttributes` in PostgreSQL's `tablecmds.c`.
 
 use std::sync::Arc;
 
 use super::Binder;
-use super::like::{Copied, copy_index, with_type};
-use super::utility::described;
-use super::view::unplaced;
+use super::like::{CopiedDefs, copy_index, with_type};
+use super::statement::to_column_desc;
+use super::view::without_position;
 use crate::ast::{ColumnDef, CreateTable, ObjectName};
-use crate::catalog::row_expression::with_columns;
+use crate::catalog::row_expression::replace_columns;
 use crate::catalog::{ColumnDesc, Inherited, RelationKind, RowExpression, TableDesc};
 use crate::error::{Result, SqlError, SqlState};
 use crate::plan::{NewCheck, NewColumn};
@@ -15,24 +16,24 @@ use crate::plan::{NewCheck, NewColumn};
 /// PostgreSQL's invalid_column_definition.
 const INVALID_COLUMN: SqlState = SqlState(*b"42611");
 
-/// Columns and constraints that come from parents.
+/// The columns and constraints that a new table inherits.
 #[derive(Default)]
-pub(super) struct Heritage {
-    /// The parents, in order.
+pub(super) struct InheritedDefs {
+    /// The parents, in declaration order.
     pub parents: Vec<Arc<TableDesc>>,
-    /// What is worth telling.
+    /// Notices for the client.
     pub notices: Vec<SqlError>,
     columns: Vec<NewColumn>,
     checks: Vec<NewCheck>,
-    /// Columns for which parents have different defaults.
-    unclear: Vec<String>,
+    /// Columns whose parents have conflicting defaults.
+    conflicting_defaults: Vec<String>,
     is_partition: bool,
 }
 
-impl Heritage {
-    /// That of a table, whose parents are still to be found.
-    pub fn new(table: &CreateTable) -> Heritage {
-        Heritage { is_partition: table.partition_of.is_some(), ..Heritage::default() }
+impl InheritedDefs {
+    /// Creates an empty set. [`Binder::find_parents`] fills it.
+    pub fn new(table: &CreateTable) -> InheritedDefs {
+        InheritedDefs { is_partition: table.partition_of.is_some(), ..InheritedDefs::default() }
     }
 
     fn notice(&mut self, message: String) -> &mut SqlError {
@@ -40,15 +41,15 @@ impl Heritage {
         self.notices.last_mut().expect("just pushed")
     }
 
-    /// The number that a parent's column has here.
-    fn number(&self, parent: &TableDesc, attnum: i16) -> Option<i16> {
+    /// Maps the attribute number of a parent's column to its number in the new table.
+    fn child_attnum(&self, parent: &TableDesc, attnum: i16) -> Option<i16> {
         let name = &parent.columns[parent.position_of(attnum)?].name;
-        let place = self.columns.iter().position(|column| column.name == *name)?;
-        Some(place as i16 + 1)
+        let index = self.columns.iter().position(|column| column.name == *name)?;
+        Some(index as i16 + 1)
     }
 
-    /// What the definition of a partition says of the parent's columns, with their types.
-    pub fn typed(&self, written: &[ColumnDef]) -> Result<Vec<ColumnDef>> {
+    /// Adds the parent's types to the column definitions of a partition, which list only options.
+    pub fn with_parent_types(&self, written: &[ColumnDef]) -> Result<Vec<ColumnDef>> {
         let mut typed: Vec<ColumnDef> = Vec::with_capacity(written.len());
         for column in written {
             let name = &column.name.name;
@@ -65,8 +66,8 @@ impl Heritage {
         Ok(typed)
     }
 
-    /// A column of the table's own is one that it inherits, too.
-    fn merge(
+    /// Merges a locally defined column into the inherited column with the same name.
+    fn merge_column(
         &mut self,
         inherited: &mut NewColumn,
         own: NewColumn,
@@ -76,7 +77,7 @@ impl Heritage {
         let is_generated = written.is_some_and(|written| written.generated.is_some());
         let has_default = own.default.is_some() || written.is_some_and(|written| written.default.is_some());
         if inherited.generated.is_some() {
-            let refused = |message: String| Err(SqlError::new(INVALID_COLUMN, message));
+            let reject = |message: String| Err(SqlError::new(INVALID_COLUMN, message));
             if is_generated {
                 let message = format!("child column \"{name}\" specifies generation expression");
                 return Err(SqlError::new(INVALID_COLUMN, message).hint(
@@ -84,30 +85,30 @@ impl Heritage {
                 ));
             }
             if own.identity.is_some() {
-                return refused(format!(
+                return reject(format!(
                     "column \"{name}\" inherits from generated column but specifies identity"
                 ));
             }
             if has_default || own.sequence.is_some() {
-                return refused(format!(
+                return reject(format!(
                     "column \"{name}\" inherits from generated column but specifies default"
                 ));
             }
         }
         if has_default || is_generated || own.sequence.is_some() {
-            self.unclear.retain(|other| other != name);
+            self.conflicting_defaults.retain(|other| other != name);
             inherited.default = own.default;
         }
         if own.sequence.is_some() {
             (inherited.sequence, inherited.identity) = (own.sequence, own.identity);
         }
         inherited.not_null |= own.not_null;
-        inherited.inherited.only = self.is_partition;
+        inherited.inherited.inherited_only = self.is_partition;
         Ok(())
     }
 
-    /// The CHECK constraints of the table: those of its parents, and its own.
-    pub fn with_checks(&mut self, table: &str, own: Vec<NewCheck>) -> Result<Vec<NewCheck>> {
+    /// Returns the table's CHECK constraints: the inherited ones merged with `own`.
+    pub fn merge_checks(&mut self, table: &str, own: Vec<NewCheck>) -> Result<Vec<NewCheck>> {
         let mut checks = std::mem::take(&mut self.checks);
         let inherited = checks.len();
         for check in own {
@@ -127,7 +128,7 @@ impl Heritage {
                 );
                 return Err(SqlError::new(SqlState::INVALID_OBJECT_DEFINITION, message));
             }
-            other.inherited.only = self.is_partition;
+            other.inherited.inherited_only = self.is_partition;
             self.notice(format!("merging constraint \"{name}\" with inherited definition"));
         }
         Ok(checks)
@@ -135,28 +136,28 @@ impl Heritage {
 }
 
 impl Binder<'_> {
-    /// Finds the parents of a new table, and what it gets from them.
-    pub(super) fn find_parents(&self, table: &CreateTable, heritage: &mut Heritage) -> Result<()> {
+    /// Resolves the parents of a new table and collects their columns and constraints.
+    pub(super) fn find_parents(&self, table: &CreateTable, defs: &mut InheritedDefs) -> Result<()> {
         if table.partitioned.is_some() && !table.inherits.is_empty() {
             let message = "cannot create partitioned table as inheritance child";
             return Err(SqlError::new(SqlState::INVALID_OBJECT_DEFINITION, message));
         }
         for name in table.inherits.iter().chain(table.partition_of.iter().map(|(name, _)| name)) {
-            let parent = self.parent(table, name)?;
-            if heritage.parents.iter().any(|other| other.id == parent.id) {
+            let parent = self.resolve_parent(table, name)?;
+            if defs.parents.iter().any(|other| other.id == parent.id) {
                 let message = format!("relation \"{}\" would be inherited from more than once", parent.name);
                 return Err(SqlError::new(SqlState::DUPLICATE_TABLE, message));
             }
-            self.inherit(heritage, &parent)?;
-            heritage.parents.push(parent);
+            self.inherit_from(defs, &parent)?;
+            defs.parents.push(parent);
         }
         Ok(())
     }
 
-    /// A table that may be the parent of a new one.
-    fn parent(&self, table: &CreateTable, name: &ObjectName) -> Result<Arc<TableDesc>> {
+    /// Looks up a parent and checks that the new table may inherit from it.
+    fn resolve_parent(&self, table: &CreateTable, name: &ObjectName) -> Result<Arc<TableDesc>> {
         let Some(parent) = self.catalog.table(name.schema.as_deref(), &name.name) else {
-            return Err(unplaced(self.no_relation(name)));
+            return Err(without_position(self.undefined_relation(name)));
         };
         let (name, is_partition) = (&parent.name, table.partition_of.is_some());
         if is_partition && !parent.is_partitioned() {
@@ -185,15 +186,16 @@ impl Binder<'_> {
         Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, message))
     }
 
-    /// Adds what one parent has.
-    fn inherit(&self, heritage: &mut Heritage, parent: &TableDesc) -> Result<()> {
+    /// Adds the columns and constraints of one parent.
+    fn inherit_from(&self, defs: &mut InheritedDefs, parent: &TableDesc) -> Result<()> {
         let shown = || parent.columns.iter().filter(|column| !column.hidden);
         for column in shown() {
             let name = &column.name;
-            // A sequence stays with the identity column that has it.
+            // The default of an identity column is not inherited, because the sequence belongs to
+            // that column.
             let default = column.default.clone().filter(|_| column.identity.is_none());
-            let Some(place) = heritage.columns.iter().position(|own| own.name == *name) else {
-                heritage.columns.push(NewColumn {
+            let Some(index) = defs.columns.iter().position(|own| own.name == *name) else {
+                defs.columns.push(NewColumn {
                     domain: column.domain,
                     collation: column.storage.collation.clone(),
                     not_null: column.not_null,
@@ -203,11 +205,11 @@ impl Binder<'_> {
                 });
                 continue;
             };
-            heritage.notice(format!("merging multiple inherited definitions of column \"{name}\""));
-            let own = &mut heritage.columns[place];
+            defs.notice(format!("merging multiple inherited definitions of column \"{name}\""));
+            let own = &mut defs.columns[index];
             let mismatch = |message: String| SqlError::new(SqlState::DATATYPE_MISMATCH, message);
             if (own.ty, own.domain) != (column.ty, column.domain) {
-                let detail = format!("{} versus {}", self.shown(own.ty), self.shown(column.ty));
+                let detail = format!("{} versus {}", self.format_type(own.ty), self.format_type(column.ty));
                 return Err(
                     mismatch(format!("inherited column \"{name}\" has a type conflict")).detail(detail)
                 );
@@ -219,16 +221,16 @@ impl Binder<'_> {
             own.inherited.parents += 1;
             match (&own.default, default) {
                 (None, default) => own.default = default,
-                (Some(own), Some(other)) if *own != other => heritage.unclear.push(name.clone()),
+                (Some(own), Some(other)) if *own != other => defs.conflicting_defaults.push(name.clone()),
                 _ => {}
             }
         }
-        // By now all columns have their places.
+        // All of this parent's columns have positions now, so expressions can be renumbered.
         for column in shown() {
             let Some(generated) = &column.generated else { continue };
-            let generated = generated.renumbered(&|attnum| heritage.number(parent, attnum));
-            let own = heritage.columns.iter_mut().find(|own| own.name == column.name);
-            let own = &mut own.expect("it was added").generated;
+            let generated = generated.remap(&|attnum| defs.child_attnum(parent, attnum));
+            let own = defs.columns.iter_mut().find(|own| own.name == column.name);
+            let own = &mut own.expect("the column was added above").generated;
             if own.as_ref().is_some_and(|own| *own != generated) {
                 let message =
                     format!("column \"{}\" inherits conflicting generation expressions", column.name);
@@ -238,9 +240,9 @@ impl Binder<'_> {
             *own = Some(generated);
         }
         for check in parent.checks.iter().filter(|check| !check.no_inherit) {
-            let new = NewCheck::inherited(check, parent, &|attnum| heritage.number(parent, attnum));
-            match heritage.checks.iter_mut().find(|other| other.name == new.name) {
-                None => heritage.checks.push(new),
+            let new = NewCheck::inherited(check, parent, &|attnum| defs.child_attnum(parent, attnum));
+            match defs.checks.iter_mut().find(|other| other.name == new.name) {
+                None => defs.checks.push(new),
                 Some(other) if other.condition == new.condition => other.inherited.parents += 1,
                 Some(_) => {
                     let message = format!(
@@ -254,72 +256,76 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// The columns of a table with parents: theirs, and behind them its own. `written`: how those were defined that were, with what
-    /// they are generated from.
-    pub(super) fn with_inherited(
+    /// Returns the columns of a table with parents: the inherited columns, followed by its own.
+    /// `written` holds the column definitions from the statement, which carry the generation
+    /// expressions.
+    pub(super) fn merge_inherited_columns(
         &mut self,
-        heritage: &mut Heritage,
+        defs: &mut InheritedDefs,
         table: &CreateTable,
         own: Vec<NewColumn>,
         written: &[ColumnDef],
-        copied: &mut Copied,
+        copied: &mut CopiedDefs,
     ) -> Result<Vec<NewColumn>> {
-        let mut columns = std::mem::take(&mut heritage.columns);
+        let mut columns = std::mem::take(&mut defs.columns);
         let inherited = columns.len();
-        let mut places = Vec::with_capacity(own.len());
+        let mut indexes = Vec::with_capacity(own.len());
         for (n, column) in own.into_iter().enumerate() {
             let name = column.name.clone();
             let Some(place) = columns[..inherited].iter().position(|other| other.name == name) else {
-                places.push(columns.len());
+                indexes.push(columns.len());
                 columns.push(column);
                 continue;
             };
-            places.push(place);
-            if !heritage.is_partition {
-                let same_place = place == n;
-                let verb = if same_place { "merging" } else { "moving and merging" };
-                let notice = heritage.notice(format!("{verb} column \"{name}\" with inherited definition"));
-                if !same_place {
+            indexes.push(place);
+            if !defs.is_partition {
+                let same_position = place == n;
+                let verb = if same_position { "merging" } else { "moving and merging" };
+                let notice = defs.notice(format!("{verb} column \"{name}\" with inherited definition"));
+                if !same_position {
                     let detail = "User-specified column moved to the position of the inherited column.";
                     notice.fields_mut().detail = Some(detail.to_owned());
                 }
                 let other = &columns[place];
                 if (column.ty, column.domain) != (other.ty, other.domain) {
                     let message = format!("column \"{name}\" has a type conflict");
-                    let detail = format!("{} versus {}", self.shown(other.ty), self.shown(column.ty));
+                    let detail =
+                        format!("{} versus {}", self.format_type(other.ty), self.format_type(column.ty));
                     return Err(SqlError::new(SqlState::DATATYPE_MISMATCH, message).detail(detail));
                 }
                 if column.collation != other.collation {
-                    let called = |column: &NewColumn| column.collation.clone().unwrap_or("default".into());
+                    let collation_name =
+                        |column: &NewColumn| column.collation.clone().unwrap_or("default".into());
                     let message = format!("column \"{name}\" has a collation conflict");
-                    let detail = format!("\"{}\" versus \"{}\"", called(other), called(&column));
+                    let detail =
+                        format!("\"{}\" versus \"{}\"", collation_name(other), collation_name(&column));
                     return Err(SqlError::new(SqlState(*b"42P21"), message).detail(detail));
                 }
             }
             let definition = written.iter().find(|definition| definition.name.name == name);
-            heritage.merge(&mut columns[place], column, definition)?;
+            defs.merge_column(&mut columns[place], column, definition)?;
         }
-        if let Some(name) = heritage.unclear.first() {
+        if let Some(name) = defs.conflicting_defaults.first() {
             let message = format!("column \"{name}\" inherits conflicting default values");
             return Err(SqlError::new(INVALID_COLUMN, message)
                 .hint("To resolve the conflict, specify a default explicitly."));
         }
-        // What LIKE copied counts the table's own columns only.
+        // Expressions copied by LIKE use attribute numbers that count only the table's own columns.
         let number = |attnum: i16| {
             let place = usize::try_from(attnum).ok()?.checked_sub(1)?;
-            places.get(place).map(|place| *place as i16 + 1)
+            indexes.get(place).map(|place| *place as i16 + 1)
         };
         for column in &mut columns[inherited..] {
-            column.generated = column.generated.as_ref().map(|generated| generated.renumbered(&number));
+            column.generated = column.generated.as_ref().map(|generated| generated.remap(&number));
         }
         for check in &mut copied.checks {
             check.condition =
-                with_columns(&check.condition, |attnum| Some(format!("\"${}\"", number(attnum)?)));
+                replace_columns(&check.condition, |attnum| Some(format!("\"${}\"", number(attnum)?)));
             check.columns.iter_mut().for_each(|(attnum, _)| *attnum = number(*attnum).unwrap_or(*attnum));
         }
-        self.generate(&mut columns, &table.name.name, written)?;
-        if let [parent] = heritage.parents.as_slice()
-            && heritage.is_partition
+        self.bind_generated_columns(&mut columns, &table.name.name, written)?;
+        if let [parent] = defs.parents.as_slice()
+            && defs.is_partition
         {
             for index in &parent.indexes {
                 copy_index(parent, index, table.name.position, copied)?;
@@ -328,9 +334,15 @@ impl Binder<'_> {
         Ok(columns)
     }
 
-    /// Binds what columns are generated from, all of them being known.
-    fn generate(&mut self, columns: &mut [NewColumn], table: &str, written: &[ColumnDef]) -> Result<()> {
-        let all: Vec<ColumnDesc> = columns.iter().zip(1..).map(|(column, n)| described(column, n)).collect();
+    /// Binds the generation expressions, once all columns are known.
+    fn bind_generated_columns(
+        &mut self,
+        columns: &mut [NewColumn],
+        table: &str,
+        written: &[ColumnDef],
+    ) -> Result<()> {
+        let all: Vec<ColumnDesc> =
+            columns.iter().zip(1..).map(|(column, n)| to_column_desc(column, n)).collect();
         let definition = |column: &ColumnDesc| {
             written
                 .iter()
@@ -341,25 +353,26 @@ impl Binder<'_> {
         let generated: Vec<usize> = (0..all.len()).filter(is_generated).collect();
         for (position, column) in columns.iter_mut().enumerate() {
             if let Some(expr) = definition(&all[position]) {
-                column.generated = Some(self.generation(expr, table, &all, position, &generated)?);
+                column.generated = Some(self.bind_generation_expr(expr, table, &all, position, &generated)?);
             }
         }
         Ok(())
     }
 }
 
-/// The error for what should have partitions.
+/// Builds the error for a table that must be partitioned but is not.
 pub fn not_partitioned(table: &str) -> SqlError {
     SqlError::new(SqlState::INVALID_OBJECT_DEFINITION, format!("\"{table}\" is not partitioned"))
 }
 
-/// Whether an expression over a child's row is that of its parent.
-pub fn is_same(
+/// Returns true if a child's row expression equals its parent's, after mapping the attribute
+/// numbers.
+pub fn is_same_expression(
     own: Option<&RowExpression>,
     parents: Option<&RowExpression>,
     child: &TableDesc,
     parent: &TableDesc,
 ) -> bool {
-    let renumbered = parents.map(|text| text.renumbered(&|attnum| child.number_like(parent, attnum)));
+    let renumbered = parents.map(|text| text.remap(&|attnum| child.matching_attnum(parent, attnum)));
     own == renumbered.as_ref()
 }

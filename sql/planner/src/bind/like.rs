@@ -1,18 +1,20 @@
-//! Tables after the likeness of others: LIKE and OF.
+//! CREATE TABLE ... (LIKE source) and CREATE TABLE ... OF type: copies columns, constraints and
+//! indexes from another table or a composite type.
 
 use std::sync::Arc;
 
 use super::Binder;
-use super::coerce::NOWHERE;
-use super::utility::described;
-use super::view::unplaced;
+use super::coerce::NO_POSITION;
+use super::statement::to_column_desc;
+use super::view::without_position;
 use crate::ast::{
     ColumnDef, Constraint, CreateIndex, CreateTable, ExclusionConstraint, Expr, ExprKind, Ident, IndexItem,
-    KeyConstraint, Like, ObjectName, OrderItem, SequenceOptions, TypeName,
+    KeyConstraint, ObjectName, OrderItem, SequenceOptions, TableLikeClause, TypeName,
 };
 use crate::catalog::row_expression;
 use crate::catalog::{
-    ColumnDesc, IndexDesc, IndexKey, IndexMethod, Inherited, LateKey, RelationKind, RowExpression, TableDesc,
+    ColumnDesc, DeferredKey, IndexDesc, IndexKey, IndexMethod, Inherited, RelationKind, RowExpression,
+    TableDesc,
 };
 use crate::error::{Result, SqlError, SqlState};
 use crate::parse::parse_expression;
@@ -20,55 +22,65 @@ use crate::plan::{NewCheck, NewColumn};
 use crate::types::name::TYPES_BY_OID;
 use crate::types::{Oid, Repr, Type, TypeKind};
 
-/// A composite type and those of its fields.
-type Typed = (Oid, Vec<Type>);
+/// The OID of a composite type and the types of its fields.
+type OfType = (Oid, Vec<Type>);
 
-/// What a table gets from those that it is like, besides columns.
+/// The constraints and indexes that a new table copies from other tables.
 #[derive(Default)]
-pub(super) struct Copied {
+pub(super) struct CopiedDefs {
     pub keys: Vec<KeyConstraint>,
     pub exclusions: Vec<ExclusionConstraint>,
     pub indexes: Vec<CreateIndex>,
     pub checks: Vec<NewCheck>,
-    pub likes: Vec<(Like, Arc<TableDesc>)>,
+    pub likes: Vec<(TableLikeClause, Arc<TableDesc>)>,
 }
 
 impl Binder<'_> {
-    /// The columns of a new table: those that are `written`, and between them those of LIKE.
-    pub(super) fn written_and_copied(
+    /// Returns the columns of a new table in order: those in `written`, interleaved with those that
+    /// LIKE clauses copy.
+    pub(super) fn expand_like_clauses(
         &mut self,
         table: &CreateTable,
         written: &[ColumnDef],
-        copied: &mut Copied,
+        copied: &mut CopiedDefs,
     ) -> Result<Vec<NewColumn>> {
         let (mut columns, mut at) = (Vec::<NewColumn>::new(), 0);
         for like in table.likes.iter().map(Some).chain([None]) {
-            let end = like.map_or(written.len(), |like| like.at);
-            let others: Vec<ColumnDesc> = columns.iter().zip(1..).map(|(c, n)| described(c, n)).collect();
+            let end = like.map_or(written.len(), |like| like.column_index);
+            let others: Vec<ColumnDesc> =
+                columns.iter().zip(1..).map(|(c, n)| to_column_desc(c, n)).collect();
             let next = others.len() as i16 + 1;
-            let new = self.new_columns(&table.name.name, &others, &written[at..end], next)?;
-            if let Some(twice) = new.iter().find(|new| columns.iter().any(|other| other.name == new.name)) {
-                return Err(specified_twice(&twice.name));
+            let new = self.bind_column_defs(&table.name.name, &others, &written[at..end], next)?;
+            if let Some(duplicate) = new.iter().find(|new| columns.iter().any(|other| other.name == new.name))
+            {
+                return Err(duplicate_column(&duplicate.name));
             }
             columns.extend(new);
             at = end;
             if let Some(like) = like {
-                self.columns_like(like, &mut columns, copied)?;
+                self.expand_like_clause(like, &mut columns, copied)?;
             }
         }
         Ok(columns)
     }
 
-    /// Adds the columns of LIKE.
-    fn columns_like(&mut self, like: &Like, columns: &mut Vec<NewColumn>, copied: &mut Copied) -> Result<()> {
+    /// Appends the columns of one LIKE clause, and adds its constraints and indexes to `copied`.
+    fn expand_like_clause(
+        &mut self,
+        like: &TableLikeClause,
+        columns: &mut Vec<NewColumn>,
+        copied: &mut CopiedDefs,
+    ) -> Result<()> {
         let name = &like.table;
         if let Some(view) = self.catalog.system_view(name.schema.as_deref(), &name.name) {
-            return Err(SqlError::unsupported(format!("a table like {}", view.name)).at(name.position));
+            return Err(
+                SqlError::unsupported(format!("LIKE on system relation {}", view.name)).at(name.position)
+            );
         }
         let Some(source) = self.catalog.table(name.schema.as_deref(), &name.name) else {
-            return Err(self.no_relation(name));
+            return Err(self.undefined_relation(name));
         };
-        self.check_schema(name.schema.as_deref(), source.schema, name.position)?;
+        self.check_schema_usage(name.schema.as_deref(), source.schema, name.position)?;
         if source.kind == RelationKind::Sequence {
             let message = format!("relation \"{}\" is invalid in LIKE clause", source.name);
             return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, message)
@@ -78,7 +90,7 @@ impl Binder<'_> {
         let first = columns.len();
         for column in source.columns.iter().filter(|column| !column.hidden) {
             if columns.iter().any(|other| other.name == column.name) {
-                return Err(specified_twice(&column.name));
+                return Err(duplicate_column(&column.name));
             }
             let identity = column.identity.filter(|_| like.identity);
             columns.push(NewColumn {
@@ -86,22 +98,22 @@ impl Binder<'_> {
                 collation: column.storage.collation.clone(),
                 not_null: column.not_null,
                 default: column.default.clone().filter(|_| like.defaults && column.identity.is_none()),
-                sequence: identity.map(|_| self.options_of_sequence(column)),
+                sequence: identity.map(|_| self.identity_sequence_options(column)),
                 identity,
                 ..NewColumn::new(column.name.clone(), column.ty)
             });
         }
-        // Attribute numbers here and there.
+        // Maps an attribute number of the source table to one of the new table.
         let number = |attnum: i16| -> Option<i16> {
             let mut shown = source.columns.iter().filter(|column| !column.hidden);
-            let place = shown.position(|column| column.attnum == attnum);
-            place.map(|place| (first + place) as i16 + 1)
+            let offset = shown.position(|column| column.attnum == attnum);
+            offset.map(|offset| (first + offset) as i16 + 1)
         };
         if like.generated {
             let shown = source.columns.iter().filter(|column| !column.hidden);
             for (column, new) in shown.zip(&mut columns[first..]) {
                 let renumbered = |expression: &RowExpression| {
-                    let text = row_expression::with_columns(&expression.text, |attnum| {
+                    let text = row_expression::replace_columns(&expression.text, |attnum| {
                         number(attnum).map(|number| format!("\"${number}\""))
                     });
                     let used = expression.columns.iter().filter_map(|attnum| number(*attnum));
@@ -118,7 +130,7 @@ impl Binder<'_> {
                 };
                 copied.checks.push(NewCheck {
                     name: Some(check.name.clone()),
-                    condition: check.over(&number),
+                    condition: check.remap_condition(&number),
                     columns: check.columns.iter().filter_map(named).collect(),
                     no_inherit: check.no_inherit,
                     validated: true,
@@ -135,20 +147,20 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// What makes an index for another table, with columns of the same names, that is like one.
-    pub fn index_like(
+    /// Returns the definitions that recreate `index` on another table with the same column names.
+    pub fn clone_index_definition(
         &self,
         table: &TableDesc,
         index: &IndexDesc,
     ) -> Result<(Vec<Constraint>, Vec<CreateIndex>)> {
-        let mut copied = Copied::default();
-        copy_index(table, index, NOWHERE, &mut copied)?;
+        let mut copied = CopiedDefs::default();
+        copy_index(table, index, NO_POSITION, &mut copied)?;
         let exclusions = copied.exclusions.into_iter().map(|new| Constraint::Exclusion(Box::new(new)));
         Ok((copied.keys.into_iter().map(Constraint::Key).chain(exclusions).collect(), copied.indexes))
     }
 
-    /// What an identity column's sequence is like.
-    fn options_of_sequence(&self, column: &ColumnDesc) -> SequenceOptions {
+    /// Returns the options of an identity column's sequence.
+    fn identity_sequence_options(&self, column: &ColumnDesc) -> SequenceOptions {
         let oid = column.default.as_ref().and_then(|text| text.split('\'').nth(1)?.parse().ok());
         let found = oid.and_then(|oid| self.catalog.relation(oid));
         let Some(found) = found.as_ref().and_then(|found| found.sequence.as_ref()) else {
@@ -165,13 +177,14 @@ impl Binder<'_> {
         }
     }
 
-    /// The composite type of OF, with the columns that it gives; of another table those that were written.
-    pub(super) fn columns_of_type(&mut self, table: &CreateTable) -> Result<(Option<Typed>, Vec<ColumnDef>)> {
-        let Some(name) = &table.of else { return Ok((None, table.columns.clone())) };
-        let ty = self.resolve_type(name).map_err(unplaced)?;
+    /// Returns the composite type of an OF clause and the column definitions derived from it.
+    /// Without OF, returns the columns as written.
+    pub(super) fn expand_of_type(&mut self, table: &CreateTable) -> Result<(Option<OfType>, Vec<ColumnDef>)> {
+        let Some(name) = &table.of_type else { return Ok((None, table.columns.clone())) };
+        let ty = self.resolve_type(name).map_err(without_position)?;
         let fields = self.settings.text.fields(ty.kind).filter(|_| ty.kind.repr() == Repr::Record);
         let Some(fields) = fields.map(<[_]>::to_vec) else {
-            let message = format!("type {} is not a composite type", self.shown(ty));
+            let message = format!("type {} is not a composite type", self.format_type(ty));
             return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, message));
         };
         let mut columns = Vec::with_capacity(fields.len());
@@ -200,23 +213,23 @@ impl Binder<'_> {
             let message = format!("column \"{}\" does not exist", other.name.name);
             return Err(SqlError::new(SqlState::UNDEFINED_COLUMN, message));
         }
-        // With their modifiers, which names do not give.
+        // Return the field types too, because the type names in the definitions lack modifiers.
         let types = fields.iter().map(|field| field.ty).collect();
         Ok((Some((ty.kind.oid(), types)), columns))
     }
 }
 
-/// A definition that names its type by OID, without modifiers.
+/// Sets the type of a column definition, by OID and without modifiers.
 pub(super) fn with_type(mut column: ColumnDef, kind: TypeKind, domain: Option<Oid>) -> ColumnDef {
     let element = kind.element().unwrap_or(kind).oid();
     column.ty.schema = Some(TYPES_BY_OID.to_owned());
-    let (named, is_array) = domain.map_or((element, kind.is_array()), crate::types::domain::split);
+    let (named, is_array) = domain.map_or((element, kind.is_array()), crate::types::domain::split_oid);
     (column.ty.name, column.ty.array) = (named.to_string(), is_array);
     column.ty.modifiers = Vec::new();
     column
 }
 
-fn specified_twice(column: &str) -> SqlError {
+fn duplicate_column(column: &str) -> SqlError {
     SqlError::new(SqlState::DUPLICATE_COLUMN, format!("column \"{column}\" specified more than once"))
 }
 
@@ -224,7 +237,7 @@ pub(super) fn copy_index(
     table: &TableDesc,
     index: &IndexDesc,
     position: usize,
-    copied: &mut Copied,
+    copied: &mut CopiedDefs,
 ) -> Result<()> {
     if index.name.is_empty() {
         return Ok(());
@@ -233,7 +246,7 @@ pub(super) fn copy_index(
     let name = |at: usize| ident(&table.columns[at].name);
     let options = index.options.iter().filter_map(|option| option.split_once('='));
     let options = options.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
-    let late = |is_so: fn(&LateKey) -> bool| index.late.as_ref().is_some_and(is_so);
+    let late = |test: fn(&DeferredKey) -> bool| index.deferred_key.as_ref().is_some_and(test);
     let (deferrable, deferred) = (late(|late| late.deferrable), late(|late| late.deferred));
     let is_exclusion = late(|late| late.exclusion);
     if (index.constraint || index.primary_key) && !is_exclusion {
@@ -252,15 +265,15 @@ pub(super) fn copy_index(
         return Ok(());
     }
     let column = |at: usize| Expr { kind: ExprKind::Column(vec![name(at)]), position };
-    // In their texts columns have their names, which are the new table's, too.
-    let shown = |expression: &RowExpression| parse_expression(&expression.named(table));
+    // Use the text with column names, which are the same in the new table.
+    let shown = |expression: &RowExpression| parse_expression(&expression.to_sql(table));
     let mut columns = Vec::with_capacity(index.columns.len());
     for part in &index.columns {
         let expr = match &part.key {
             IndexKey::Column(at) => column(*at),
             IndexKey::Expression(_, expression) => shown(expression)?,
         };
-        // The others do not know of it.
+        // Only B-tree indexes accept NULLS FIRST and NULLS LAST.
         let nulls_first = Some(part.nulls_first).filter(|_| index.method == IndexMethod::default());
         columns.push(IndexItem {
             order: OrderItem { expr, descending: part.descending, nulls_first, by_bytes: false },
@@ -270,7 +283,7 @@ pub(super) fn copy_index(
                 position,
                 only: false,
             }),
-            class: part.class.as_deref().map(ident),
+            class: part.opclass.as_deref().map(ident),
         });
     }
     let included = |at: &usize| IndexItem {
@@ -293,7 +306,7 @@ pub(super) fn copy_index(
         is_copy: true,
     };
     if is_exclusion {
-        let conflicts = index.columns.iter().map(|part| part.conflict).collect();
+        let conflicts = index.columns.iter().map(|part| part.exclusion_op).collect();
         copied.exclusions.push(ExclusionConstraint { index: new, conflicts, deferrable, deferred });
     } else {
         copied.indexes.push(new);

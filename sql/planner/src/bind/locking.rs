@@ -1,39 +1,45 @@
-//! FOR UPDATE and its like: whose rows a locking clause locks.
+//! Row-locking clauses (FOR UPDATE, FOR SHARE and their variants): decides which tables a clause
+//! locks and adds the `LockRows` operators.
 //!
-//! Those of the tables in the query's own FROM clause, or of the ones that it names. To a subquery there it applies as if
-//! it were written in it, too, for all of its tables; so it locks what the subquery finds, before the query around it
-//! joins that with more (PostgreSQL, where it can merge the two, locks only what is left then). What has no rows to lock,
-//! a function, VALUES or a common table, is passed over, and refused where it is named.
+//! A clause applies to the tables that it names, or else to all tables in the query's FROM clause.
+//! For a subquery in FROM, the clause is pushed into the subquery and applies to all of its tables.
+//! It therefore locks every row that the subquery returns, before the outer query joins them.
+//! PostgreSQL locks only the rows that survive the join if it can flatten the subquery.
+//!
+//! Functions, VALUES lists and CTEs have no rows to lock and are skipped. Naming a function or CTE
+//! in the clause is an error.
 
 use super::Binder;
-use crate::ast::{Locking, Query, QueryBody, TableRef};
-use crate::catalog::privilege::Rights;
+use crate::ast::{LockingClause, Query, QueryBody, TableRef};
+use crate::catalog::privilege::Privileges;
 use crate::error::{Result, SqlError, SqlState};
 use crate::expr::Scalar;
 use crate::plan::logical::{Op, Plan};
 use crate::plan::physical::JoinKind;
 
-/// The clauses of a query that is itself the body of one, or a subquery in its FROM clause: `outer` apply, too.
-pub fn with_clauses_of(query: &Query, outer: impl Iterator<Item = Locking>) -> Query {
+/// Returns a copy of a nested query or FROM subquery with the enclosing locking clauses `outer`
+/// added.
+pub fn with_outer_locking(query: &Query, outer: impl Iterator<Item = LockingClause>) -> Query {
     let mut query = query.clone();
-    query.locking.extend(outer.map(|clause| Locking { tables: Vec::new(), ..clause }));
+    query.locking.extend(outer.map(|clause| LockingClause { tables: Vec::new(), ..clause }));
     query
 }
 
-/// A FROM clause whose subqueries have the locking clauses around them that apply.
-pub fn pushed_into(from: &[TableRef], locking: &[Locking]) -> Vec<TableRef> {
+/// Returns a copy of a FROM clause with the applicable locking clauses pushed into its subqueries.
+pub fn push_down_locking(from: &[TableRef], locking: &[LockingClause]) -> Vec<TableRef> {
     let push = |item: &TableRef| match item {
-        TableRef::Subquery { query, alias: Some(alias), lateral, position } if has_rows(query) => {
-            let applies = locking.iter().filter(|clause| chooses(clause, &alias.name.name)).cloned();
-            let query = Box::new(with_clauses_of(query, applies));
+        TableRef::Subquery { query, alias: Some(alias), lateral, position } if is_lockable(query) => {
+            let applies =
+                locking.iter().filter(|clause| locking_applies_to(clause, &alias.name.name)).cloned();
+            let query = Box::new(with_outer_locking(query, applies));
             TableRef::Subquery { query, alias: Some(alias.clone()), lateral: *lateral, position: *position }
         }
         TableRef::Joined { first, joins } => {
             let mut joins = joins.clone();
             for join in &mut joins {
-                join.right = pushed_into(std::slice::from_ref(&join.right), locking).remove(0);
+                join.right = push_down_locking(std::slice::from_ref(&join.right), locking).remove(0);
             }
-            let first = pushed_into(std::slice::from_ref(first), locking).remove(0);
+            let first = push_down_locking(std::slice::from_ref(first), locking).remove(0);
             TableRef::Joined { first: Box::new(first), joins }
         }
         item => item.clone(),
@@ -41,77 +47,83 @@ pub fn pushed_into(from: &[TableRef], locking: &[Locking]) -> Vec<TableRef> {
     from.iter().map(push).collect()
 }
 
-/// Whether a clause applies to a relation of this name.
-pub fn chooses(clause: &Locking, relation: &str) -> bool {
+/// Returns true if a locking clause applies to the relation with this name.
+pub fn locking_applies_to(clause: &LockingClause, relation: &str) -> bool {
     clause.tables.is_empty() || clause.tables.iter().any(|table| table.name == relation)
 }
 
-/// Whether a subquery has rows of tables, if they can be locked.
-fn has_rows(query: &Query) -> bool {
+/// Returns false for a VALUES list, which has no table rows to lock.
+fn is_lockable(query: &Query) -> bool {
     !matches!(query.body, QueryBody::Values(_))
 }
 
-/// The item of a FROM clause with this name.
-pub fn find<'a>(from: &'a [TableRef], name: &str) -> Option<&'a TableRef> {
+/// Finds the FROM item with this name or alias.
+pub fn find_from_item<'a>(from: &'a [TableRef], name: &str) -> Option<&'a TableRef> {
     from.iter().find_map(|item| {
-        let own = match item {
+        let item_name = match item {
             TableRef::Table { name, alias } => alias.as_ref().map_or(&name.name, |alias| &alias.name.name),
             TableRef::Subquery { alias, .. } => &alias.as_ref()?.name.name,
             TableRef::Functions { calls, alias, .. } => {
                 alias.as_ref().map_or(&calls[0].name.name, |alias| &alias.name.name)
             }
-            TableRef::Sampled { table, .. } => return find(std::slice::from_ref(table), name),
-            TableRef::Renamed { alias, .. } => &alias.name.name,
+            TableRef::Sampled { table, .. } => return find_from_item(std::slice::from_ref(table), name),
+            TableRef::AliasedJoin { alias, .. } => &alias.name.name,
             TableRef::Joined { first, joins } => {
-                let right = joins.iter().find_map(|join| find(std::slice::from_ref(&join.right), name));
-                return find(std::slice::from_ref(first), name).or(right);
+                let right =
+                    joins.iter().find_map(|join| find_from_item(std::slice::from_ref(&join.right), name));
+                return find_from_item(std::slice::from_ref(first), name).or(right);
             }
         };
-        (own == name).then_some(item)
+        (item_name == name).then_some(item)
     })
 }
 
-/// The error of a clause that does not go with `what`.
-pub fn not_allowed(clause: &Locking, what: &str) -> SqlError {
-    refused(format!("{} is not allowed with {what}", clause.words))
+/// Builds the error for a locking clause that is combined with the feature `what`.
+pub fn not_allowed(clause: &LockingClause, what: &str) -> SqlError {
+    feature_not_supported(format!("{} is not allowed with {what}", clause.keywords))
 }
 
-/// The error of a clause for what has no rows to lock.
-pub fn not_applicable(clause: &Locking, what: &str) -> SqlError {
-    refused(format!("{} cannot be applied to {what}", clause.words))
+/// Builds the error for a locking clause that is applied to a relation that cannot be locked.
+pub fn not_applicable(clause: &LockingClause, what: &str) -> SqlError {
+    feature_not_supported(format!("{} cannot be applied to {what}", clause.keywords))
 }
 
-fn refused(message: String) -> SqlError {
+fn feature_not_supported(message: String) -> SqlError {
     SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message)
 }
 
 impl Binder<'_> {
-    /// Locks the rows of a plan over the FROM clause `from`, which is that of the present level.
-    pub(super) fn lock(&mut self, mut plan: Plan, from: &[TableRef], locking: &[Locking]) -> Result<Plan> {
+    /// Adds `LockRows` operators on top of `plan`. `from` is the FROM clause of the current level.
+    pub(super) fn add_row_locks(
+        &mut self,
+        mut plan: Plan,
+        from: &[TableRef],
+        locking: &[LockingClause],
+    ) -> Result<Plan> {
         for clause in locking {
             self.locks_rows = true;
-            let relations = &self.levels.last().expect("a level").scope.relations;
+            let relations = &self.levels.last().expect("a query level is open").scope.relations;
             for name in &clause.tables {
                 if !relations.iter().any(|r| r.alias == name.name) {
                     return Err(SqlError::new(
                         SqlState::UNDEFINED_TABLE,
                         format!(
                             "relation \"{}\" in {} clause not found in FROM clause",
-                            name.name, clause.words
+                            name.name, clause.keywords
                         ),
                     )
                     .at(name.position));
                 }
-                let is_common = |table: &str| self.ctes.iter().any(|common| *common.name == *table);
-                match find(from, &name.name) {
+                let is_cte = |table: &str| self.ctes.iter().any(|cte| *cte.name == *table);
+                match find_from_item(from, &name.name) {
                     Some(TableRef::Functions { .. }) => {
                         return Err(not_applicable(clause, "a function").at(name.position));
                     }
-                    Some(TableRef::Renamed { .. }) => {
+                    Some(TableRef::AliasedJoin { .. }) => {
                         return Err(not_applicable(clause, "a join").at(name.position));
                     }
                     Some(TableRef::Table { name: table, .. })
-                        if table.schema.is_none() && is_common(&table.name) =>
+                        if table.schema.is_none() && is_cte(&table.name) =>
                     {
                         return Err(not_applicable(clause, "a WITH query").at(name.position));
                     }
@@ -119,13 +131,14 @@ impl Binder<'_> {
                 }
             }
             let mut tables = Vec::new();
-            for relation in relations.iter().filter(|r| chooses(clause, &r.alias)) {
-                let item = find(from, &relation.alias);
-                if let Some(TableRef::Renamed { .. }) = item {
-                    let message = format!("{} of a join with an alias", clause.words);
+            for relation in relations.iter().filter(|r| locking_applies_to(clause, &r.alias)) {
+                let item = find_from_item(from, &relation.alias);
+                if let Some(TableRef::AliasedJoin { .. }) = item {
+                    let message = format!("{} of a join with an alias", clause.keywords);
                     return Err(SqlError::unsupported(message).at(clause.position));
                 }
-                let is_subquery = matches!(item, Some(TableRef::Subquery { query, .. }) if has_rows(query));
+                let is_subquery =
+                    matches!(item, Some(TableRef::Subquery { query, .. }) if is_lockable(query));
                 let first = relation.columns.iter().find_map(|column| match column.value {
                     Scalar::Column { index, .. } => Some(index),
                     _ => None,
@@ -137,7 +150,7 @@ impl Binder<'_> {
                 tables.extend(relation.table.clone());
             }
             for (table, key_column) in tables {
-                self.need(table.id, Rights::UPDATE);
+                self.require_privileges(table.id, Privileges::UPDATE);
                 let schema = plan.schema.clone();
                 let (strength, wait) = (clause.strength, clause.wait);
                 let op = Op::LockRows { input: Box::new(plan), table, key_column, strength, wait };
@@ -148,7 +161,7 @@ impl Binder<'_> {
     }
 }
 
-/// Whether a column comes from a side of an outer join that may have no row.
+/// Returns true if a column comes from the nullable side of an outer join.
 fn is_nullable(plan: &Plan, column: usize) -> bool {
     match &plan.op {
         Op::Join { kind, left, right, .. } | Op::LateralJoin { kind, left, right, .. } => {

@@ -1,26 +1,27 @@
-//! MERGE.
+//! Binds MERGE as a join of the source with the target table, followed by a `Merge` operator that
+//! applies the WHEN clauses.
 
 use super::Binder;
-use super::change::{Listed, target_columns};
-use super::from::rename;
-use super::locking::find;
-use super::scope::{APPLIED, Clause, Level, Relation, Scope};
-use super::target::{Target, Verb};
-use super::with::share;
+use super::cte::attach_ctes;
+use super::dml::{InsertColumns, target_columns};
+use super::from::apply_alias;
+use super::locking::find_from_item;
+use super::scope::{Clause, PENDING_BASE, QueryLevel, Relation, Scope};
+use super::target::{DmlCommand, ModifyTarget};
 use crate::ast::{self, Merge, PolicyCommand};
-use crate::catalog::privilege::Rights;
+use crate::catalog::privilege::Privileges;
 use crate::error::{Result, SqlError, SqlState};
 use crate::expr::Scalar;
-use crate::plan::Moment;
+use crate::plan::PolicyEvent;
 use crate::plan::logical::{Op, Plan};
 use crate::plan::physical::{JoinKind, MergeAction, MergeClause};
 
 impl Binder<'_> {
-    /// MERGE: each row of the source goes to the first clause that it meets the conditions of.
-    pub(super) fn merge(&mut self, merge: &Merge) -> Result<Plan> {
+    /// Binds MERGE. Each source row is handled by the first WHEN clause whose conditions it meets.
+    pub(super) fn bind_merge(&mut self, merge: &Merge) -> Result<Plan> {
         check_clauses(&merge.clauses)?;
-        let tables = self.with(&merge.with)?;
-        let named = self.changed_relation(&merge.table)?;
+        let ctes = self.bind_with_clause(&merge.with)?;
+        let named = self.lookup_target_relation(&merge.table)?;
         if named.is_view() || !named.rules.is_empty() {
             let message = format!("cannot execute MERGE on relation \"{}\"", named.name);
             return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message).detail(
@@ -30,77 +31,81 @@ impl Binder<'_> {
                 },
             ));
         }
-        let changed = self.target(&merge.table, Verb::Update)?;
-        let (target, mut relation) = self.rows_of(&changed, Verb::Update, &[PolicyCommand::Select])?;
-        self.declare_row(changed.named(), &mut relation, None, merge.table.position);
+        let merge_target = self.resolve_target(&merge.table, DmlCommand::Update)?;
+        let (target, mut relation) =
+            self.scan_target(&merge_target, DmlCommand::Update, &[PolicyCommand::Select])?;
+        self.declare_row(merge_target.named(), &mut relation, None, merge.table.position);
         if let Some(alias) = &merge.alias {
-            rename(&mut relation, alias, "table")?;
+            apply_alias(&mut relation, alias, "table")?;
         }
-        if find(std::slice::from_ref(&merge.source), &relation.alias).is_some() {
+        if find_from_item(std::slice::from_ref(&merge.source), &relation.alias).is_some() {
             let message = format!("name \"{}\" specified more than once", relation.alias);
             return Err(SqlError::new(SqlState::DUPLICATE_ALIAS, message)
                 .detail("The name is used both as MERGE target table and data source."));
         }
-        let (source, from) = self.from(std::slice::from_ref(&merge.source))?;
+        let (source, from) = self.bind_from(std::slice::from_ref(&merge.source))?;
         let from = from.shifted(target.schema.len());
         let target_scope = Scope::of(relation.clone());
         let mut scope = target_scope.clone();
         scope.join(from.clone()).map_err(|error| error.at(merge.table.position))?;
-        let mut input = self.matched(source, target, scope.clone(), merge)?;
+        let mut input = self.join_merge_source(source, target, scope.clone(), merge)?;
 
         let mut clauses = Vec::with_capacity(merge.clauses.len());
         for clause in &merge.clauses {
-            // Without a row of the table there is nothing that its names would mean.
-            let mut beside = Level::new(target_scope.clone(), Clause::Other("MERGE WHEN conditions"));
-            beside.visible = false;
-            self.levels.push(beside);
+            // WHEN NOT MATCHED has no target row. Keep the target in an invisible level, so that a
+            // reference to it gets the proper error.
+            let mut hidden_target =
+                QueryLevel::new(target_scope.clone(), Clause::Other("MERGE WHEN conditions"));
+            hidden_target.visible = false;
+            self.levels.push(hidden_target);
             let names = if clause.matched { scope.clone() } else { from.clone() };
-            // Calls of users' routines are for the rows of this clause only.
-            let level = Level::new(names, Clause::Other("MERGE WHEN conditions"));
-            self.levels.push(Level { is_lone: true, ..level });
-            let bound = self.merge_clause(&changed, &relation, clause);
-            let level = self.levels.pop().expect("it was pushed");
+            // Keep calls of user-defined routines in the expressions, so that they run only for
+            // this clause's rows.
+            let level = QueryLevel::new(names, Clause::Other("MERGE WHEN conditions"));
+            self.levels.push(QueryLevel { is_standalone: true, ..level });
+            let bound = self.merge_clause(&merge_target, &relation, clause);
+            let level = self.levels.pop().expect("the level was pushed above");
             self.levels.pop();
             let mut clause = bound?;
-            let placed;
-            (input, placed) = self.attach(input, level.applies)?;
-            clause.scalars_mut().into_iter().for_each(|scalar| placed.place(scalar));
+            let attached;
+            (input, attached) = self.attach_pending(input, level.pending)?;
+            clause.scalars_mut().into_iter().for_each(|scalar| attached.resolve(scalar));
             clauses.push(clause);
         }
-        self.hold_written(
-            &changed,
+        self.add_policy_checks(
+            &merge_target,
             &[
-                (Moment::MergeUpdate, PolicyCommand::Update, false),
-                (Moment::Update, PolicyCommand::Update, true),
-                (Moment::Update, PolicyCommand::Select, false),
-                (Moment::MergeDelete, PolicyCommand::Delete, false),
-                (Moment::Insert, PolicyCommand::Insert, true),
+                (PolicyEvent::MergeUpdate, PolicyCommand::Update, false),
+                (PolicyEvent::Update, PolicyCommand::Update, true),
+                (PolicyEvent::Update, PolicyCommand::Select, false),
+                (PolicyEvent::MergeDelete, PolicyCommand::Delete, false),
+                (PolicyEvent::Insert, PolicyCommand::Insert, true),
             ],
         )?;
-        let table = changed.table;
+        let table = merge_target.table;
         let plan = Plan { op: Op::Merge { table, input: Box::new(input), clauses }, schema: Vec::new() };
-        Ok(share(plan, tables))
+        Ok(attach_ctes(plan, ctes))
     }
 
-    /// The source's rows behind those of the table that match them. The source comes first in the join, so that the
-    /// table's rows can be looked up.
-    fn matched(&mut self, source: Plan, target: Plan, scope: Scope, merge: &Merge) -> Result<Plan> {
+    /// Joins the source with the target. The result has the target's columns first. The source is
+    /// the left input of the join, so that target rows can be found by index lookups.
+    fn join_merge_source(&mut self, source: Plan, target: Plan, scope: Scope, merge: &Merge) -> Result<Plan> {
         let condition = &merge.condition;
-        self.levels.push(Level::new(scope, Clause::Other("JOIN conditions")));
-        let on = self.predicates(condition, "JOIN/ON");
-        let mut subqueries = self.levels.pop().expect("it was pushed").applies;
+        self.levels.push(QueryLevel::new(scope, Clause::Other("JOIN conditions")));
+        let on = self.bind_conjuncts(condition, "JOIN/ON");
+        let mut subqueries = self.levels.pop().expect("the level was pushed above").pending;
         let mut on = on?;
-        let (before, behind) = (source.schema.len(), target.schema.len());
+        let (source_width, target_width) = (source.schema.len(), target.schema.len());
         let flipped = |i: usize| match i {
-            _ if i < behind => i + before,
-            _ if i < APPLIED => i - behind,
+            _ if i < target_width => i + source_width,
+            _ if i < PENDING_BASE => i - target_width,
             _ => i,
         };
         let scalars = subqueries.iter_mut().flat_map(|applied| applied.scalars_mut());
         scalars.chain(&mut on).for_each(|scalar| scalar.map_columns(&mut |i| flipped(i)));
-        let wants_others =
+        let acts_on_unmatched =
             |clause: &ast::MergeClause| !clause.matched && clause.action != ast::MergeAction::Nothing;
-        let kind = if merge.clauses.iter().any(wants_others) { JoinKind::Left } else { JoinKind::Inner };
+        let kind = if merge.clauses.iter().any(acts_on_unmatched) { JoinKind::Left } else { JoinKind::Inner };
         let schema = target.schema.iter().chain(&source.schema).cloned().collect::<Vec<_>>();
         let joined = source.schema.iter().chain(&target.schema).cloned().collect();
         let exprs =
@@ -115,42 +120,42 @@ impl Binder<'_> {
 
     fn merge_clause(
         &mut self,
-        target: &Target,
-        seen: &Relation,
+        target: &ModifyTarget,
+        visible: &Relation,
         clause: &ast::MergeClause,
     ) -> Result<MergeClause> {
         let table = &target.table;
-        let condition = clause.condition.as_ref().map(|c| self.condition(c, "WHEN")).transpose()?;
+        let condition = clause.condition.as_ref().map(|c| self.bind_condition(c, "WHEN")).transpose()?;
         let action = match &clause.action {
             ast::MergeAction::Nothing => MergeAction::Nothing,
             ast::MergeAction::Delete => {
-                self.need_target(target, &[], Rights::DELETE);
+                self.require_target_privileges(target, &[], Privileges::DELETE);
                 MergeAction::Delete
             }
             ast::MergeAction::Update(list) => {
                 self.level().clause = Clause::Other("UPDATE");
-                MergeAction::Update(self.assignments(target, seen, list)?)
+                MergeAction::Update(self.bind_assignments(target, visible, list)?)
             }
             ast::MergeAction::Insert { columns, overriding, values } => {
                 self.level().clause = Clause::Other("VALUES");
                 let targets = match columns.as_slice() {
-                    [] => target.all_columns(seen, 0)?,
-                    names => target_columns(target, seen, names, &[])?,
+                    [] => target.all_columns(visible, 0)?,
+                    names => target_columns(target, visible, names, &[])?,
                 };
-                let listed = Listed { columns, parts: &[], overriding: *overriding };
+                let insert_columns = InsertColumns { columns, indirections: &[], overriding: *overriding };
                 let given = match values {
-                    Some(row) => self.inserted_row(table, &targets, listed, row)?,
+                    Some(row) => self.bind_insert_row(table, &targets, insert_columns, row)?,
                     None => Vec::new(),
                 };
-                self.need_target(target, &targets[..given.len()], Rights::INSERT);
-                MergeAction::Insert(self.inserted_values(table, &targets, given)?)
+                self.require_target_privileges(target, &targets[..given.len()], Privileges::INSERT);
+                MergeAction::Insert(self.fill_defaults(table, &targets, given)?)
             }
         };
         Ok(MergeClause { matched: clause.matched, condition, action })
     }
 }
 
-/// Fails where a clause takes all rows before another.
+/// Fails if a WHEN clause is unreachable because an earlier one has no condition.
 fn check_clauses(clauses: &[ast::MergeClause]) -> Result<()> {
     for (n, clause) in clauses.iter().enumerate() {
         if clauses[..n].iter().any(|c| c.matched == clause.matched && c.condition.is_none()) {

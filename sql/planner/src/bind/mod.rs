@@ -1,177 +1,186 @@
-//! From [`crate::ast`] to [`crate::plan::logical`]: names and types are resolved, conversions made
-//! explicit, defaults filled in, subqueries in expressions turned into `Apply`.
+//! The binder: semantic analysis from [`crate::ast`] to [`crate::plan::logical`].
 //!
-//! Errors carry PostgreSQL's states, words and positions.
+//! It resolves names and types, makes casts explicit, fills in defaults, expands views, rules and
+//! row-level security policies, and turns subqueries in expressions into `Apply` operators. It
+//! corresponds to PostgreSQL's parse analysis and rewriter.
+//!
+//! Errors use PostgreSQL's SQLSTATE codes, messages and positions.
 
 mod aggregate;
-mod alter;
+mod alter_column_type;
+mod annotations;
 mod attribute;
 mod casts;
-mod change;
 mod coerce;
-mod component;
+mod composite;
 mod constraint;
-mod current;
-mod defined_aggregate;
-mod defined_operator;
-mod document;
+mod create_aggregate;
+mod create_operator;
+mod create_routine;
+mod cte;
+mod current_of;
+mod dml;
 mod domain;
 mod expr;
-mod family;
+mod foreign_key;
 mod from;
 mod function;
 mod index;
 mod inherit;
+mod inheritance_tree;
+mod let_builder;
 mod like;
 mod locking;
 mod merge;
-mod new_aggregate;
-mod new_operator;
-mod new_routine;
-mod notes;
-mod open;
 mod output_domain;
-mod part;
 mod partition;
 mod policy;
-mod reference;
-mod rights;
+mod polymorphic;
+mod privileges;
 mod routine;
 mod row_expression;
 mod rule;
 mod scope;
-mod search;
+mod search_cycle;
 mod select;
-mod set;
-mod shared;
+mod set_function;
 mod sql_body;
+mod statement;
 mod subquery;
+mod subscript;
+mod support_function;
 mod system_column;
 mod target;
 mod trigger;
-mod user_type;
-mod utility;
+mod user_aggregate;
+mod user_operator;
 mod view;
+mod whole_row;
 mod window;
-mod with;
 
-pub use alter::{Retype, Retyped};
+pub use alter_column_type::{BoundTypeChanges, ColumnTypeChange};
+pub use annotations::{Annotations, ColumnAnnotation, RelationAnnotation};
+pub use create_aggregate::aggregate_warnings;
+pub use create_operator::{NewOperator, operator_warnings};
+pub use create_routine::INVALID_DEFINITION;
 pub use domain::check_domain;
-pub use expr::equality;
-pub use index::MAX_PARTS;
-pub use inherit::{is_same, not_partitioned};
-pub use new_aggregate::warnings_of_aggregate;
-pub use new_operator::{NewOperator, warnings_of_operator};
-pub use new_routine::INVALID_DEFINITION;
-pub use notes::{NotedColumn, NotedRelation, Notes};
-pub use reference::Changes;
+pub use expr::equality_operator;
+pub use foreign_key::TableChanges;
+pub use index::MAX_INDEX_COLUMNS;
+pub use inherit::{is_same_expression, not_partitioned};
 pub use rule::RULE_ROWS;
 pub use select::figure_name;
 pub use sql_body::BoundBody;
+pub use statement::{BoundStatement, check_identity_type};
 pub use system_column::check_column_name;
-pub use utility::{Bound, check_identity_type};
-pub use view::with_options;
+pub use view::merge_view_options;
 
 use std::cell::RefCell;
 use std::sync::Arc;
 
-use crate::ast::{Locking, ObjectName, TypeName};
-use crate::catalog::family::Family;
-use crate::catalog::{CatalogReader, TableDesc, absent};
+use crate::ast::{LockingClause, ObjectName, TypeName};
+use crate::catalog::inheritance_tree::InheritanceTree;
+use crate::catalog::{CatalogReader, TableDesc, unsupported};
 use crate::error::{Result, SqlError, SqlState};
 use crate::expr::Scalar;
 use crate::plan::logical::{Op, Plan};
-use crate::plan::needs::Needs;
 use crate::plan::physical::SortKey;
-use crate::plan::{CurrentRow, Place, PlanSettings, PolicyCheck};
-use crate::types::domain::array_over;
+use crate::plan::privileges::RequiredPrivileges;
+use crate::plan::{CurrentOf, PlanSettings, PolicyCheck, RowLocator};
+use crate::types::domain::array_oid;
 use crate::types::name::TYPES_BY_OID;
 use crate::types::{Oid, Type, TypeKind, modifier, type_by_name};
-use scope::{APPLIED, Applied, AppliedBy, Level};
+use scope::{PENDING_BASE, PendingColumn, PendingSource, QueryLevel};
 
-/// How many relations, set operations and subqueries a statement may have: each may make the plan
-/// deeper by a few operators, and what optimizes and compiles plans recurses.
+/// Maximum number of relations, set operations and subqueries in a statement. Each can deepen the
+/// plan by a few operators, and the optimizer and the compiler recurse over the plan.
 const MAX_OPERATORS: usize = 200;
 
-/// How deep a bound expression may be: what compiles and evaluates it recurses.
+/// Maximum depth of a bound expression. Compilation and evaluation recurse over it.
 const MAX_SCALAR_DEPTH: usize = 600;
 
 /// The state of binding one statement.
 pub struct Binder<'a> {
     catalog: &'a dyn CatalogReader,
     settings: &'a PlanSettings,
-    /// Types of parameters, as far as known.
+    /// Parameter types. `None` if a type has not been inferred yet.
     params: Vec<Option<Type>>,
-    /// Where parameters of unknown type stand.
+    /// Index and text position of each use of a parameter whose type was unknown.
     param_positions: Vec<(usize, usize)>,
-    /// Slots used by correlated subqueries.
+    /// Number of slots allocated to pass outer values to correlated subqueries.
     slots: usize,
-    levels: Vec<Level>,
+    levels: Vec<QueryLevel>,
     /// Index of the first entry of `levels` that belongs to the FROM clause being bound.
     from_start: usize,
-    /// A subquery is being bound only to find the outer levels that it uses.
-    is_trial: bool,
-    /// Tables of WITH in reach, innermost last.
-    ctes: Vec<with::Visible>,
-    /// Tables of WITH so far, which are numbered.
+    /// True while a subquery is bound only to find out which outer levels it references.
+    is_dry_run: bool,
+    /// CTEs in scope, innermost last.
+    ctes: Vec<cte::CteEntry>,
+    /// Number of CTEs bound so far. Used to assign CTE ids.
     cte_count: usize,
-    /// Where recursive tables must not refer to themselves: the present place, if it is one.
-    no_recursion: Option<&'static str>,
-    /// The next WITH is that of the statement itself, which may change rows.
+    /// Set while binding a construct in which a recursive CTE must not reference itself. Describes
+    /// the construct for the error message.
+    recursion_forbidden_in: Option<&'static str>,
+    /// True if the next WITH clause is at the top level, where it may contain data-modifying
+    /// statements.
     is_outermost: bool,
-    /// AS OF SYSTEM TIME.
+    /// The AS OF SYSTEM TIME expression.
     as_of: Option<Scalar>,
     locks_rows: bool,
-    /// Relations, set operations and subqueries in expressions so far: what deepens the plan.
-    operators: usize,
-    /// Steps that call users' functions so far.
-    calls: usize,
+    /// Number of relations, set operations and expression subqueries so far. See [`MAX_OPERATORS`].
+    operator_count: usize,
+    /// Number of plan steps so far that call user-defined functions.
+    routine_call_count: usize,
     /// Depth of the expression tree being built upwards by an operator chain.
     chain_depth: usize,
-    /// How many set-returning functions the present query's expressions have called, and where the last one stands.
-    sets: usize,
-    last_set: usize,
-    /// What is bound comes from the catalog.
+    /// Number of set-returning function calls in the current query's expressions.
+    srf_count: usize,
+    /// Text position of the most recent set-returning function call.
+    last_srf_position: usize,
+    /// True while binding text that is stored in the catalog.
     is_stored: bool,
-    /// What is bound has values that are kept, which nothing runs routines for.
-    computes: bool,
-    /// It is the body of a function whose values are. These are the same for everybody, so names without a schema are those of
-    /// what is built in there, whatever the search path of who happens to bind it.
-    is_body: bool,
-    /// It is to stand in the place of a function's call.
+    /// True while binding an expression whose results are stored, such as an index expression.
+    /// These are evaluated without running user-defined routines.
+    is_persisted_expr: bool,
+    /// True while binding the body of a function that such an expression calls. Its results must be
+    /// the same in every session, so unqualified names resolve only to built-in objects, regardless
+    /// of the search path.
+    is_persisted_body: bool,
+    /// True while binding a function body that is inlined at its call site.
     is_inlined: bool,
-    /// Conditions of domains and defaults of arguments that are being bound, one in another.
-    restricting: usize,
-    /// What is found out about places of the text, where that is wanted.
-    notes: Option<RefCell<Notes>>,
-    /// Views whose queries are being bound, outermost first: the text at hand is the last one's.
-    within: Vec<Arc<TableDesc>>,
-    /// How deep their texts are nested, together.
+    /// Nesting depth of the domain constraints and argument defaults being bound.
+    nesting_depth: usize,
+    /// Resolved names and types by text position. `None` unless a caller collects them.
+    annotations: Option<RefCell<Annotations>>,
+    /// Views being expanded, outermost first. The text being bound belongs to the last one.
+    view_stack: Vec<Arc<TableDesc>>,
+    /// Sum of the syntactic nesting depths of the views in `view_stack`.
     view_depth: usize,
-    /// All views that the statement uses, and tables whose policies it heeds.
+    /// Views that the statement uses, and tables whose row-level security policies apply to it.
     views: Vec<Arc<TableDesc>>,
-    /// A materialized view without rows that is read.
+    /// Name of an unpopulated materialized view that the statement reads.
     unpopulated: Option<String>,
-    /// Locking clauses of the present FROM clause, which apply to what is below its views.
-    locking: Vec<Locking>,
-    /// What policies ask of rows that the statement writes.
+    /// Locking clauses of the current FROM clause. They also apply to the tables under its views.
+    locking: Vec<LockingClause>,
+    /// Row-level security checks on the rows that the statement writes.
     pub(crate) policy_checks: Vec<PolicyCheck<Plan>>,
-    /// It depends on policies, and so on roles.
-    heeds_roles: bool,
-    /// The rights that the statement takes.
-    pub needs: Needs,
-    /// Tables that it reads or changes with all that inherit from them.
-    families: Vec<Arc<Family>>,
-    /// Of a cursor's query.
-    pub places: Vec<Place>,
-    /// Rows on which cursors stand.
-    pub current: Vec<CurrentRow>,
-    /// What is bound for rules.
-    following: rule::Following,
+    /// True if the plan depends on row-level security policies, and therefore on the current role.
+    depends_on_role: bool,
+    /// Privileges that the statement requires.
+    pub required_privileges: RequiredPrivileges,
+    /// Inheritance trees that the statement reads or modifies.
+    inheritance_trees: Vec<Arc<InheritanceTree>>,
+    /// For a cursor's query: the output columns that identify the current row, for WHERE CURRENT
+    /// OF.
+    pub row_locators: Vec<RowLocator>,
+    /// Current rows of the cursors that WHERE CURRENT OF can reference.
+    pub cursor_rows: Vec<CurrentOf>,
+    /// State of rule expansion.
+    rule_state: rule::RuleState,
 }
 
 impl<'a> Binder<'a> {
-    /// Begins a statement.
+    /// Creates a binder for one statement.
     pub fn new(
         catalog: &'a dyn CatalogReader,
         settings: &'a PlanSettings,
@@ -185,50 +194,50 @@ impl<'a> Binder<'a> {
             slots: 0,
             levels: Vec::new(),
             from_start: 0,
-            is_trial: false,
+            is_dry_run: false,
             ctes: Vec::new(),
             cte_count: 0,
-            no_recursion: None,
+            recursion_forbidden_in: None,
             is_outermost: false,
             as_of: None,
             locks_rows: false,
-            operators: 0,
-            calls: 0,
+            operator_count: 0,
+            routine_call_count: 0,
             chain_depth: 0,
-            sets: 0,
-            last_set: 0,
+            srf_count: 0,
+            last_srf_position: 0,
             is_stored: false,
-            computes: false,
-            is_body: false,
+            is_persisted_expr: false,
+            is_persisted_body: false,
             is_inlined: false,
-            restricting: 0,
-            notes: None,
-            within: Vec::new(),
+            nesting_depth: 0,
+            annotations: None,
+            view_stack: Vec::new(),
             view_depth: 0,
             views: Vec::new(),
             unpopulated: None,
             locking: Vec::new(),
             policy_checks: Vec::new(),
-            heeds_roles: false,
-            needs: Needs::default(),
-            places: Vec::new(),
-            current: Vec::new(),
-            following: rule::Following::default(),
-            families: Vec::new(),
+            depends_on_role: false,
+            required_privileges: RequiredPrivileges::default(),
+            row_locators: Vec::new(),
+            cursor_rows: Vec::new(),
+            rule_state: rule::RuleState::default(),
+            inheritance_trees: Vec::new(),
         }
     }
 
-    /// The views that the statement uses, and the tables whose policies it heeds.
-    pub fn views(&mut self) -> Vec<Arc<TableDesc>> {
+    /// Takes the views that the statement uses and the tables whose policies apply to it.
+    pub fn take_views(&mut self) -> Vec<Arc<TableDesc>> {
         std::mem::take(&mut self.views)
     }
 
-    /// Tables that the statement reads or changes with all that inherit from them.
-    pub fn families(&mut self) -> Vec<Arc<Family>> {
-        std::mem::take(&mut self.families)
+    /// Takes the inheritance trees that the statement reads or modifies.
+    pub fn take_inheritance_trees(&mut self) -> Vec<Arc<InheritanceTree>> {
+        std::mem::take(&mut self.inheritance_trees)
     }
 
-    /// Fails where the statement reads what was never filled.
+    /// Fails if the statement reads a materialized view that has not been populated.
     pub fn check_populated(&self) -> Result<()> {
         let Some(name) = &self.unpopulated else { return Ok(()) };
         let message = format!("materialized view \"{name}\" has not been populated");
@@ -236,7 +245,7 @@ impl<'a> Binder<'a> {
             .hint("Use the REFRESH MATERIALIZED VIEW command."))
     }
 
-    /// The parameters' types, all determined.
+    /// Returns the parameter types. Fails if one of them could not be inferred.
     pub fn finish_parameters(&self) -> Result<Vec<Type>> {
         self.params
             .iter()
@@ -257,19 +266,21 @@ impl<'a> Binder<'a> {
             .collect()
     }
 
-    /// Whether there are parameters, given or found.
+    /// Returns true if the statement has declared or inferred parameters.
     pub fn has_parameters(&self) -> bool {
         !self.params.is_empty()
     }
 
-    /// Slots, AS OF SYSTEM TIME, and whether rows are locked.
+    /// Returns the number of slots, the AS OF SYSTEM TIME expression, and whether the statement
+    /// locks rows.
     pub fn finish(self) -> (usize, Option<Scalar>, bool) {
         (self.slots, self.as_of, self.locks_rows)
     }
 
-    /// Resolves a type's name where a domain may stand: it is given beside the type below.
+    /// Resolves a type name in a place that allows domains. Returns the base type and, for a domain
+    /// or an array of one, its OID.
     pub(crate) fn resolve_domain(&self, name: &TypeName) -> Result<(Type, Option<Oid>)> {
-        let found = self.domain_named(name);
+        let found = self.lookup_domain(name);
         let Some((oid, domain)) = found.and_then(|oid| Some((oid, self.domain(oid)?))) else {
             return Ok((self.resolve_type(name)?, None));
         };
@@ -280,18 +291,18 @@ impl<'a> Binder<'a> {
         }
         let found = match (name.array, domain.base.kind.array()) {
             (false, _) => (domain.base, Some(oid)),
-            (true, Some(kind)) => (Type { kind, ..domain.base }, Some(array_over(oid))),
+            (true, Some(kind)) => (Type { kind, ..domain.base }, Some(array_oid(oid))),
             (true, None) => {
                 return Err(SqlError::unsupported("an array of a domain over an array").at(name.position));
             }
         };
-        self.note(|notes| notes.types.insert(name.position, found));
+        self.annotate(|notes| notes.types.insert(name.position, found));
         Ok(found)
     }
 
-    /// Resolves a type's name.
+    /// Resolves a type name in a place where domains are not supported.
     pub(crate) fn resolve_type(&self, name: &TypeName) -> Result<Type> {
-        if self.domain_named(name).is_some() {
+        if self.lookup_domain(name).is_some() {
             return Err(SqlError::unsupported("a domain here").at(name.position));
         }
         let unknown = || {
@@ -306,12 +317,12 @@ impl<'a> Binder<'a> {
             if serial_type(&name.name).is_some() {
                 return Err(unknown());
             }
-            if type_by_name(&name.name).is_none() && absent::is_type(&name.name) {
+            if type_by_name(&name.name).is_none() && unsupported::is_type(&name.name) {
                 return Err(SqlError::unsupported(format!("type {}", name.name)).at(name.position));
             }
         }
         self.check_schema_of_type(name)?;
-        let kind = self.type_named(name.schema.as_deref(), &name.name).ok_or_else(unknown)?;
+        let kind = self.lookup_type(name.schema.as_deref(), &name.name).ok_or_else(unknown)?;
         let modifier = if name.modifiers.is_empty() {
             -1
         } else {
@@ -319,33 +330,33 @@ impl<'a> Binder<'a> {
         };
         let kind = if name.array {
             kind.array().ok_or_else(|| {
-                SqlError::unsupported(format!("an array of {}", self.shown(kind))).at(name.position)
+                SqlError::unsupported(format!("an array of {}", self.format_type(kind))).at(name.position)
             })?
         } else {
             kind
         };
         let ty = Type { kind, modifier };
-        self.note(|notes| notes.types.insert(name.position, (ty, None)));
+        self.annotate(|notes| notes.types.insert(name.position, (ty, None)));
         Ok(ty)
     }
 
     fn check_schema_of_type(&self, name: &TypeName) -> Result<()> {
-        let said = name.schema.as_deref();
-        let schema = said.and_then(|said| self.catalog.schema_oid(said));
-        schema.map_or(Ok(()), |schema| self.check_schema(said, schema, name.position))
+        let schema_name = name.schema.as_deref();
+        let schema = schema_name.and_then(|schema_name| self.catalog.schema_oid(schema_name));
+        schema.map_or(Ok(()), |schema| self.check_schema_usage(schema_name, schema, name.position))
     }
 
-    fn domain_named(&self, name: &TypeName) -> Option<Oid> {
+    fn lookup_domain(&self, name: &TypeName) -> Option<Oid> {
         let names = self.settings.text.names.as_ref()?;
         match name.schema.as_deref() {
             Some(TYPES_BY_OID) => name.name.parse().ok().filter(|oid| names.domain(*oid).is_some()),
-            None if self.is_body || type_by_name(&name.name).is_some() => None,
-            schema => names.domain_named(schema, &name.name),
+            None if self.is_persisted_body || type_by_name(&name.name).is_some() => None,
+            schema => names.domain_by_name(schema, &name.name),
         }
     }
 
-    /// A type by name, a built-in one or a user's.
-    fn type_named(&self, schema: Option<&str>, name: &str) -> Option<TypeKind> {
+    /// Looks up a built-in or user-defined type by name.
+    fn lookup_type(&self, schema: Option<&str>, name: &str) -> Option<TypeKind> {
         if let Some(kind) = type_by_name(name)
             && (schema.is_none_or(|schema| schema == "pg_catalog") || kind.is_extension())
         {
@@ -353,24 +364,24 @@ impl<'a> Binder<'a> {
         }
         match schema {
             Some(TYPES_BY_OID) => self.settings.text.type_of(name.parse().ok()?),
-            None if self.is_body => None,
-            _ => self.settings.text.names.as_ref()?.type_named(schema, name),
+            None if self.is_persisted_body => None,
+            _ => self.settings.text.names.as_ref()?.type_by_name(schema, name),
         }
     }
 
-    /// `relation "x" does not exist`.
-    fn no_relation(&self, name: &ObjectName) -> SqlError {
-        if absent::is_relation(name.schema.as_deref(), &name.name) {
+    /// Builds the error `relation "x" does not exist`.
+    fn undefined_relation(&self, name: &ObjectName) -> SqlError {
+        if unsupported::is_relation(name.schema.as_deref(), &name.name) {
             return SqlError::unsupported(format!("relation \"{name}\"")).at(name.position);
         }
         SqlError::new(SqlState::UNDEFINED_TABLE, format!("relation \"{name}\" does not exist"))
             .at(name.position)
     }
 
-    /// Counts what makes the plan deeper.
+    /// Counts one relation, set operation or subquery against [`MAX_OPERATORS`].
     fn count_operator(&mut self, position: usize) -> Result<()> {
-        self.operators += 1;
-        if self.operators > MAX_OPERATORS {
+        self.operator_count += 1;
+        if self.operator_count > MAX_OPERATORS {
             return Err(SqlError::new(SqlState::STATEMENT_TOO_COMPLEX, "stack depth limit exceeded")
                 .hint("The statement has too many tables, set operations or subqueries.")
                 .at(position));
@@ -378,9 +389,10 @@ impl<'a> Binder<'a> {
         Ok(())
     }
 
-    /// Refuses what would make a tree too deep to recurse over.
-    fn depth_of_call(&mut self, position: usize) -> Result<()> {
-        // Only chains build trees deeper than the text is nested; they count their links.
+    /// Fails with 54001 if the expression being built is too deep to recurse over.
+    fn check_chain_depth(&mut self, position: usize) -> Result<()> {
+        // Only operator chains build trees that are deeper than the syntactic nesting, which the
+        // parser limits. Chains count their operators in `chain_depth`.
         if self.chain_depth > MAX_SCALAR_DEPTH {
             return Err(SqlError::new(SqlState::STATEMENT_TOO_COMPLEX, "stack depth limit exceeded")
                 .hint("The expression has too many operators in a row.")
@@ -389,81 +401,97 @@ impl<'a> Binder<'a> {
         Ok(())
     }
 
-    /// The level whose expressions are being bound.
-    fn level(&mut self) -> &mut Level {
+    /// Returns the innermost query level.
+    fn level(&mut self) -> &mut QueryLevel {
         self.levels.last_mut().expect("an expression is bound within a level")
     }
 
-    /// Puts subqueries of expressions below, and joins what set-returning functions return: each appends a column.
-    /// Returns the plan and where the columns are.
-    fn attach(&mut self, mut plan: Plan, applies: Vec<Applied>) -> Result<(Plan, Placed)> {
-        let mut placed = Placed::default();
-        let mut waiting = applies;
+    /// Adds operators on top of `plan` that compute the pending columns: subqueries, window
+    /// functions and set-returning functions. Each appends one column. Returns the new plan and the
+    /// positions of these columns.
+    fn attach_pending(
+        &mut self,
+        mut plan: Plan,
+        pending_columns: Vec<PendingColumn>,
+    ) -> Result<(Plan, AttachedColumns)> {
+        let mut attached = AttachedColumns::default();
+        let mut waiting = pending_columns;
         while !waiting.is_empty() {
-            // Sets whose arguments are at hand go on in step, one row of each beside the others. What reads them comes
-            // after that. Before them come window functions, those of one order together.
+            // Each round attaches the columns whose inputs are available. Window functions come
+            // first, grouped by window. Set-returning functions follow and run in lockstep. A
+            // column that reads one of their results waits for a later round.
             let (mut sets, mut windows, mut later) = (Vec::new(), Vec::new(), Vec::new());
             let mut unknown = Vec::new();
-            for mut applied in waiting {
+            for mut pending in waiting {
                 let mut waits = false;
-                for scalar in applied.scalars_mut() {
+                for scalar in pending.scalars_mut() {
                     scalar.for_each_column(&mut |i| waits |= unknown.contains(&i));
-                    placed.place(scalar);
+                    attached.resolve(scalar);
                 }
-                let is_over_all = matches!(applied.by, AppliedBy::Set(_) | AppliedBy::Window { .. });
-                if waits || is_over_all {
-                    unknown.push(APPLIED + applied.number);
+                let is_batched =
+                    matches!(pending.source, PendingSource::SetFunction(_) | PendingSource::Window { .. });
+                if waits || is_batched {
+                    unknown.push(PENDING_BASE + pending.number);
                 }
-                match applied.by {
-                    _ if waits => later.push(applied),
-                    AppliedBy::Set(_) => sets.push(applied),
-                    AppliedBy::Window { .. } => windows.push(applied),
+                match pending.source {
+                    _ if waits => later.push(pending),
+                    PendingSource::SetFunction(_) => sets.push(pending),
+                    PendingSource::Window { .. } => windows.push(pending),
                     _ => {
-                        placed.0.push((applied.number, plan.schema.len()));
-                        plan = within_height(Binder::append(plan, applied))?;
+                        attached.0.push((pending.number, plan.schema.len()));
+                        plan = check_plan_height(Binder::append_column(plan, pending))?;
                     }
                 }
             }
-            plan = attach_windows(plan, windows, &mut placed)?;
+            plan = attach_windows(plan, windows, &mut attached)?;
             if !sets.is_empty() {
-                plan = self.attach_sets(plan, sets, &mut placed)?;
+                plan = self.attach_srfs(plan, sets, &mut attached)?;
             }
             waiting = later;
         }
-        Ok((plan, placed))
+        Ok((plan, attached))
     }
 
-    /// The plan with one more column.
-    fn append(plan: Plan, applied: Applied) -> Plan {
+    /// Adds the operator that computes one pending column.
+    fn append_column(plan: Plan, pending: PendingColumn) -> Plan {
         let mut schema = plan.schema.clone();
-        schema.push(applied.column);
+        schema.push(pending.column);
         let below: Vec<Type> = plan.schema.iter().map(|c| c.ty).collect();
         let input = Box::new(plan);
-        let op = match applied.by {
-            AppliedBy::Subquery { subplan, slots, kind } => {
+        let op = match pending.source {
+            PendingSource::Subquery { subplan, slots, kind } => {
                 Op::Apply { input, subplan: Box::new(subplan), slots, kind }
             }
-            AppliedBy::Conditional { subqueries, value } => Op::Conditional { input, subqueries, value },
-            AppliedBy::Value(value) => {
+            PendingSource::Conditional { subqueries, value } => Op::Conditional { input, subqueries, value },
+            PendingSource::Value(value) => {
                 let columns = below.into_iter().enumerate();
                 let columns = columns.map(|(index, ty)| Scalar::Column { index, ty });
                 Op::Project { input, exprs: columns.chain([value]).collect() }
             }
-            AppliedBy::Set(_) | AppliedBy::Window { .. } => unreachable!("they are attached together"),
+            PendingSource::SetFunction(_) | PendingSource::Window { .. } => {
+                unreachable!("set-returning and window functions are attached in groups")
+            }
         };
         Plan { op, schema }
     }
 }
 
-/// Adds the columns of window functions: those over the same partitions and order are one operator.
-fn attach_windows(mut plan: Plan, mut windows: Vec<Applied>, placed: &mut Placed) -> Result<Plan> {
+/// Appends the columns of window functions. Calls with the same partitioning and ordering share one
+/// operator.
+fn attach_windows(
+    mut plan: Plan,
+    mut windows: Vec<PendingColumn>,
+    attached: &mut AttachedColumns,
+) -> Result<Plan> {
     while !windows.is_empty() {
-        let (mut over, mut others) = (None::<window::Over>, Vec::new());
+        let (mut over, mut others) = (None::<window::WindowGroup>, Vec::new());
         let mut schema = plan.schema.clone();
-        for Applied { number, column, by, before_grouping } in windows {
-            let AppliedBy::Window { partition, order, call } = by else { unreachable!("it is a window") };
+        for PendingColumn { number, column, source, before_grouping } in windows {
+            let PendingSource::Window { partition, order, call } = source else {
+                unreachable!("expected a window function")
+            };
             let is_same = over.as_ref().is_none_or(|over| {
-                let same = |(a, b): (&Scalar, &Scalar)| a.same(b) && !a.is_volatile();
+                let same = |(a, b): (&Scalar, &Scalar)| a.is_same(b) && !a.is_volatile();
                 let directions = |(a, b): (&SortKey, &SortKey)| {
                     (a.descending, a.nulls_first) == (b.descending, b.nulls_first) && same((&a.expr, &b.expr))
                 };
@@ -472,22 +500,27 @@ fn attach_windows(mut plan: Plan, mut windows: Vec<Applied>, placed: &mut Placed
                     && over.order.iter().zip(&order).all(directions)
             });
             if !is_same {
-                let by = AppliedBy::Window { partition, order, call };
-                others.push(Applied { number, column, by, before_grouping });
+                let source = PendingSource::Window { partition, order, call };
+                others.push(PendingColumn { number, column, source, before_grouping });
                 continue;
             }
-            placed.0.push((number, schema.len()));
+            attached.0.push((number, schema.len()));
             schema.push(column);
-            over.get_or_insert(window::Over { partition, order, calls: Vec::new() }).calls.push(call);
+            over.get_or_insert(window::WindowGroup { partition, order, calls: Vec::new() }).calls.push(call);
         }
-        plan = within_height(window::append(plan, over.expect("there was one at least"), schema))?;
+        plan = check_plan_height(window::add_window_operator(
+            plan,
+            over.expect("the list of windows is not empty"),
+            schema,
+        ))?;
         windows = others;
     }
     Ok(plan)
 }
 
-/// Fails with 54001 if a flat list of expressions has stacked up too many operators to recurse over.
-fn within_height(plan: Plan) -> Result<Plan> {
+/// Fails with 54001 if a flat list of expressions has stacked up too many operators to recurse
+/// over.
+fn check_plan_height(plan: Plan) -> Result<Plan> {
     const MAX_HEIGHT: usize = 3 * MAX_OPERATORS;
     if crate::optimize::height(&plan) > MAX_HEIGHT {
         let hint = "The statement has too many windows, subqueries or set-returning functions.";
@@ -496,24 +529,26 @@ fn within_height(plan: Plan) -> Result<Plan> {
     Ok(plan)
 }
 
-/// Where columns of [`scope::Applied`] are in the row: number and position.
+/// Positions of the attached pending columns, as pairs of [`scope::PendingColumn`] number and
+/// position in the row.
 #[derive(Default)]
-struct Placed(Vec<(usize, usize)>);
+struct AttachedColumns(Vec<(usize, usize)>);
 
-impl Placed {
-    /// Gives such columns their real positions; those not yet attached keep their virtual ones.
-    fn place(&self, scalar: &mut Scalar) {
+impl AttachedColumns {
+    /// Replaces the virtual positions of attached columns in `scalar` with real ones. Columns that
+    /// are not attached yet keep their virtual positions.
+    fn resolve(&self, scalar: &mut Scalar) {
         if self.0.is_empty() {
             return;
         }
         scalar.map_columns(&mut |i| {
-            let found = self.0.iter().find(|(number, _)| APPLIED + number == i);
+            let found = self.0.iter().find(|(number, _)| PENDING_BASE + number == i);
             found.map_or(i, |(_, position)| *position)
         });
     }
 }
 
-/// The integer type of a serial pseudo-type.
+/// Returns the integer type behind a serial pseudo-type, or `None` for any other name.
 pub fn serial_type(name: &str) -> Option<TypeKind> {
     match name {
         "serial" | "serial4" => Some(TypeKind::Int4),

@@ -1,31 +1,31 @@
 //! Finds the domains of a query's output columns, for CREATE TABLE AS and views.
 //!
 //! Bound expressions carry only base types, so this pass walks the syntax tree with the binder's
-//! [`Notes`]. A column keeps its domain if it is a column reference, a cast, a user function's
-//! result, or a choice among values of one domain (CASE, COALESCE, VALUES, set operations).
-//! Everything else has the base type.
+//! [`Annotations`]. A column keeps its domain if it is a column reference, a cast, a user
+//! function's result, or a choice among values of one domain (CASE, COALESCE, VALUES, set
+//! operations). Everything else has the base type.
 
 use std::collections::BTreeMap;
 
-use super::{Binder, NotedColumn, Notes};
+use super::{Annotations, Binder, ColumnAnnotation};
 use crate::ast::{Expr, ExprKind, Query, QueryBody, SelectItem, Statement, TableRef};
 use crate::catalog::CatalogReader;
 use crate::types::Oid;
-use crate::types::domain::{array_over, split};
+use crate::types::domain::{array_oid, split_oid};
 
 /// For each column, its domain or array of a domain. Missing entries mean the base type.
 type Domains = Vec<Option<Oid>>;
 
 impl Binder<'_> {
     /// Returns the domains of the output columns of `query`, whose binding produced `notes`.
-    pub(super) fn output_domains(&self, query: &Query, notes: &Notes) -> Domains {
+    pub(super) fn output_domains(&self, query: &Query, notes: &Annotations) -> Domains {
         Resolver { catalog: self.catalog, notes, ctes: Vec::new(), derived: BTreeMap::new() }.query(query)
     }
 }
 
 struct Resolver<'a> {
     catalog: &'a dyn CatalogReader,
-    notes: &'a Notes,
+    notes: &'a Annotations,
     /// Visible CTEs, innermost last.
     ctes: Vec<(&'a str, Domains)>,
     /// Subqueries and CTE references in FROM, by position in the text.
@@ -82,7 +82,7 @@ impl<'a> Resolver<'a> {
                 self.table_ref(first);
                 joins.iter().for_each(|join| self.table_ref(&join.right));
             }
-            TableRef::Functions { .. } | TableRef::Sampled { .. } | TableRef::Renamed { .. } => {}
+            TableRef::Functions { .. } | TableRef::Sampled { .. } | TableRef::AliasedJoin { .. } => {}
         }
     }
 
@@ -100,15 +100,15 @@ impl<'a> Resolver<'a> {
         })
     }
 
-    fn column(&self, column: &NotedColumn) -> Option<Oid> {
-        let (relation, place) = self.notes.place_of(column)?;
+    fn column(&self, column: &ColumnAnnotation) -> Option<Oid> {
+        let (relation, index) = self.notes.locate_column(column)?;
         // Notes identify columns by name, which a subquery may repeat.
-        if relation.columns[place + 1..].iter().any(|(name, _)| *name == column.name) {
+        if relation.columns[index + 1..].iter().any(|(name, _)| *name == column.name) {
             return None;
         }
-        let Some(id) = relation.id else { return *self.derived.get(&column.relation?)?.get(place)? };
+        let Some(id) = relation.id else { return *self.derived.get(&column.relation?)?.get(index)? };
         let table = self.catalog.relation(id)?;
-        table.columns[table.position_of(relation.columns[place].1)?].domain
+        table.columns[table.position_of(relation.columns[index].1)?].domain
     }
 
     fn expr(&mut self, expr: &'a Expr) -> Option<Oid> {
@@ -122,9 +122,9 @@ impl<'a> Resolver<'a> {
                 self.common(whens.iter().map(|(_, value)| value).chain([&**otherwise]))
             }
             ExprKind::Array(items) => {
-                let (element, _) = split(self.common(items.iter())?);
+                let (element, _) = split_oid(self.common(items.iter())?);
                 let is_scalar = !self.catalog.relation(element)?.domain()?.base.kind.is_array();
-                is_scalar.then(|| array_over(element))
+                is_scalar.then(|| array_oid(element))
             }
             ExprKind::Function(call) => {
                 let called = self.catalog.relation(*self.notes.routines.get(&call.name.position)?)?;

@@ -1,16 +1,17 @@
-//! Keys of partitions, and which values a partition has.
+//! Binds partition keys (PARTITION BY) and partition bounds (FOR VALUES).
 
 use super::Binder;
-use super::index::{MAX_PARTS, check_immutable, column_of};
+use super::index::{MAX_INDEX_COLUMNS, as_column_name, check_immutable};
 use super::inherit::not_partitioned;
-use super::row_expression::Purpose;
+use super::row_expression::RowExprKind;
 use super::select::figure_name;
+use super::statement::contains_column;
 use super::system_column::SYSTEM_COLUMNS;
-use super::utility::contains_column;
-use crate::ast::{CastContext, Expr, ExprKind, ForValues, IndexItem, PartitionBy, PartitionValues};
-use crate::catalog::key_text::part_of_key;
+use crate::ast::{CastContext, Expr, ExprKind, IndexItem, PartitionBoundSpec, PartitionBy, PartitionValues};
+use crate::catalog::key_text::format_key_column;
 use crate::catalog::{
-    BoundValue, Edge, IndexColumn, IndexKey, IndexMethod, PartitionBound, PartitionKey, Strategy, TableDesc,
+    BoundValue, IndexColumn, IndexKey, IndexMethod, PartitionBound, PartitionKey, PartitionStrategy,
+    RangeBoundDatum, TableDesc,
 };
 use crate::error::{Result, SqlError, SqlState};
 use crate::expr::readable::readable;
@@ -26,7 +27,7 @@ fn invalid_table(message: impl Into<String>) -> SqlError {
     SqlError::new(SqlState::INVALID_TABLE_DEFINITION, message.into())
 }
 
-fn is_same(a: &BoundValue, b: &BoundValue) -> bool {
+fn bound_values_equal(a: &BoundValue, b: &BoundValue) -> bool {
     match (a.value.is_null(), b.value.is_null()) {
         (false, false) => is_equal(&a.value, &b.value, a.ty.kind),
         (a, b) => a == b,
@@ -34,25 +35,26 @@ fn is_same(a: &BoundValue, b: &BoundValue) -> bool {
 }
 
 impl Binder<'_> {
-    /// PARTITION BY of a table with these columns.
-    pub(super) fn partition_key(&mut self, by: &PartitionBy, table: &TableDesc) -> Result<PartitionKey> {
-        let all = [Strategy::List, Strategy::Range, Strategy::Hash];
-        let named = all.into_iter().find(|strategy| strategy.word().eq_ignore_ascii_case(&by.strategy.name));
+    /// Binds the PARTITION BY clause of `table`.
+    pub(super) fn bind_partition_key(&mut self, by: &PartitionBy, table: &TableDesc) -> Result<PartitionKey> {
+        let all = [PartitionStrategy::List, PartitionStrategy::Range, PartitionStrategy::Hash];
+        let named =
+            all.into_iter().find(|strategy| strategy.keyword().eq_ignore_ascii_case(&by.strategy.name));
         let Some(strategy) = named else {
             let message = format!("unrecognized partitioning strategy \"{}\"", by.strategy.name);
             return Err(SqlError::new(SqlState::INVALID_PARAMETER_VALUE, message));
         };
-        if strategy == Strategy::List && by.columns.len() > 1 {
+        if strategy == PartitionStrategy::List && by.columns.len() > 1 {
             return Err(invalid("cannot use \"list\" partition strategy with more than one column"));
         }
-        if by.columns.len() > MAX_PARTS {
-            let message = format!("cannot partition using more than {MAX_PARTS} columns");
+        if by.columns.len() > MAX_INDEX_COLUMNS {
+            let message = format!("cannot partition using more than {MAX_INDEX_COLUMNS} columns");
             return Err(SqlError::new(SqlState(*b"54011"), message));
         }
         let columns = by.columns.iter().map(|item| self.partition_column(item, table, strategy));
         let columns: Vec<IndexColumn> = columns.collect::<Result<_>>()?;
         let is_ordered = |column: &IndexColumn| self.settings.text.has_ordered_keys(column.ty(table).kind);
-        if strategy == Strategy::Range && !columns.iter().all(is_ordered) {
+        if strategy == PartitionStrategy::Range && !columns.iter().all(is_ordered) {
             return Err(SqlError::unsupported("range partitioning by tsvector or tsquery"));
         }
         Ok(PartitionKey { strategy, columns })
@@ -62,14 +64,14 @@ impl Binder<'_> {
         &mut self,
         item: &IndexItem,
         table: &TableDesc,
-        strategy: Strategy,
+        strategy: PartitionStrategy,
     ) -> Result<IndexColumn> {
         let expr = &item.order.expr;
-        let of_generated = |position: usize| {
+        let generated_column_error = |position: usize| {
             let detail = format!("Column \"{}\" is a generated column.", table.columns[position].name);
             invalid("cannot use generated column in partition key").detail(detail).at(expr.position)
         };
-        let key = match column_of(expr, &table.name) {
+        let key = match as_column_name(expr, &table.name) {
             Some(name) => {
                 let found =
                     table.columns.iter().position(|column| column.name == name.name && !column.hidden);
@@ -85,12 +87,12 @@ impl Binder<'_> {
                     .at(expr.position));
                 };
                 if table.columns[position].generated.is_some() {
-                    return Err(of_generated(position));
+                    return Err(generated_column_error(position));
                 }
                 IndexKey::Column(position)
             }
             None => {
-                let purpose = Purpose::PartitionKey;
+                let purpose = RowExprKind::PartitionKey;
                 let expression = self.new_row_expression(expr, &table.name, &table.columns, purpose)?;
                 check_immutable(&expression, table, purpose)?;
                 if expression.columns.is_empty() {
@@ -98,13 +100,13 @@ impl Binder<'_> {
                 }
                 let mut used = expression.columns.iter().filter_map(|attnum| table.position_of(*attnum));
                 if let Some(position) = used.find(|position| table.columns[*position].generated.is_some()) {
-                    return Err(of_generated(position));
+                    return Err(generated_column_error(position));
                 }
                 IndexKey::Expression(figure_name(expr).unwrap_or_else(|| "expr".into()), expression)
             }
         };
-        let method = if strategy == Strategy::Hash { IndexMethod::Hash } else { IndexMethod::BTree };
-        let column = self.index_part(table, key, item, method).map_err(|error| {
+        let method = if strategy == PartitionStrategy::Hash { IndexMethod::Hash } else { IndexMethod::BTree };
+        let column = self.build_index_column(table, key, item, method).map_err(|error| {
             let word = method.name();
             match error.fields().hint.is_some() {
                 true => error.hint(format!(
@@ -114,22 +116,29 @@ impl Binder<'_> {
             }
         })?;
         let kind = column.ty(table).kind;
-        if strategy == Strategy::Hash && !has_hash(kind) {
-            return Err(SqlError::unsupported(format!("a partition by hash of type {}", self.shown(kind))));
+        if strategy == PartitionStrategy::Hash && !has_hash(kind) {
+            return Err(SqlError::unsupported(format!(
+                "hash partitioning by type {}",
+                self.format_type(kind)
+            )));
         }
         Ok(column)
     }
 
-    /// FOR VALUES of a partition of a table.
-    pub fn partition_bound(&mut self, given: &ForValues, parent: &TableDesc) -> Result<PartitionBound> {
-        let Some(key) = &parent.partitioned else { return Err(not_partitioned(&parent.name)) };
-        let parts = key.columns.as_slice();
+    /// Binds the FOR VALUES clause of a partition of `parent`.
+    pub fn bind_partition_bound(
+        &mut self,
+        given: &PartitionBoundSpec,
+        parent: &TableDesc,
+    ) -> Result<PartitionBound> {
+        let Some(key) = &parent.partition_key else { return Err(not_partitioned(&parent.name)) };
+        let key_columns = key.columns.as_slice();
         Ok(match (&given.values, key.strategy) {
-            (PartitionValues::Default, Strategy::Hash) => {
+            (PartitionValues::Default, PartitionStrategy::Hash) => {
                 return Err(invalid_table("a hash-partitioned table may not have a default partition"));
             }
             (PartitionValues::Default, _) => PartitionBound::Default,
-            (PartitionValues::Hash { modulus, remainder }, Strategy::Hash) => {
+            (PartitionValues::Hash { modulus, remainder }, PartitionStrategy::Hash) => {
                 let number = |value: i64| u32::try_from(value).ok().filter(|value| *value <= i32::MAX as u32);
                 let modulus = number(*modulus).filter(|modulus| *modulus > 0).ok_or_else(|| {
                     invalid_table("modulus for hash partition must be an integer value greater than zero")
@@ -139,59 +148,68 @@ impl Binder<'_> {
                     .ok_or_else(|| invalid_table("remainder for hash partition must be less than modulus"))?;
                 PartitionBound::Hash { modulus, remainder }
             }
-            (PartitionValues::List(items), Strategy::List) => {
+            (PartitionValues::List(items), PartitionStrategy::List) => {
                 let mut values: Vec<BoundValue> = Vec::with_capacity(items.len());
                 for item in items {
-                    let value = self.bound_value(item, parent, &parts[0])?;
-                    if !values.iter().any(|other| is_same(other, &value)) {
+                    let value = self.eval_bound_value(item, parent, &key_columns[0])?;
+                    if !values.iter().any(|other| bound_values_equal(other, &value)) {
                         values.push(value);
                     }
                 }
                 PartitionBound::List(values)
             }
-            (PartitionValues::Range { from, to }, Strategy::Range) => {
+            (PartitionValues::Range { from, to }, PartitionStrategy::Range) => {
                 for (word, given) in [("FROM", from), ("TO", to)] {
-                    if given.len() != parts.len() {
+                    if given.len() != key_columns.len() {
                         let message =
                             format!("{word} must specify exactly one value per partitioning column");
                         return Err(invalid_table(message));
                     }
                 }
                 PartitionBound::Range {
-                    from: self.edges(from, parent, parts)?,
-                    to: self.edges(to, parent, parts)?,
+                    from: self.bind_range_bound(from, parent, key_columns)?,
+                    to: self.bind_range_bound(to, parent, key_columns)?,
                 }
             }
             (_, strategy) => {
-                let word = strategy.word().to_lowercase();
+                let word = strategy.keyword().to_lowercase();
                 let message = format!("invalid bound specification for a {word} partition");
                 return Err(invalid_table(message).at(given.position));
             }
         })
     }
 
-    /// Where a range begins, or ends.
-    fn edges(&mut self, given: &[Expr], parent: &TableDesc, parts: &[IndexColumn]) -> Result<Vec<Edge>> {
-        let mut edges: Vec<Edge> = Vec::with_capacity(given.len());
-        for (expr, part) in given.iter().zip(parts) {
+    /// Binds the FROM or TO list of a range bound.
+    fn bind_range_bound(
+        &mut self,
+        given: &[Expr],
+        parent: &TableDesc,
+        key_columns: &[IndexColumn],
+    ) -> Result<Vec<RangeBoundDatum>> {
+        let mut edges: Vec<RangeBoundDatum> = Vec::with_capacity(given.len());
+        for (expr, key_column) in given.iter().zip(key_columns) {
             let name = match &expr.kind {
                 ExprKind::Column(names) if names.len() == 1 => names[0].name.as_str(),
                 _ => "",
             };
             let edge = match name {
-                "minvalue" => Edge::Least,
-                "maxvalue" => Edge::Greatest,
+                "minvalue" => RangeBoundDatum::MinValue,
+                "maxvalue" => RangeBoundDatum::MaxValue,
                 _ => {
-                    let value = self.bound_value(expr, parent, part)?;
+                    let value = self.eval_bound_value(expr, parent, key_column)?;
                     if value.value.is_null() {
                         return Err(invalid("cannot specify NULL in range bound"));
                     }
-                    Edge::Value(value)
+                    RangeBoundDatum::Value(value)
                 }
             };
             let word = match (edges.last(), &edge) {
-                (Some(Edge::Least), Edge::Value(_) | Edge::Greatest) => Some("MINVALUE"),
-                (Some(Edge::Greatest), Edge::Value(_) | Edge::Least) => Some("MAXVALUE"),
+                (Some(RangeBoundDatum::MinValue), RangeBoundDatum::Value(_) | RangeBoundDatum::MaxValue) => {
+                    Some("MINVALUE")
+                }
+                (Some(RangeBoundDatum::MaxValue), RangeBoundDatum::Value(_) | RangeBoundDatum::MinValue) => {
+                    Some("MAXVALUE")
+                }
                 _ => None,
             };
             if let Some(word) = word {
@@ -203,17 +221,25 @@ impl Binder<'_> {
         Ok(edges)
     }
 
-    fn bound_value(&mut self, expr: &Expr, parent: &TableDesc, part: &IndexColumn) -> Result<BoundValue> {
+    /// Evaluates a bound expression to a constant of the key column's type.
+    fn eval_bound_value(
+        &mut self,
+        expr: &Expr,
+        parent: &TableDesc,
+        key_column: &IndexColumn,
+    ) -> Result<BoundValue> {
         if contains_column(expr) {
             let message = "cannot use column reference in partition bound expression";
             return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message).at(expr.position));
         }
-        let ty = part.ty(parent);
-        let value = self.lone_expr(expr, "partition bound")?;
+        let ty = key_column.ty(parent);
+        let value = self.bind_standalone_expr(expr, "partition bound")?;
         let value = self.try_coerce(value, ty, CastContext::Assignment, expr.position)?.map_err(|_| {
-            let name = readable(&part_of_key(parent, part, true), &self.settings.text);
-            let message =
-                format!("specified value cannot be cast to type {} for column \"{name}\"", self.shown(ty));
+            let name = readable(&format_key_column(parent, key_column, true), &self.settings.text);
+            let message = format!(
+                "specified value cannot be cast to type {} for column \"{name}\"",
+                self.format_type(ty)
+            );
             SqlError::new(SqlState::DATATYPE_MISMATCH, message).at(expr.position)
         })?;
         let eval = EvalContext { text: self.settings.text.clone(), ..EvalContext::constant() };

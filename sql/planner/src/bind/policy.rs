@@ -1,84 +1,87 @@
-//! Policies on rows: what a statement sees and writes of tables with row security, and the way of their conditions to the
-//! catalog and back.
+//! Row-level security: applies policies to the rows that a statement reads and writes, and converts
+//! policy conditions to and from their stored text.
 //!
-//! Rows that policies hide are left out right above the scan of their table, below a [`Op::Barrier`]: nothing else that the
-//! statement asks of rows may tell of them. Rows that it writes are held against policies when that happens ([`PolicyCheck`]).
+//! Rows that policies hide are filtered out directly above the table scan, below an
+//! [`Op::Barrier`], so that no other expression in the statement can leak them. Written rows are
+//! checked at execution time ([`PolicyCheck`]).
 
 use std::cell::RefCell;
 use std::sync::Arc;
 
-use super::coerce::NOWHERE;
-use super::from::{Found, scan};
-use super::scope::{Applied, Clause, Level, Relation, Scope};
-use super::subquery::run_within;
-use super::target::Target;
-use super::view::unplaced;
-use super::{Binder, NotedColumn, Notes};
+use super::coerce::NO_POSITION;
+use super::from::{ResolvedRelation, table_scan};
+use super::scope::{Clause, PendingColumn, QueryLevel, Relation, Scope};
+use super::subquery::inline_pending;
+use super::target::ModifyTarget;
+use super::view::without_position;
+use super::{Annotations, Binder, ColumnAnnotation};
 use crate::ast::{Expr, ExprKind, PolicyCommand, QueryBody, SelectItem, TableRef};
 use crate::catalog::cache::RELATIONS_BY_OID;
-use crate::catalog::policy::Hold;
+use crate::catalog::policy::RlsStatus;
 use crate::catalog::{Catalog, PolicyDesc, TableDesc, ViewDesc};
 use crate::error::{Result, SqlError, SqlState};
 use crate::expr::Scalar;
 use crate::parse::parse_query;
 use crate::plan::logical::{Op, Plan};
 use crate::plan::print::{self, Layout};
-use crate::plan::{Moment, OutputColumn, PlanSettings, PolicyCheck, RowSecurity};
+use crate::plan::{OutputColumn, PlanSettings, PolicyCheck, PolicyEvent, RowSecurity};
 use crate::role::Roles;
 use crate::types::keyword::quote_identifier;
 use crate::types::{Datum, Oid, TypeKind};
 
-/// What errors call the place of a policy's condition.
+/// The clause name for policy conditions in error messages.
 const CLAUSE: Clause = Clause::Other("policy expressions");
 
-/// Conditions of policies one of which must hold: those of all permissive ones, or that of one restrictive one, with its name.
-struct Group<'p> {
+/// Policy conditions of which at least one must hold: those of all permissive policies, or that of
+/// one restrictive policy together with its name.
+struct PolicyGroup<'p> {
     policy: Option<&'p str>,
     conditions: Vec<&'p ViewDesc>,
 }
 
-/// What the policies of a table ask of a role that does something to a row: that all groups hold. `is_written`: to one that
-/// comes.
-fn groups<'p>(
+/// Returns the groups that must all hold for `role` to run `command` on a row. `is_new_row` selects
+/// the WITH CHECK conditions, which apply to new rows; USING is the fallback.
+fn policy_groups<'p>(
     catalog: &'p Catalog,
     role: Oid,
     table: &'p TableDesc,
     command: PolicyCommand,
-    is_written: bool,
-) -> Vec<Group<'p>> {
-    let asked = |policy: &'p PolicyDesc| {
-        let check = policy.check.as_ref().filter(|_| is_written);
+    is_new_row: bool,
+) -> Vec<PolicyGroup<'p>> {
+    let requested = |policy: &'p PolicyDesc| {
+        let check = policy.check.as_ref().filter(|_| is_new_row);
         check.or(policy.using.as_ref())
     };
     let (permissive, restrictive): (Vec<_>, Vec<_>) =
         catalog.policies_for(role, table, command).partition(|policy| policy.is_permissive);
-    let permissive = Group { policy: None, conditions: permissive.into_iter().filter_map(asked).collect() };
-    let restrictive = restrictive
-        .into_iter()
-        .filter_map(|policy| Some(Group { policy: Some(&policy.name), conditions: vec![asked(policy)?] }));
+    let permissive =
+        PolicyGroup { policy: None, conditions: permissive.into_iter().filter_map(requested).collect() };
+    let restrictive = restrictive.into_iter().filter_map(|policy| {
+        Some(PolicyGroup { policy: Some(&policy.name), conditions: vec![requested(policy)?] })
+    });
     std::iter::once(permissive).chain(restrictive).collect()
 }
 
-fn corrupt() -> SqlError {
-    SqlError::new(SqlState::DATA_CORRUPTED, "a policy has no condition")
+fn corrupt_policy() -> SqlError {
+    SqlError::new(SqlState::DATA_CORRUPTED, "stored policy has no condition")
 }
 
-/// One expression for conditions that must all hold.
-fn all(mut conditions: Vec<Scalar>) -> Scalar {
+/// Combines conditions with AND.
+fn and_all(mut conditions: Vec<Scalar>) -> Scalar {
     if conditions.len() == 1 { conditions.remove(0) } else { Scalar::And(conditions) }
 }
 
-/// The condition in the query of a policy, and how deep the query's text is nested.
-fn condition_of(stored: &ViewDesc) -> Result<(Expr, usize)> {
+/// Parses a policy's stored query. Returns its WHERE condition and the nesting depth of the text.
+fn parse_policy_condition(stored: &ViewDesc) -> Result<(Expr, usize)> {
     let (query, depth) = parse_query(&stored.query)?;
-    let QueryBody::Select(select) = query.body else { return Err(corrupt()) };
-    Ok((select.filter.ok_or_else(corrupt)?, depth))
+    let QueryBody::Select(select) = query.body else { return Err(corrupt_policy()) };
+    Ok((select.filter.ok_or_else(corrupt_policy)?, depth))
 }
 
-/// Whether expressions may read columns.
+/// Returns true if the expressions may read columns. Subqueries are assumed to.
 pub(super) fn reads_columns<'e>(exprs: impl IntoIterator<Item = &'e Expr>) -> bool {
-    let mut open: Vec<&Expr> = exprs.into_iter().collect();
-    while let Some(expr) = open.pop() {
+    let mut stack: Vec<&Expr> = exprs.into_iter().collect();
+    while let Some(expr) = stack.pop() {
         match &expr.kind {
             ExprKind::Column(_)
             | ExprKind::Wildcard(_)
@@ -87,13 +90,13 @@ pub(super) fn reads_columns<'e>(exprs: impl IntoIterator<Item = &'e Expr>) -> bo
             | ExprKind::ArraySubquery(_)
             | ExprKind::InSubquery { .. }
             | ExprKind::QuantifiedSubquery { .. } => return true,
-            _ => open.extend(expr.children()),
+            _ => stack.extend(expr.children()),
         }
     }
     false
 }
 
-/// The same of a select list.
+/// Like [`reads_columns`], for a RETURNING list.
 pub(super) fn returns_columns(items: &[SelectItem]) -> bool {
     items.iter().any(|item| match item {
         SelectItem::Expr { expr, .. } => reads_columns([expr]),
@@ -102,65 +105,68 @@ pub(super) fn returns_columns(items: &[SelectItem]) -> bool {
 }
 
 impl<'a> Binder<'a> {
-    /// The roles as which the statement was bound, where it depends on policies.
-    pub fn heeded_roles(&self) -> Option<Roles> {
-        self.catalog.whole().filter(|_| self.heeds_roles).map(|catalog| catalog.roles.clone())
+    /// Returns the roles that the statement was bound for, if the plan depends on policies.
+    pub fn policy_roles(&self) -> Option<Roles> {
+        self.catalog.full_catalog().filter(|_| self.depends_on_role).map(|catalog| catalog.roles.clone())
     }
 
-    /// Whether policies hold back rows of a table from who does something with them; `by`: see [`crate::plan::needs`].
-    pub(super) fn is_held(&mut self, by: Oid, table: &Arc<TableDesc>) -> Result<bool> {
+    /// Returns true if row-level security applies to the role `role_id` for this table. Fails if it
+    /// would but `row_security` is off. For `role_id`, see [`crate::plan::privileges`].
+    pub(super) fn is_row_security_active(&mut self, role_id: Oid, table: &Arc<TableDesc>) -> Result<bool> {
         if !table.row_security || self.settings.row_security == RowSecurity::Ignored {
             return Ok(false);
         }
-        // Where they leave nothing to be read, the plan would not name the table.
+        // Record the dependency here: if the policies hide all rows, the plan does not mention the
+        // table.
         if !self.views.iter().any(|known| known.id == table.id) {
             self.views.push(table.clone());
         }
-        self.heeds_roles = true;
-        let hold = self.all_of_catalog()?.hold_of_policies(self.role(by), table);
-        if hold == Hold::Free || self.settings.row_security == RowSecurity::Hides {
-            return Ok(hold != Hold::Free);
+        self.depends_on_role = true;
+        let hold = self.full_catalog()?.rls_status(self.effective_role(role_id), table);
+        if hold == RlsStatus::Bypassed || self.settings.row_security == RowSecurity::Enforced {
+            return Ok(hold != RlsStatus::Bypassed);
         }
         let message =
             format!("query would be affected by row-level security policy for table \"{}\"", table.name);
         let error = SqlError::new(SqlState::INSUFFICIENT_PRIVILEGE, message);
         Err(match hold {
-            Hold::HeldAsOwner => error.hint(
+            RlsStatus::ForcedOnOwner => error.hint(
                 "To disable the policy for the table's owner, use ALTER TABLE NO FORCE ROW LEVEL SECURITY.",
             ),
             _ => error,
         })
     }
 
-    fn role(&self, by: Oid) -> Oid {
-        if by == 0 { self.settings.role } else { by }
+    fn effective_role(&self, role_id: Oid) -> Oid {
+        if role_id == 0 { self.settings.role } else { role_id }
     }
 
-    /// The rows of a table that policies for all of some commands let through.
-    pub(super) fn secured(
+    /// Filters the rows of a table by the policies for all of `commands`, behind a security
+    /// barrier.
+    pub(super) fn apply_row_security(
         &mut self,
         rows: Plan,
         relation: &Relation,
         table: &Arc<TableDesc>,
-        by: Oid,
+        role_id: Oid,
         commands: &[PolicyCommand],
     ) -> Result<Plan> {
-        if !self.is_held(by, table)? {
+        if !self.is_row_security_active(role_id, table)? {
             return Ok(rows);
         }
-        let catalog = self.all_of_catalog()?;
+        let catalog = self.full_catalog()?;
         let mut predicates = Vec::new();
-        let ((), applies) = self.beside(|binder| {
+        let ((), pending) = self.in_policy_level(|binder| {
             for command in commands {
-                for group in groups(catalog, binder.role(by), table, *command, false) {
-                    predicates.extend(binder.group(&group, table, by, relation)?);
+                for group in policy_groups(catalog, binder.effective_role(role_id), table, *command, false) {
+                    predicates.extend(binder.bind_policy_group(&group, table, role_id, relation)?);
                 }
             }
             Ok(())
         })?;
         let schema = rows.schema.clone();
-        let (rows, placed) = self.attach(rows, applies)?;
-        predicates.iter_mut().for_each(|predicate| placed.place(predicate));
+        let (rows, attached) = self.attach_pending(rows, pending)?;
+        predicates.iter_mut().for_each(|predicate| attached.resolve(predicate));
         let mut input = rows.filter(predicates);
         if input.schema.len() > schema.len() {
             let column = |(index, column): (usize, &OutputColumn)| Scalar::Column { index, ty: column.ty };
@@ -170,103 +176,109 @@ impl<'a> Binder<'a> {
         Ok(input.behind_barrier())
     }
 
-    /// Has the rows of a target that the statement writes held against policies: when, against those for which command, and
-    /// whether as a row that comes.
-    pub(super) fn hold_written(
+    /// Registers policy checks for the rows that the statement writes to `target`. Each entry gives
+    /// the time of the check, the command whose policies apply, and whether WITH CHECK is used
+    /// instead of USING.
+    pub(super) fn add_policy_checks(
         &mut self,
-        target: &Target,
-        asked: &[(Moment, PolicyCommand, bool)],
+        target: &ModifyTarget,
+        requested: &[(PolicyEvent, PolicyCommand, bool)],
     ) -> Result<()> {
-        let (by, table) = (self.on_behalf_below(target), &target.table);
-        if !self.is_held(by, table)? {
+        let (role_id, table) = (self.target_privilege_role(target), &target.table);
+        if !self.is_row_security_active(role_id, table)? {
             return Ok(());
         }
-        let catalog = self.all_of_catalog()?;
+        let catalog = self.full_catalog()?;
         let relation = self.target_relation(table, &table.name, 0);
-        for (moment, command, is_written) in asked {
-            for group in groups(catalog, self.role(by), table, *command, *is_written) {
-                let (conditions, applies) =
-                    self.beside(|binder| binder.group(&group, table, by, &relation))?;
-                let mut condition = all(conditions);
-                let subqueries = run_within(applies, [&mut condition]);
+        for (event, command, is_new_row) in requested {
+            for group in policy_groups(catalog, self.effective_role(role_id), table, *command, *is_new_row) {
+                let (conditions, pending) = self
+                    .in_policy_level(|binder| binder.bind_policy_group(&group, table, role_id, &relation))?;
+                let mut condition = and_all(conditions);
+                let subqueries = inline_pending(pending, [&mut condition]);
                 let policy = group.policy.map(str::to_owned);
-                let (table, moment) = (table.id, *moment);
-                self.policy_checks.push(PolicyCheck { table, moment, policy, condition, subqueries });
+                let (table, event) = (table.id, *event);
+                self.policy_checks.push(PolicyCheck { table, event, policy, condition, subqueries });
             }
         }
         Ok(())
     }
 
-    fn all_of_catalog(&self) -> Result<&'a Catalog> {
+    fn full_catalog(&self) -> Result<&'a Catalog> {
         let reader = self.catalog;
-        reader
-            .whole()
-            .ok_or_else(|| SqlError::new(SqlState::INTERNAL, "policies are for roles, which are not known"))
+        reader.full_catalog().ok_or_else(|| {
+            SqlError::new(SqlState::INTERNAL, "cannot apply row-level security: roles are not available")
+        })
     }
 
-    /// Binds conditions at a level of their own; returns what has to be attached below them, too.
-    fn beside<T>(&mut self, bind: impl FnOnce(&mut Self) -> Result<T>) -> Result<(T, Vec<Applied>)> {
-        self.levels.push(Level::new(Scope::default(), CLAUSE));
-        let bound = bind(self);
-        let level = self.levels.pop().expect("it was pushed");
-        Ok((bound?, level.applies))
-    }
-
-    /// What must all be true for a group to hold.
-    fn group(
+    /// Runs `bind` in a new query level. Also returns the pending columns, which must be attached
+    /// below the conditions.
+    fn in_policy_level<T>(
         &mut self,
-        group: &Group<'_>,
+        bind: impl FnOnce(&mut Self) -> Result<T>,
+    ) -> Result<(T, Vec<PendingColumn>)> {
+        self.levels.push(QueryLevel::new(Scope::default(), CLAUSE));
+        let bound = bind(self);
+        let level = self.levels.pop().expect("the level was pushed above");
+        Ok((bound?, level.pending))
+    }
+
+    /// Binds a policy group as a list of conjuncts.
+    fn bind_policy_group(
+        &mut self,
+        group: &PolicyGroup<'_>,
         table: &Arc<TableDesc>,
-        by: Oid,
+        role_id: Oid,
         relation: &Relation,
     ) -> Result<Vec<Scalar>> {
         let (mut any, mut mark) = (Vec::with_capacity(group.conditions.len()), None);
         for condition in &group.conditions {
-            any.push(self.stored_condition(condition, table, by, relation)?);
-            mark.get_or_insert(self.mark());
+            any.push(self.bind_policy_condition(condition, table, role_id, relation)?);
+            mark.get_or_insert(self.pending_mark());
         }
         Ok(match any.len() {
             0 => vec![Scalar::constant(Datum::Bool(false), TypeKind::Bool)],
             1 => any.remove(0),
             _ => {
-                let any = Scalar::Or(any.into_iter().map(all).collect());
-                vec![self.conditional(mark.unwrap_or_default(), any)]
+                let any = Scalar::Or(any.into_iter().map(and_all).collect());
+                vec![self.make_conditional(mark.unwrap_or_default(), any)]
             }
         })
     }
 
-    /// Binds a policy's condition at the present level, over the rows of its table. Its subqueries are asked on behalf of who is
-    /// held by it.
-    fn stored_condition(
+    /// Binds a policy's condition at the current level, over the rows of its table. Its subqueries
+    /// run with the privileges of `role_id`, the role that the policy applies to.
+    fn bind_policy_condition(
         &mut self,
         stored: &ViewDesc,
         table: &Arc<TableDesc>,
-        by: Oid,
+        role_id: Oid,
         relation: &Relation,
     ) -> Result<Vec<Scalar>> {
-        // One that is asked of the table itself, on behalf of somebody else, may come to an end.
-        if self.within.iter().filter(|outer| outer.id == table.id).count() > 1 {
+        // Allow one level of recursion: the table may be read again as another role, for which the
+        // expansion ends.
+        if self.view_stack.iter().filter(|outer| outer.id == table.id).count() > 1 {
             let message = format!("infinite recursion detected in policy for relation \"{}\"", table.name);
             return Err(SqlError::new(SqlState(*b"42P17"), message));
         }
-        let (condition, depth) = condition_of(stored)?;
-        self.check_depth_of_views(depth)?;
+        let (condition, depth) = parse_policy_condition(stored)?;
+        self.check_view_depth(depth)?;
         let policy = TableDesc {
             id: table.id,
             name: table.name.clone(),
-            owner: by,
+            owner: role_id,
             view: Some(stored.clone()),
             ..TableDesc::default()
         };
         let mut level = self.levels.pop();
-        let bound = self.apart(Arc::new(policy), depth, |binder| {
+        let bound = self.in_object_context(Arc::new(policy), depth, |binder| {
             let mut relation = relation.clone();
-            binder.name_as_stored(&mut relation, table.id);
-            // Nobody needs rights for what policies look at.
+            binder.apply_stored_names(&mut relation, table.id);
+            // Columns that a policy reads need no privileges.
             relation.columns.iter_mut().for_each(|column| column.source = (0, 0));
-            let own = level.take().expect("the caller has one");
-            binder.levels.push(Level { scope: Scope::of(relation), ..own });
-            let bound = binder.predicates(&condition, "POLICY");
+            let own = level.take().expect("the caller pushed a level");
+            binder.levels.push(QueryLevel { scope: Scope::of(relation), ..own });
+            let bound = binder.bind_conjuncts(&condition, "POLICY");
             level = binder.levels.pop();
             bound
         });
@@ -274,76 +286,79 @@ impl<'a> Binder<'a> {
         bound
     }
 
-    /// A condition of a policy as the catalog keeps it, and the versions of the relations in it.
-    pub fn new_policy(
+    /// Converts a policy condition to its stored form. Also returns the versions of the relations
+    /// that it uses.
+    pub fn bind_new_policy(
         &self,
         table: &Arc<TableDesc>,
         condition: &Expr,
     ) -> Result<(ViewDesc, Vec<(Oid, u64)>)> {
-        self.bind_expressions(table)?;
-        // PostgreSQL does not say where.
-        let notes = self.noted_condition(table, condition, NOWHERE, None).map_err(unplaced)?;
+        self.bind_table_expressions(table)?;
+        // PostgreSQL reports no position for these errors.
+        let notes =
+            self.analyze_policy_condition(table, condition, NO_POSITION, None).map_err(without_position)?;
         let text = print::stored_expression(condition, &notes, &|column| quote_identifier(&column.name));
         let query = format!("SELECT FROM {RELATIONS_BY_OID}.\"{}\" WHERE {text}", table.id);
         let stored = ViewDesc { query, relations: notes.used, ..ViewDesc::default() };
-        // It must read back as the same.
-        let (_, relation) = scan(table);
+        // Check that the stored text can be bound again.
+        let (_, relation) = table_scan(table);
         let mut binder = Binder::new(self.catalog, self.settings, &[]);
-        match binder.beside(|binder| binder.stored_condition(&stored, table, 0, &relation)) {
+        match binder.in_policy_level(|binder| binder.bind_policy_condition(&stored, table, 0, &relation)) {
             Ok(_) => Ok((stored, notes.versions.into_iter().collect())),
             Err(error) if error.state() == SqlState::STATEMENT_TOO_COMPLEX => Err(error),
             Err(error) => {
-                tracing::debug!(%error, query = stored.query, "a condition is not stored");
+                tracing::debug!(%error, query = stored.query, "rejected policy condition: its stored text failed to bind");
                 Err(SqlError::unsupported("this expression in a policy"))
             }
         }
     }
 
-    /// What there is to know of a condition over the rows of a table. `stored`: the text is what the catalog keeps.
-    fn noted_condition(
+    /// Binds a condition over a table's rows and returns its annotations. `stored` is set if the
+    /// text comes from the catalog.
+    fn analyze_policy_condition(
         &self,
         table: &Arc<TableDesc>,
         condition: &Expr,
         position: usize,
         stored: Option<&ViewDesc>,
-    ) -> Result<Notes> {
-        let (_, mut relation) = scan(table);
+    ) -> Result<Annotations> {
+        let (_, mut relation) = table_scan(table);
         relation.position = position;
-        // It sees no variables of a routine.
+        // The variables of an enclosing routine are not visible.
         let settings = PlanSettings { variables: None, ..self.settings.clone() };
         let mut binder = Binder::new(self.catalog, &settings, &[]);
         binder.is_stored = stored.is_some();
-        binder.notes = Some(RefCell::default());
-        binder.use_relation(&Found::Table(table.clone()), &relation);
+        binder.annotations = Some(RefCell::default());
+        binder.record_dependency(&ResolvedRelation::Table(table.clone()), &relation);
         if let Some(stored) = stored {
             let view = Some(stored.clone());
-            binder.within.push(Arc::new(TableDesc { id: table.id, view, ..TableDesc::default() }));
-            binder.name_as_stored(&mut relation, table.id);
+            binder.view_stack.push(Arc::new(TableDesc { id: table.id, view, ..TableDesc::default() }));
+            binder.apply_stored_names(&mut relation, table.id);
         }
-        binder.note_relation(&relation, Some(table.id));
-        binder.levels.push(Level::new(Scope::of(relation), CLAUSE));
-        binder.condition(condition, "POLICY")?;
+        binder.annotate_relation(&relation, Some(table.id));
+        binder.levels.push(QueryLevel::new(Scope::of(relation), CLAUSE));
+        binder.bind_condition(condition, "POLICY")?;
         if let Some((index, position)) = binder.param_positions.first() {
             let message = format!("there is no parameter ${}", index + 1);
             return Err(SqlError::new(SqlState::UNDEFINED_PARAMETER, message).at(*position));
         }
-        Ok(binder.notes.take().expect("they were asked for").into_inner())
+        Ok(binder.annotations.take().expect("annotations were enabled above").into_inner())
     }
 
-    /// A policy's condition as people read it.
-    pub fn shown_policy(&self, table: &Arc<TableDesc>, stored: &ViewDesc) -> Result<String> {
+    /// Formats a policy's condition for display.
+    pub fn deparse_policy(&self, table: &Arc<TableDesc>, stored: &ViewDesc) -> Result<String> {
         let (query, _) = parse_query(&stored.query)?;
-        let QueryBody::Select(select) = &query.body else { return Err(corrupt()) };
-        let [TableRef::Table { name, .. }] = select.from.as_slice() else { return Err(corrupt()) };
-        let condition = select.filter.as_ref().ok_or_else(corrupt)?;
-        let notes = self.noted_condition(table, condition, name.position, Some(stored))?;
-        let own_name = |known: &NotedColumn| {
+        let QueryBody::Select(select) = &query.body else { return Err(corrupt_policy()) };
+        let [TableRef::Table { name, .. }] = select.from.as_slice() else { return Err(corrupt_policy()) };
+        let condition = select.filter.as_ref().ok_or_else(corrupt_policy)?;
+        let notes = self.analyze_policy_condition(table, condition, name.position, Some(stored))?;
+        let own_name = |known: &ColumnAnnotation| {
             let mut columns = stored.relation(table.id).into_iter().flat_map(|relation| &relation.columns);
             let column = columns.find(|column| column.name == known.name);
             let place = column.and_then(|column| table.position_of(column.attnum));
             quote_identifier(place.map_or(&known.name, |place| &table.columns[place].name))
         };
         let layout = Layout::default();
-        Ok(print::shown_condition(select, &notes, &own_name, self.catalog, &self.settings.text, layout))
+        Ok(print::display_condition(select, &notes, &own_name, self.catalog, &self.settings.text, layout))
     }
 }

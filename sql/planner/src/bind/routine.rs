@@ -1,133 +1,147 @@
-//! Calls of users' routines, and the variables of the routine that a statement is in.
+//! Calls of user-defined functions and procedures, and references to the variables of the routine
+//! that contains a statement.
+//!
+//! A call is bound in one of three ways. A simple SQL function is inlined. A pure function that an
+//! index or generated column uses gets a precompiled body. Any other call in a query becomes a plan
+//! step of its own, because only such a step can run a routine.
 
 use std::sync::Arc;
 
 use super::Binder;
-use super::coerce::{NOWHERE, choose, signature};
-use super::open::{Open, array_of, concrete, element_of, result_type};
-use super::scope::{APPLIED, AppliedBy, Clause, Level, Scope};
+use super::coerce::{NO_POSITION, expand_signature, select_candidate};
+use super::polymorphic::{PolymorphicTypes, array_of, infer_polymorphic, resolve_polymorphic, result_type};
+use super::scope::{Clause, PENDING_BASE, PendingSource, QueryLevel, Scope};
 use crate::ast::{ArgMode, CastContext, Expr, FunctionCall, Ident, ObjectName, TypeName};
 use crate::catalog::extension::has_function;
-use crate::catalog::privilege::Rights;
-use crate::catalog::routine::{ArgDesc, CalledRoutine, Language, is_open};
+use crate::catalog::privilege::Privileges;
+use crate::catalog::routine::{ArgDesc, CalledRoutine, Language, is_polymorphic_arg};
 use crate::catalog::{RoutineDesc, TableDesc};
 use crate::error::{Result, SqlError, SqlState};
-use crate::expr::{Called, Scalar};
-use crate::func::{FIELD, Volatility, lookup_function, reads_clock};
+use crate::expr::{ResolvedRoutine, Scalar};
+use crate::func::{FIELD_SELECT, Volatility, lookup_function, reads_clock};
 use crate::plan::physical::RowSource;
 use crate::plan::{OutputColumn, PlanSettings, Variables};
-use crate::plpgsql::computed::Body;
-use crate::plpgsql::sql::value_of;
-use crate::plpgsql::{Declared, Wanted, compile_called};
+use crate::plpgsql::pure::PureBody;
+use crate::plpgsql::sql::as_simple_expression;
+use crate::plpgsql::{TargetType, VariableType, compile_called};
 use crate::types::name::{ROUTINES_BY_OID, routine_by_oid};
 use crate::types::{Datum, Field, Oid, Repr, TextContext, Type, TypeKind};
 
-/// A call that fits a routine.
-pub(super) struct Fit {
+/// A routine that matches a call's argument count and names.
+pub(super) struct CallMatch {
     pub desc: Arc<TableDesc>,
-    /// Types that it wants of the arguments given, in their order.
-    pub wanted: Vec<TypeKind>,
-    /// Where each input comes from.
-    inputs: Vec<Input>,
-    /// How many inputs have their defaults.
+    /// The parameter type for each argument, in call order.
+    pub param_types: Vec<TypeKind>,
+    /// The source of each input parameter's value.
+    inputs: Vec<ArgSource>,
+    /// Number of parameters that take their default.
     defaults: usize,
 }
 
 #[derive(Clone, Copy, PartialEq)]
-enum Input {
-    /// The argument of this number.
+enum ArgSource {
+    /// The argument at this index.
     Given(usize),
-    /// All from this one on, as an array.
-    Rest(usize),
+    /// The arguments from this index on, packed into an array.
+    Variadic(usize),
     Default,
 }
 
-impl Fit {
-    /// How a call with `count` arguments, the last of which have names, could be one of a routine.
-    pub fn new(desc: &Arc<TableDesc>, count: usize, names: &[Ident], spread: bool) -> Option<Fit> {
+impl CallMatch {
+    /// Matches a call against a routine. The last of the `count` arguments have `names`.
+    /// `has_variadic_keyword` is true if the call uses the VARIADIC keyword. Returns `None` if the
+    /// call does not match.
+    pub fn new(
+        desc: &Arc<TableDesc>,
+        count: usize,
+        names: &[Ident],
+        has_variadic_keyword: bool,
+    ) -> Option<CallMatch> {
         let routine = desc.routine.as_ref()?;
-        let takes: Vec<&ArgDesc> = routine.inputs().collect();
+        let params: Vec<&ArgDesc> = routine.inputs().collect();
         let positional = count - names.len();
-        let rest = takes
+        let rest = params
             .iter()
             .position(|arg| arg.mode == ArgMode::Variadic)
-            .filter(|_| !spread && names.is_empty());
-        let mut wanted = Vec::with_capacity(count);
-        let mut inputs = vec![Input::Default; takes.len()];
-        for (n, arg) in takes.iter().enumerate().take(positional) {
+            .filter(|_| !has_variadic_keyword && names.is_empty());
+        let mut param_types = Vec::with_capacity(count);
+        let mut inputs = vec![ArgSource::Default; params.len()];
+        for (n, arg) in params.iter().enumerate().take(positional) {
             if rest == Some(n) {
                 let element = arg.ty.kind.element().unwrap_or(match arg.ty.kind {
                     TypeKind::AnyArray => TypeKind::AnyElement,
                     TypeKind::AnyCompatibleArray => TypeKind::AnyCompatible,
                     _ => TypeKind::Any,
                 });
-                wanted.resize(positional, element);
-                inputs[n] = Input::Rest(n);
+                param_types.resize(positional, element);
+                inputs[n] = ArgSource::Variadic(n);
                 break;
             }
-            wanted.push(arg.ty.kind);
-            inputs[n] = Input::Given(n);
+            param_types.push(arg.ty.kind);
+            inputs[n] = ArgSource::Given(n);
         }
-        if wanted.len() < positional {
+        if param_types.len() < positional {
             return None;
         }
         for (n, name) in names.iter().enumerate() {
-            let at = takes.iter().position(|arg| arg.name == name.name)?;
-            if inputs[at] != Input::Default {
+            let at = params.iter().position(|arg| arg.name == name.name)?;
+            if inputs[at] != ArgSource::Default {
                 return None;
             }
-            inputs[at] = Input::Given(positional + n);
-            wanted.push(takes[at].ty.kind);
+            inputs[at] = ArgSource::Given(positional + n);
+            param_types.push(params[at].ty.kind);
         }
-        let missing = inputs.iter().zip(&takes).filter(|(input, _)| **input == Input::Default);
+        let missing = inputs.iter().zip(&params).filter(|(input, _)| **input == ArgSource::Default);
         if missing.clone().any(|(_, arg)| arg.default.is_none()) {
             return None;
         }
         let defaults = missing.count();
-        Some(Fit { desc: desc.clone(), wanted, inputs, defaults })
+        Some(CallMatch { desc: desc.clone(), param_types, inputs, defaults })
     }
 }
 
-/// How many steps for calls of users' functions a plan may have, each over the one before: what runs plans recurses.
+/// Maximum number of plan steps that call user-defined functions. Each is stacked on the previous
+/// one, and the executor recurses over the plan.
 const MAX_CALLS: usize = 300;
 
-/// How deep what stands in the place of a call may be: calls nest, and what compiles expressions recurses.
+/// Maximum depth of an inlined function body. Calls nest, and the expression compiler recurses.
 const MAX_INLINED_DEPTH: usize = 5;
 
 fn is_shallow(scalar: &Scalar, depth: usize) -> bool {
     depth > 0 && scalar.children().into_iter().all(|child| is_shallow(child, depth - 1))
 }
 
-/// Puts a call's arguments in the place of parameters.
-fn put_arguments(scalar: &mut Scalar, args: &[Scalar]) {
+/// Replaces parameters with the arguments of a call.
+fn substitute_arguments(scalar: &mut Scalar, args: &[Scalar]) {
     if let Scalar::Param { index, .. } = scalar {
         *scalar = args[*index].clone();
         return;
     }
-    scalar.children_mut().into_iter().for_each(|child| put_arguments(child, args));
+    scalar.children_mut().into_iter().for_each(|child| substitute_arguments(child, args));
 }
 
-/// Which arguments of a CALL only come out, by number; `None`: the procedure has no such ones, or lacks some.
-fn only_out(routine: &RoutineDesc, call: &FunctionCall) -> Option<Vec<bool>> {
+/// Returns, for each argument of a CALL, whether it is an OUT argument. Returns `None` if the
+/// procedure has no OUT parameters or the call omits some.
+fn out_argument_mask(routine: &RoutineDesc, call: &FunctionCall) -> Option<Vec<bool>> {
     let args = &routine.args;
     let rest = args.iter().position(|arg| arg.mode == ArgMode::Variadic).unwrap_or(usize::MAX);
     let positional = call.args.len() - call.names.len();
     let named = call.names.iter().map(|name| args.iter().position(|arg| arg.name == name.name));
-    let places: Option<Vec<usize>> = (0..positional).map(|n| Some(n.min(rest))).chain(named).collect();
+    let indexes: Option<Vec<usize>> = (0..positional).map(|n| Some(n.min(rest))).chain(named).collect();
     let is_out = |place: usize| args.get(place).is_some_and(|arg| arg.mode == ArgMode::Out);
-    let out: Vec<bool> = places?.into_iter().map(is_out).collect();
-    let wanted = args.iter().filter(|arg| arg.mode == ArgMode::Out).count();
-    (wanted > 0 && out.iter().filter(|out| **out).count() == wanted).then_some(out)
+    let out: Vec<bool> = indexes?.into_iter().map(is_out).collect();
+    let expected = args.iter().filter(|arg| arg.mode == ArgMode::Out).count();
+    (expected > 0 && out.iter().filter(|out| **out).count() == expected).then_some(out)
 }
 
-/// A call with its arguments as the routine takes them.
+/// A resolved call, with arguments coerced to the parameter types.
 pub(super) struct RoutineCall {
-    pub called: Arc<Called>,
+    pub called: Arc<ResolvedRoutine>,
     pub args: Vec<Scalar>,
 }
 
 impl Binder<'_> {
-    /// The users' routines that a call may mean.
+    /// Returns the user-defined routines that have the call's name.
     pub(super) fn routines_named(&self, call: &FunctionCall) -> Vec<Arc<TableDesc>> {
         if call.name.schema.as_deref() == Some(ROUTINES_BY_OID) {
             let found = call.name.name.parse().ok().and_then(|oid| self.catalog.relation(oid));
@@ -138,13 +152,15 @@ impl Binder<'_> {
         let is_extension =
             || (self.is_stored || self.body_bindings().is_some()) && has_function(&call.name.name);
         if self.ignores_search_path() && call.name.schema.is_none() || is_extension() {
-            // The catalog's texts mean built-in ones by that, wherever who uses them looks for names.
+            // In stored text, an unqualified name always means a built-in function, regardless of
+            // the search path.
             return Vec::new();
         }
         self.catalog.routines(call.name.schema.as_deref(), &call.name.name)
     }
 
-    /// The user's routine that a call means, if it is one; `args` are taken then.
+    /// Resolves a call to a user-defined routine and takes `args`. Returns `None` if no such
+    /// routine is the best match.
     pub(super) fn find_routine(
         &mut self,
         call: &FunctionCall,
@@ -157,14 +173,16 @@ impl Binder<'_> {
             return Ok(None);
         }
         let given: Vec<TypeKind> = args.iter().map(|(arg, _)| arg.ty().kind).collect();
-        let mut fits: Vec<Fit> = Vec::new();
-        for fit in routines.iter().filter_map(|desc| Fit::new(desc, given.len(), &call.names, call.variadic))
+        let mut matches: Vec<CallMatch> = Vec::new();
+        for candidate in
+            routines.iter().filter_map(|desc| CallMatch::new(desc, given.len(), &call.names, call.variadic))
         {
-            // Of those that want the same the one with the fewest defaults is meant.
-            match fits.iter_mut().find(|other| other.wanted == fit.wanted) {
-                Some(other) if other.defaults > fit.defaults => *other = fit,
+            // Among routines with the same parameter types, prefer the one that needs the fewest
+            // defaults.
+            match matches.iter_mut().find(|other| other.param_types == candidate.param_types) {
+                Some(other) if other.defaults > candidate.defaults => *other = candidate,
                 Some(_) => {}
-                None => fits.push(fit),
+                None => matches.push(candidate),
             }
         }
         let builtins = if call.name.schema.is_none() && call.names.is_empty() {
@@ -172,23 +190,23 @@ impl Binder<'_> {
         } else {
             &[]
         };
-        let builtins = builtins.iter().filter_map(|b| signature(b.args, b.variadic, given.len()));
+        let builtins = builtins.iter().filter_map(|b| expand_signature(b.args, b.variadic, given.len()));
         let mut candidates: Vec<Vec<TypeKind>> = builtins.collect();
-        let built_in = candidates.len();
-        candidates.extend(fits.iter().map(|fit| fit.wanted.clone()));
-        match choose(&candidates, &given, self.casts()) {
-            Ok(Some(n)) if n < built_in => Ok(None),
+        let builtin_count = candidates.len();
+        candidates.extend(matches.iter().map(|candidate| candidate.param_types.clone()));
+        match select_candidate(&candidates, &given, self.user_casts()) {
+            Ok(Some(n)) if n < builtin_count => Ok(None),
             Ok(Some(n)) => {
-                let fit = fits.swap_remove(n - built_in);
-                self.use_schema(&call.name, fit.desc.schema)?;
-                self.note(|notes| notes.routines.insert(call.name.position, fit.desc.id));
-                // Also in a view it is called by who runs the statement.
-                self.needs.add(0, fit.desc.id, Rights::EXECUTE);
-                self.fitted(fit, std::mem::take(args), position).map(Some)
+                let candidate = matches.swap_remove(n - builtin_count);
+                self.require_schema_usage(&call.name, candidate.desc.schema)?;
+                self.annotate(|notes| notes.routines.insert(call.name.position, candidate.desc.id));
+                // EXECUTE is checked for the role that runs the statement, even inside a view.
+                self.required_privileges.add(0, candidate.desc.id, Privileges::EXECUTE);
+                self.build_routine_call(candidate, std::mem::take(args), position).map(Some)
             }
             Ok(None) => Ok(None),
             Err(()) => {
-                let types: Vec<String> = given.iter().map(|kind| self.shown(*kind)).collect();
+                let types: Vec<String> = given.iter().map(|kind| self.format_type(*kind)).collect();
                 let message = format!("function {}({}) is not unique", call.name, types.join(", "));
                 let hint =
                     "Could not choose a best candidate function. You might need to add explicit type casts.";
@@ -197,49 +215,53 @@ impl Binder<'_> {
         }
     }
 
-    /// Converts the arguments to what a routine takes.
-    pub(super) fn fitted(
+    /// Coerces the arguments to the routine's parameter types, packs variadic arguments and fills
+    /// in defaults.
+    pub(super) fn build_routine_call(
         &mut self,
-        fit: Fit,
+        candidate: CallMatch,
         args: Vec<(Scalar, usize)>,
         position: usize,
     ) -> Result<RoutineCall> {
-        let desc = fit.desc;
-        let routine = desc.routine.as_ref().expect("it is one");
+        let desc = candidate.desc;
+        let routine = desc.routine.as_ref().expect("the descriptor is a routine");
         let given: Vec<TypeKind> = args.iter().map(|(arg, _)| arg.ty().kind).collect();
-        let element = element_of(&fit.wanted, &given);
+        let element = infer_polymorphic(&candidate.param_types, &given);
         let mut args: Vec<Option<(Scalar, usize)>> = args.into_iter().map(Some).collect();
-        let mut taken = Vec::with_capacity(fit.inputs.len());
-        for (input, arg) in fit.inputs.iter().zip(routine.inputs()) {
-            let to = Type::new(concrete(arg.ty.kind, element));
+        let mut coerced = Vec::with_capacity(candidate.inputs.len());
+        for (input, arg) in candidate.inputs.iter().zip(routine.inputs()) {
+            let to = Type::new(resolve_polymorphic(arg.ty.kind, element));
             let value = match input {
-                Input::Given(n) => {
-                    let (value, at) = args[*n].take().expect("each is used once");
-                    // `"any"` takes what comes, but no unknown.
+                ArgSource::Given(n) => {
+                    let (value, at) = args[*n].take().expect("each argument is used once");
+                    // `"any"` accepts the argument's own type. An unknown literal is still coerced.
                     let is_any = arg.ty.kind == TypeKind::Any && value.ty().kind != TypeKind::Unknown;
                     let to = if is_any { value.ty() } else { to };
                     self.coerce(value, to, CastContext::Implicit, at)?
                 }
-                Input::Rest(first) => {
+                ArgSource::Variadic(first) => {
                     let item = Type::new(to.kind.element().unwrap_or(TypeKind::Text));
                     let rest = args.split_off(*first).into_iter().flatten();
                     let items = rest.map(|(value, at)| self.coerce(value, item, CastContext::Implicit, at));
                     Scalar::Array { items: items.collect::<Result<_>>()?, ty: array_of(item.kind, position)? }
                 }
-                Input::Default => {
-                    let text = arg.default.as_deref().expect("it has one, or the call does not fit");
-                    let value =
-                        self.nested(|binder| binder.stored_expression(text, "DEFAULT expressions"))?;
-                    self.coerce(value, to, CastContext::Assignment, NOWHERE)?
+                ArgSource::Default => {
+                    let text =
+                        arg.default.as_deref().expect("a matched call omits only arguments with defaults");
+                    let value = self
+                        .with_nesting_limit(|binder| binder.bind_stored_expr(text, "DEFAULT expressions"))?;
+                    self.coerce(value, to, CastContext::Assignment, NO_POSITION)?
                 }
             };
-            taken.push(self.belonging(value, arg.domain)?);
+            coerced.push(self.coerce_to_domain(value, arg.domain)?);
         }
-        let called = self.called(&desc, taken.iter().map(Scalar::ty).collect(), element, position)?;
-        Ok(RoutineCall { called: Arc::new(called), args: taken })
+        let called =
+            self.instantiate_routine(&desc, coerced.iter().map(Scalar::ty).collect(), element, position)?;
+        Ok(RoutineCall { called: Arc::new(called), args: coerced })
     }
 
-    /// A call of the routine of an OID with the arguments that it takes, those of VARIADIC as an array; `None`: there is none.
+    /// Builds a call of the routine with the OID `id`. Variadic arguments must already be an array.
+    /// Returns `None` if the routine does not exist or does not match.
     pub(super) fn routine_by_id(
         &mut self,
         id: Oid,
@@ -247,21 +269,21 @@ impl Binder<'_> {
         position: usize,
     ) -> Result<Option<RoutineCall>> {
         let desc = self.catalog.relation(id);
-        let fit = desc.and_then(|desc| Fit::new(&desc, args.len(), &[], true));
-        fit.map(|fit| self.fitted(fit, args, position)).transpose()
+        let candidate = desc.and_then(|desc| CallMatch::new(&desc, args.len(), &[], true));
+        candidate.map(|candidate| self.build_routine_call(candidate, args, position)).transpose()
     }
 
-    /// A routine for arguments of certain types.
-    pub(super) fn called(
+    /// Resolves a routine's result type and output columns for the given argument types.
+    pub(super) fn instantiate_routine(
         &self,
         desc: &Arc<TableDesc>,
         args: Vec<Type>,
-        element: Option<Open>,
+        element: Option<PolymorphicTypes>,
         position: usize,
-    ) -> Result<Called> {
-        let routine = desc.routine.as_ref().expect("it is one");
+    ) -> Result<ResolvedRoutine> {
+        let routine = desc.routine.as_ref().expect("the descriptor is a routine");
         let outputs: Vec<&ArgDesc> = routine.outputs().collect();
-        let actual = |ty: Type| match is_open(ty.kind) {
+        let actual = |ty: Type| match is_polymorphic_arg(ty.kind) {
             true => result_type(ty.kind, element, position),
             false => Ok(ty),
         };
@@ -282,16 +304,16 @@ impl Binder<'_> {
                 None => vec![Field::new(desc.name.clone(), result)],
             };
         }
-        Ok(Called { desc: desc.clone(), args, result, columns: fields.into(), body: None })
+        Ok(ResolvedRoutine { desc: desc.clone(), args, result, columns: fields.into(), body: None })
     }
 
-    /// A call in an expression.
-    pub(super) fn routine_in_expression(&mut self, call: RoutineCall, position: usize) -> Result<Scalar> {
+    /// Binds a routine call that appears in an expression.
+    pub(super) fn bind_routine_expr(&mut self, call: RoutineCall, position: usize) -> Result<Scalar> {
         let RoutineCall { called, args } = call;
         let (name, ty) = (called.desc.name().to_owned(), called.result);
         let routine = called.routine();
         if routine.is_procedure {
-            let message = format!("{} is a procedure", self.signature_of(called.descriptor()));
+            let message = format!("{} is a procedure", self.format_routine_signature(called.descriptor()));
             let hint = "To call a procedure, use CALL.";
             return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, message).hint(hint).at(position));
         }
@@ -301,48 +323,57 @@ impl Binder<'_> {
             return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message).context(place));
         }
         if routine.result.is_set {
-            return self.joined_set(RowSource::Routine { called, args, expands: false }, name, ty, position);
+            return self.add_srf_column(
+                RowSource::Routine { called, args, expands: false },
+                name,
+                ty,
+                position,
+            );
         }
-        if let Some(body) = self.computed(&called) {
-            let called = Arc::new(Called { body: Some(Arc::new(body)), ..(*called).clone() });
+        if let Some(body) = self.compile_pure_body(&called) {
+            let called = Arc::new(ResolvedRoutine { body: Some(Arc::new(body)), ..(*called).clone() });
             return Ok(Scalar::Routine { called, args, ty });
         }
-        let in_query = self.levels.last().is_some_and(|level| !level.is_lone);
-        if in_query && let Some(value) = self.inlined(&called, &args) {
+        let in_query = self.levels.last().is_some_and(|level| !level.is_standalone);
+        if in_query && let Some(value) = self.try_inline(&called, &args) {
             return Ok(value);
         }
-        self.calling(Scalar::Routine { called, args, ty }, name)
+        self.hoist_routine_calls(Scalar::Routine { called, args, ty }, name)
     }
 
-    /// An expression of the query that may call users' routines, which nothing but a step of its own can.
-    pub(super) fn calling(&mut self, value: Scalar, name: String) -> Result<Scalar> {
-        let is_by_itself = |level: &&Level| !level.is_lone && value.calls_routines();
-        let Some(level) = self.levels.last().filter(is_by_itself) else { return Ok(value) };
-        // What is written twice is computed once where that makes no difference, or has to agree.
+    /// Moves an expression that calls user-defined routines into a plan step of its own, and
+    /// returns a reference to its column. Other expressions, and those of a standalone level, are
+    /// returned unchanged.
+    pub(super) fn hoist_routine_calls(&mut self, value: Scalar, name: String) -> Result<Scalar> {
+        let needs_step = |level: &&QueryLevel| !level.is_standalone && value.calls_routines();
+        let Some(level) = self.levels.last().filter(needs_step) else { return Ok(value) };
+        // Reuse an identical earlier call if it is not volatile, or if grouping or sorting requires
+        // both to agree.
         let is_shared = level.shares_calls || !value.is_volatile();
-        let known = level.applies.iter().find(|applied| match &applied.by {
-            AppliedBy::Conditional { subqueries, value: other } => {
-                is_shared && subqueries.is_empty() && other.same(&value)
+        let known = level.pending.iter().find(|pending| match &pending.source {
+            PendingSource::Conditional { subqueries, value: other } => {
+                is_shared && subqueries.is_empty() && other.is_same(&value)
             }
             _ => false,
         });
         if let Some(known) = known {
             return Ok(known.value());
         }
-        self.calls += 1;
-        if self.calls > MAX_CALLS {
+        self.routine_call_count += 1;
+        if self.routine_call_count > MAX_CALLS {
             return Err(SqlError::new(SqlState::STATEMENT_TOO_COMPLEX, "stack depth limit exceeded")
-                .hint("The statement has too many calls of users' functions."));
+                .hint("The statement has too many calls of user-defined functions."));
         }
         let ty = value.ty();
-        Ok(self.applied(AppliedBy::Conditional { subqueries: Vec::new(), value }, name, ty))
+        Ok(self.add_pending(PendingSource::Conditional { subqueries: Vec::new(), value }, name, ty))
     }
 
-    /// The body of a function that only computes, and whose values indexes and generated columns keep, or which queries of such
-    /// tables ask for.
-    fn computed(&self, called: &Called) -> Option<Body> {
+    /// Compiles the body of a pure function, so that it can be evaluated without a plan step. This
+    /// is done for expressions of indexes and generated columns, and for queries on tables that
+    /// have such an expression with this function. Returns `None` otherwise.
+    fn compile_pure_body(&self, called: &ResolvedRoutine) -> Option<PureBody> {
         let routine = called.routine();
-        let is_plain = !self.is_body
+        let is_plain = !self.is_persisted_body
             && (routine.volatility == Volatility::Immutable || routine.language == Language::Sql)
             && !routine.is_definer
             && routine.settings.iter().all(|(name, _)| name == "search_path")
@@ -350,19 +381,20 @@ impl Binder<'_> {
             && !called.returns_row()
             && called.result.kind != TypeKind::Void;
         let name = routine_by_oid(called.desc.id());
-        let keeps = |table: &TableDesc| table.row_expressions().any(|kept| kept.text.contains(&name));
-        let is_kept = || {
+        let uses_function =
+            |table: &TableDesc| table.row_expressions().any(|expression| expression.text.contains(&name));
+        let is_used_by_table = || {
             let relations = self.levels.last().into_iter().flat_map(|level| &level.scope.relations);
-            relations.filter_map(|relation| relation.table.as_ref()).any(|(table, _)| keeps(table))
+            relations.filter_map(|relation| relation.table.as_ref()).any(|(table, _)| uses_function(table))
         };
-        if !is_plain || !self.computes && !is_kept() {
+        if !is_plain || !self.is_persisted_expr && !is_used_by_table() {
             return None;
         }
-        // Whatever is wrong with it is said when it is called.
+        // Errors in the body are reported when the function is called.
         let code = compile_called(self, called, Vec::new()).ok()?;
         let text =
             Arc::new(TextContext { names: self.settings.text.names.clone(), ..TextContext::default() });
-        let bind = |expr: &Expr, variables: Variables, to: Option<Wanted>| -> Option<Scalar> {
+        let bind = |expr: &Expr, variables: Variables, to: Option<TargetType>| -> Option<Scalar> {
             let variables = Arc::new(variables);
             let settings = PlanSettings {
                 variables: Some(variables.clone()),
@@ -371,36 +403,41 @@ impl Binder<'_> {
                 ..self.settings.clone()
             };
             let mut binder = Binder::new(self.catalog, &settings, &variables.types);
-            binder.is_body = true;
-            let value = binder.value(expr, to).ok()??;
-            let is_other = value.any(&mut |scalar| match scalar {
+            binder.is_persisted_body = true;
+            let value = binder.bind_simple_expr(expr, to).ok()??;
+            let is_impure = value.any(&mut |scalar| match scalar {
                 Scalar::Param { index, .. } => *index >= variables.types.len(),
                 Scalar::Routine { .. } | Scalar::Subquery { .. } | Scalar::Outer { .. } => true,
-                // There is no time that all who look for an entry agree on.
+                // The clock differs between the writer of an index entry and its readers.
                 Scalar::Call { function, .. } => reads_clock(function),
                 _ => false,
             });
-            // What a function in SQL is made of counts, whatever it says of itself.
+            // For a SQL function, the volatility of the body counts, even if it is not declared
+            // IMMUTABLE.
             let is_immutable = || {
                 let mut value = value.clone();
                 let column = |(index, ty): (usize, &Type)| Scalar::Column { index, ty: *ty };
-                put_arguments(&mut value, &called.args.iter().enumerate().map(column).collect::<Vec<_>>());
+                substitute_arguments(
+                    &mut value,
+                    &called.args.iter().enumerate().map(column).collect::<Vec<_>>(),
+                );
                 value.is_immutable()
             };
-            let is_fit = !is_other
+            let is_pure = !is_impure
                 && !value.is_volatile()
                 && (routine.volatility == Volatility::Immutable || is_immutable());
-            is_fit.then_some(value)
+            is_pure.then_some(value)
         };
-        let body = Body::new(code, called, &text, &bind)?;
+        let body = PureBody::new(code, called, &text, &bind)?;
         // Stored values are computed with the default settings. If the session's settings could
         // give another result, a query calls the function normally and does not use the index.
         let differs = |value: &Scalar| depends_on_changed_settings(value, &self.settings.text);
-        (self.computes || !body.values.values().any(differs)).then_some(body)
+        (self.is_persisted_expr || !body.values.values().any(differs)).then_some(body)
     }
 
-    /// What a function in SQL computes in the place of its call, where that is one small expression and means the same.
-    pub(super) fn inlined(&self, called: &Called, args: &[Scalar]) -> Option<Scalar> {
+    /// Returns the body of a SQL function with the arguments substituted, if it is one small
+    /// expression and inlining preserves its meaning.
+    pub(super) fn try_inline(&self, called: &ResolvedRoutine, args: &[Scalar]) -> Option<Scalar> {
         let routine = called.routine();
         let is_plain = routine.language == Language::Sql
             && !routine.strict
@@ -409,49 +446,51 @@ impl Binder<'_> {
             && routine.outputs().next().is_none()
             && !called.returns_row()
             && called.result.kind != TypeKind::Void;
-        // Calls in its arguments, which are those of defaults, would be left alone in the query; and an aggregate may be part of
-        // what its own function computes.
+        // Routine calls in the arguments come from defaults and would not get a plan step. Nested
+        // inlining is excluded because an aggregate can be used in its own support function.
         if !is_plain || self.is_inlined || args.iter().any(Scalar::calls_routines) {
             return None;
         }
-        // Whatever is wrong with it is said when it is called.
+        // Errors in the body are reported when the function is called.
         let code = compile_called(self, called, Vec::new()).ok()?;
         let [fragment] = code.fragments.as_slice() else { return None };
         let parsed = crate::parse::parse_one(&fragment.text).ok()??;
-        let expr = value_of(&parsed.statement)?;
+        let expr = as_simple_expression(&parsed.statement)?;
         let variables =
             Arc::new(code.variables(0, |slot| (code.slots[slot].ty, code.slots[slot].fields.clone())));
-        let settings = PlanSettings { values: None, ..self.settings.clone() }.inside(Some(variables.clone()));
+        let settings =
+            PlanSettings { values: None, ..self.settings.clone() }.with_variables(Some(variables.clone()));
         let mut binder = Binder::new(self.catalog, &settings, &variables.types);
         binder.is_inlined = true;
         let to = (called.result, routine.result.domain);
-        let mut value = binder.value(expr, Some(to)).ok()??;
+        let mut value = binder.bind_simple_expr(expr, Some(to)).ok()??;
         let mut uses = vec![0; args.len()];
-        let mut varies = false;
+        let mut is_too_volatile = false;
         value.any(&mut |scalar| {
             match scalar {
                 Scalar::Param { index, .. } => uses[*index] += 1,
-                Scalar::Call { function, .. } => varies |= function.volatility > routine.volatility,
-                Scalar::Routine { .. } => varies = true,
+                Scalar::Call { function, .. } => is_too_volatile |= function.volatility > routine.volatility,
+                Scalar::Routine { .. } => is_too_volatile = true,
                 _ => {}
             }
             false
         });
         let once = |(arg, uses): (&Scalar, &usize)| *uses == 1 || !arg.is_volatile();
-        if varies || !is_shallow(&value, MAX_INLINED_DEPTH) || !args.iter().zip(&uses).all(once) {
+        if is_too_volatile || !is_shallow(&value, MAX_INLINED_DEPTH) || !args.iter().zip(&uses).all(once) {
             return None;
         }
-        put_arguments(&mut value, args);
+        substitute_arguments(&mut value, args);
         Some(value)
     }
 
-    /// The columns of the row that a function gives whose value has a virtual position.
+    /// Returns the fields of the row that a routine returns, if the pending column at the virtual
+    /// position `index` is such a call.
     pub(super) fn columns_of_call(&self, index: usize) -> Option<&Arc<[Field]>> {
-        let applies = &self.levels.last()?.applies;
-        let applied = applies.iter().find(|applied| APPLIED + applied.number == index)?;
-        match &applied.by {
-            AppliedBy::Conditional { value: Scalar::Routine { called, .. }, .. }
-            | AppliedBy::Set(RowSource::Routine { called, .. })
+        let applies = &self.levels.last()?.pending;
+        let pending = applies.iter().find(|pending| PENDING_BASE + pending.number == index)?;
+        match &pending.source {
+            PendingSource::Conditional { value: Scalar::Routine { called, .. }, .. }
+            | PendingSource::SetFunction(RowSource::Routine { called, .. })
                 if called.returns_row() =>
             {
                 Some(&called.columns)
@@ -460,7 +499,7 @@ impl Binder<'_> {
         }
     }
 
-    /// A call in FROM: its rows, and their columns.
+    /// Returns the row source and output columns for a routine call in FROM.
     pub(super) fn routine_in_from(&self, call: RoutineCall) -> (RowSource, Vec<OutputColumn>) {
         let RoutineCall { called, args } = call;
         let column = |field: &Field| OutputColumn { name: field.name.clone(), ty: field.ty, source: (0, 0) };
@@ -468,15 +507,21 @@ impl Binder<'_> {
         (RowSource::Routine { called, args, expands: true }, columns)
     }
 
-    /// CALL: the procedure with its arguments. Those that only come out are given, too, and do not matter.
-    pub fn procedure_call(&mut self, call: &FunctionCall) -> Result<(Arc<Called>, Vec<Scalar>)> {
+    /// Binds CALL and returns the procedure with its input arguments. OUT arguments must be
+    /// written, but their values are ignored.
+    pub fn bind_procedure_call(
+        &mut self,
+        call: &FunctionCall,
+    ) -> Result<(Arc<ResolvedRoutine>, Vec<Scalar>)> {
         let position = call.name.position;
-        self.levels
-            .push(Level { is_lone: true, ..Level::new(Scope::default(), Clause::Other("CALL arguments")) });
-        let bound = self.call_arguments(call);
-        let level = self.levels.pop().expect("it was pushed");
+        self.levels.push(QueryLevel {
+            is_standalone: true,
+            ..QueryLevel::new(Scope::default(), Clause::Other("CALL arguments"))
+        });
+        let bound = self.bind_call_arguments(call);
+        let level = self.levels.pop().expect("the level was pushed above");
         let mut args = bound?;
-        if !level.applies.is_empty() {
+        if !level.pending.is_empty() {
             let message = "cannot use subquery in CALL argument";
             return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message).at(position));
         }
@@ -484,9 +529,9 @@ impl Binder<'_> {
         all.retain(|desc| desc.routine.as_ref().is_some_and(|routine| routine.is_procedure));
         let given: Vec<TypeKind> = args.iter().map(|(arg, _)| arg.ty().kind).collect();
         for desc in &all {
-            let routine = desc.routine.as_ref().expect("it is one");
-            // Arguments that only come out are left out of the signature, but written.
-            let Some(out) = only_out(routine, call) else { continue };
+            let routine = desc.routine.as_ref().expect("the descriptor is a routine");
+            // OUT arguments appear in the call but not in the signature.
+            let Some(out) = out_argument_mask(routine, call) else { continue };
             let positional = args.len() - call.names.len();
             let goes_in = |n: &usize| !out[*n];
             let inputs: Vec<(Scalar, usize)> =
@@ -496,11 +541,14 @@ impl Binder<'_> {
                 .map(|n| call.names[n - positional].clone())
                 .collect();
             let kinds: Vec<TypeKind> = inputs.iter().map(|(arg, _)| arg.ty().kind).collect();
-            if let Some(fit) = Fit::new(desc, inputs.len(), &names, call.variadic)
-                && matches!(choose(std::slice::from_ref(&fit.wanted), &kinds, self.casts()), Ok(Some(_)))
+            if let Some(candidate) = CallMatch::new(desc, inputs.len(), &names, call.variadic)
+                && matches!(
+                    select_candidate(std::slice::from_ref(&candidate.param_types), &kinds, self.user_casts()),
+                    Ok(Some(_))
+                )
             {
-                self.use_schema(&call.name, desc.schema)?;
-                let call = self.fitted(fit, inputs, position)?;
+                self.require_schema_usage(&call.name, desc.schema)?;
+                let call = self.build_routine_call(candidate, inputs, position)?;
                 return Ok((call.called, call.args));
             }
         }
@@ -508,36 +556,39 @@ impl Binder<'_> {
             if found.called.routine().is_procedure {
                 return Ok((found.called, found.args));
             }
-            let message = format!("{} is not a procedure", self.signature_of(found.called.descriptor()));
+            let message =
+                format!("{} is not a procedure", self.format_routine_signature(found.called.descriptor()));
             let hint = "To call a function, use SELECT.";
             return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, message).hint(hint).at(position));
         }
-        let types: Vec<String> = given.iter().map(|kind| self.shown(*kind)).collect();
+        let types: Vec<String> = given.iter().map(|kind| self.format_type(*kind)).collect();
         let message = format!("procedure {}({}) does not exist", call.name, types.join(", "));
         let hint = "No procedure matches the given name and argument types. You might need to add explicit type casts.";
         Err(SqlError::new(SqlState::UNDEFINED_FUNCTION, message).hint(hint).at(position))
     }
 
-    /// `f(integer,text)`
-    pub(super) fn signature_of(&self, desc: &TableDesc) -> String {
+    /// Formats a routine's signature, such as `f(integer, text)`.
+    pub(super) fn format_routine_signature(&self, desc: &TableDesc) -> String {
         let signature = desc.routine.as_ref().map(RoutineDesc::signature).unwrap_or_default();
-        let types: Vec<String> = signature.into_iter().map(|kind| self.shown(kind)).collect();
+        let types: Vec<String> = signature.into_iter().map(|kind| self.format_type(kind)).collect();
         format!("{}({})", desc.name, types.join(", "))
     }
 
-    /// The variables of the routine around the statement, if they are there for what is bound.
+    /// Returns the variables of the enclosing routine. They are not visible in stored text.
     pub(super) fn variables(&self) -> Option<&Arc<Variables>> {
         self.settings.variables.as_ref().filter(|_| !self.is_stored)
     }
 
-    /// Whether a value is an array whose first element has the subscript 0: PostgreSQL's `TG_ARGV`.
-    pub(super) fn counts_from_zero(&self, value: &Scalar) -> bool {
+    /// Returns true if `value` is an array whose first subscript is 0, which is the case for
+    /// `TG_ARGV`.
+    pub(super) fn is_zero_based(&self, value: &Scalar) -> bool {
         let Scalar::Param { index, .. } = value else { return false };
-        self.variables().is_some_and(|all| all.from_zero == Some(*index))
+        self.variables().is_some_and(|all| all.zero_based_slot == Some(*index))
     }
 
-    /// The variable of the routine around the statement that a name means; `None`: there is none.
-    pub(super) fn variable(&self, parts: &[Ident], position: usize) -> Result<Option<Scalar>> {
+    /// Resolves a name to a variable of the enclosing routine, or to a field of one. Returns `None`
+    /// if there is no such variable.
+    pub(super) fn resolve_variable(&self, parts: &[Ident], position: usize) -> Result<Option<Scalar>> {
         let Some(variables) = self.variables() else { return Ok(None) };
         let names: Vec<&str> = parts.iter().map(|part| part.name.as_str()).collect();
         let Some((variable, used)) = variables.find(&names) else { return Ok(None) };
@@ -562,10 +613,10 @@ impl Binder<'_> {
         let number = Scalar::constant(Datum::Int4(at as i32), TypeKind::Int4);
         let name = Scalar::constant(Datum::text(field), TypeKind::Text);
         let args = vec![value, number, name];
-        Ok(Some(Scalar::Call { function: &FIELD, args, ty: fields[at].ty, position }))
+        Ok(Some(Scalar::Call { function: &FIELD_SELECT, args, ty: fields[at].ty, position }))
     }
 
-    /// The fields of a variable that is a row, with their values: `new.*`.
+    /// Expands a record variable into its fields and their values, as in `new.*`.
     pub(super) fn variable_fields(&self, parts: &[Ident]) -> Result<Option<Vec<(String, Scalar)>>> {
         let Some(variables) = self.variables() else { return Ok(None) };
         let names: Vec<&str> = parts.iter().map(|part| part.name.as_str()).collect();
@@ -573,75 +624,88 @@ impl Binder<'_> {
         let Some(fields) = variable.fields.as_ref().filter(|_| used == parts.len()) else { return Ok(None) };
         let mut all = Vec::with_capacity(fields.len());
         for field in fields.iter() {
-            let name = Ident { name: field.name.clone(), position: NOWHERE };
+            let name = Ident { name: field.name.clone(), position: NO_POSITION };
             let path: Vec<Ident> = parts.iter().cloned().chain([name]).collect();
-            all.extend(self.variable(&path, NOWHERE)?.map(|value| (field.name.clone(), value)));
+            all.extend(self.resolve_variable(&path, NO_POSITION)?.map(|value| (field.name.clone(), value)));
         }
         Ok(Some(all))
     }
 
-    /// An expression that is a program by itself, brought to a type if one is wanted; `None`: it has subqueries, aggregates
-    /// or sets, and needs a plan.
-    pub fn value(&mut self, expr: &Expr, to: Option<(Type, Option<Oid>)>) -> Result<Option<Scalar>> {
-        let mut level = Level::new(Scope::default(), Clause::Grouped);
-        (level.is_lone, level.takes_sets) = (true, true);
+    /// Binds a routine's expression so that it can be evaluated without a plan, and coerces it to
+    /// `to` if given. Returns `None` if it needs a plan, because it has subqueries, aggregates or
+    /// set-returning functions.
+    pub fn bind_simple_expr(
+        &mut self,
+        expr: &Expr,
+        to: Option<(Type, Option<Oid>)>,
+    ) -> Result<Option<Scalar>> {
+        let mut level = QueryLevel::new(Scope::default(), Clause::Grouped);
+        (level.is_standalone, level.allows_srfs) = (true, true);
         self.levels.push(level);
-        let value = self.expr(expr);
-        let level = self.levels.pop().expect("it was pushed");
+        let value = self.bind_expr(expr);
+        let level = self.levels.pop().expect("the level was pushed above");
         let value = value?;
-        if !level.applies.is_empty() || !level.aggregates.is_empty() {
+        if !level.pending.is_empty() || !level.aggregates.is_empty() {
             return Ok(None);
         }
         match to {
-            Some((to, domain)) => self.converted_value(value, to, domain).map(Some),
-            None => self.known(value, expr.position).map(Some),
+            Some((to, domain)) => self.coerce_to_declared_type(value, to, domain).map(Some),
+            None => self.unknown_to_text(value, expr.position).map(Some),
         }
     }
 
-    /// The same with the domain above the type.
-    pub fn converted_value(&mut self, value: Scalar, to: Type, domain: Option<Oid>) -> Result<Scalar> {
-        let value = self.as_variable(value, to)?;
-        self.belonging(value, domain)
+    /// Like [`Binder::coerce_for_variable`], and also checks the constraints of `domain`.
+    pub fn coerce_to_declared_type(
+        &mut self,
+        value: Scalar,
+        to: Type,
+        domain: Option<Oid>,
+    ) -> Result<Scalar> {
+        let value = self.coerce_for_variable(value, to)?;
+        self.coerce_to_domain(value, domain)
     }
 
-    /// A value as a variable of a type takes it: by assignment, else by way of its text.
-    pub(super) fn as_variable(&mut self, value: Scalar, to: Type) -> Result<Scalar> {
+    /// Coerces a value for assignment to a variable: with an assignment cast if there is one,
+    /// otherwise through text.
+    pub(super) fn coerce_for_variable(&mut self, value: Scalar, to: Type) -> Result<Scalar> {
         let text = value.clone();
-        match self.try_coerce(value, to, CastContext::Assignment, NOWHERE)? {
+        match self.try_coerce(value, to, CastContext::Assignment, NO_POSITION)? {
             Ok(value) => Ok(value),
             Err(_) => {
-                let text = self.coerce(text, Type::new(TypeKind::Text), CastContext::Explicit, NOWHERE)?;
-                self.coerce(text, to, CastContext::Explicit, NOWHERE)
+                let text =
+                    self.coerce(text, Type::new(TypeKind::Text), CastContext::Explicit, NO_POSITION)?;
+                self.coerce(text, to, CastContext::Explicit, NO_POSITION)
             }
         }
     }
 }
 
-/// What declarations in a body ask for.
+/// Type lookups for the declarations in a routine's body.
 impl Binder<'_> {
-    /// A type's name as messages show it.
-    pub fn shown_type(&self, ty: Type) -> String {
-        self.shown(ty)
+    /// Formats a type name for messages.
+    pub fn display_type(&self, ty: Type) -> String {
+        self.format_type(ty)
     }
 
-    /// The fields of a composite type.
+    /// Returns the fields of a composite type.
     pub fn fields_of_type(&self, ty: Type) -> Option<Arc<[Field]>> {
-        // An array of rows knows them, too, but is none.
+        // `fields` also returns fields for an array of a composite type, which is not itself
+        // composite.
         self.settings.text.fields(ty.kind).filter(|_| !ty.kind.is_array()).map(Arc::from)
     }
 
-    /// A type by name.
-    pub fn declared_type(&self, name: &TypeName) -> Result<Declared> {
+    /// Resolves a type name in a declaration.
+    pub fn declared_type(&self, name: &TypeName) -> Result<VariableType> {
         let (ty, domain) = self.resolve_domain(name)?;
-        Ok(Declared { ty, domain, fields: self.fields_of_type(ty) })
+        Ok(VariableType { ty, domain, fields: self.fields_of_type(ty) })
     }
 
-    /// `table.column%TYPE`
+    /// Resolves `table.column%TYPE`.
     pub fn column_type(&self, table: &ObjectName, column: &str) -> Result<(Type, Option<Oid>)> {
         let found = self
             .catalog
             .table(table.schema.as_deref(), &table.name)
-            .ok_or_else(|| self.no_relation(table))?;
+            .ok_or_else(|| self.undefined_relation(table))?;
         let column =
             found.columns.iter().find(|other| other.name == column && !other.hidden).ok_or_else(|| {
                 let message = format!("column \"{column}\" of relation \"{}\" does not exist", found.name);
@@ -650,15 +714,15 @@ impl Binder<'_> {
         Ok((column.ty, column.domain))
     }
 
-    /// `table%ROWTYPE`
+    /// Resolves `table%ROWTYPE`.
     pub fn row_type(&self, table: &ObjectName) -> Result<(Type, Arc<[Field]>)> {
         if let Some(found) = self.catalog.table(table.schema.as_deref(), &table.name) {
             return Ok((Type::new(found.row_type()), found.row_fields().into()));
         }
-        let kind = self.type_named(table.schema.as_deref(), &table.name);
+        let kind = self.lookup_type(table.schema.as_deref(), &table.name);
         match kind.and_then(|kind| Some((kind, self.settings.text.fields(kind)?))) {
             Some((kind, fields)) => Ok((Type::new(kind), fields.into())),
-            None => Err(self.no_relation(table)),
+            None => Err(self.undefined_relation(table)),
         }
     }
 }

@@ -1,90 +1,98 @@
-//! Expressions over a table's row that its descriptor holds: from a definition to the text that the catalog keeps, and
-//! back.
+//! Row expressions: the expressions in a table's descriptor that are evaluated over one row, such
+//! as CHECK constraints, index keys and generated columns.
+//!
+//! The catalog stores them as text in which a column is named `"$attnum"`, so that renaming a
+//! column does not affect them. This module converts definitions to that text, binds it, and
+//! formats it for display.
 
 use std::sync::Arc;
 
-use super::coerce::NOWHERE;
-use super::scope::{Clause, Level, Relation, Scope, ScopeColumn};
-use super::view::unplaced;
-use super::{Binder, NotedColumn, Notes};
+use super::coerce::NO_POSITION;
+use super::scope::{Clause, QueryLevel, Relation, Scope, ScopeColumn};
+use super::view::without_position;
+use super::{Annotations, Binder, ColumnAnnotation};
 use crate::ast::{CastContext, Expr, ExprKind};
 use crate::catalog::{ColumnDesc, RowExpression, TableDesc};
 use crate::error::{Result, SqlError, SqlState};
 use crate::expr::Scalar;
 use crate::plan::PlanSettings;
-use crate::plan::print::{self, Layout, Shown};
+use crate::plan::print::{self, DisplayedExpr, Layout};
 use crate::types::keyword::quote_identifier;
 
 /// PostgreSQL's invalid_object_definition.
 pub const INVALID_DEFINITION: SqlState = SqlState(*b"42P17");
 
-/// What an expression over a row is for.
+/// The kind of a row expression.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Purpose {
-    /// CHECK.
+pub enum RowExprKind {
+    /// A CHECK constraint.
     Check,
-    /// Part of an index's key.
-    Key,
-    /// WHERE of an index.
-    Predicate,
-    /// What a column is generated from.
+    /// An expression in an index key.
+    IndexKey,
+    /// The WHERE clause of a partial index.
+    IndexPredicate,
+    /// The expression of a generated column.
     Generation,
-    /// USING of ALTER COLUMN TYPE.
+    /// The USING clause of ALTER COLUMN TYPE.
     Transform,
-    /// Part of PARTITION BY.
+    /// An expression in PARTITION BY.
     PartitionKey,
-    /// WHERE of COPY FROM.
-    Copied,
+    /// The WHERE clause of COPY FROM.
+    CopyWhere,
 }
 
-impl Purpose {
-    /// In PostgreSQL's words, in the plural.
+impl RowExprKind {
+    /// Returns PostgreSQL's name for the kind, in the plural.
     fn clause(self) -> &'static str {
         match self {
-            Purpose::Check => "check constraints",
-            Purpose::Key => "index expressions",
-            Purpose::Predicate => "index predicates",
-            Purpose::Generation => "column generation expressions",
-            Purpose::Transform => "transform expressions",
-            Purpose::PartitionKey => "partition key expressions",
-            Purpose::Copied => "COPY FROM WHERE conditions",
+            RowExprKind::Check => "check constraints",
+            RowExprKind::IndexKey => "index expressions",
+            RowExprKind::IndexPredicate => "index predicates",
+            RowExprKind::Generation => "column generation expressions",
+            RowExprKind::Transform => "transform expressions",
+            RowExprKind::PartitionKey => "partition key expressions",
+            RowExprKind::CopyWhere => "COPY FROM WHERE conditions",
         }
     }
 
-    /// The same in the singular.
+    /// Returns PostgreSQL's name for the kind, in the singular.
     pub fn name(self) -> &'static str {
         self.clause().trim_end_matches('s')
     }
 
-    /// Who wants a condition; `None`: any value will do.
-    fn condition(self) -> Option<&'static str> {
+    /// Returns the name of the clause if it requires a Boolean, or `None` if any type is allowed.
+    fn boolean_clause(self) -> Option<&'static str> {
         match self {
-            Purpose::Check => Some("CHECK"),
-            Purpose::Predicate | Purpose::Copied => Some("WHERE"),
-            Purpose::Key | Purpose::Generation | Purpose::Transform | Purpose::PartitionKey => None,
+            RowExprKind::Check => Some("CHECK"),
+            RowExprKind::IndexPredicate | RowExprKind::CopyWhere => Some("WHERE"),
+            RowExprKind::IndexKey
+            | RowExprKind::Generation
+            | RowExprKind::Transform
+            | RowExprKind::PartitionKey => None,
         }
     }
 }
 
-/// A column as its table calls it.
-pub fn own_name(column: &ColumnDesc) -> String {
+/// Returns the column's user-visible name.
+pub fn visible_name(column: &ColumnDesc) -> String {
     column.name.clone()
 }
 
-/// What a column is called in stored text.
+/// Returns the column's name in stored text.
 pub(super) fn stored_name(column: &ColumnDesc) -> String {
     format!("${}", column.attnum)
 }
 
 impl Binder<'_> {
-    /// An expression over a row with these columns, which are called so.
-    pub(super) fn over_row(
+    /// Binds an expression over a row with these columns. `name` gives the name by which the
+    /// expression refers to each.
+    pub(super) fn bind_over_row(
         &mut self,
         expr: &Expr,
         alias: &str,
         columns: &[ColumnDesc],
         name: fn(&ColumnDesc) -> String,
-        purpose: Purpose,
+        purpose: RowExprKind,
     ) -> Result<Scalar> {
         let column = |(index, column): (usize, &ColumnDesc)| ScopeColumn {
             name: name(column),
@@ -100,28 +108,32 @@ impl Binder<'_> {
             columns,
             table: None,
             row: None,
-            position: NOWHERE,
+            position: NO_POSITION,
         };
-        let level = Level::new(Scope::of(relation), Clause::Other(purpose.clause()));
-        self.levels.push(Level { is_lone: true, ..level });
-        let is_kept = !matches!(purpose, Purpose::Check | Purpose::Copied | Purpose::Transform);
-        let computes = std::mem::replace(&mut self.computes, is_kept);
-        let bound = match purpose.condition() {
-            Some(construct) => self.condition(expr, construct),
-            // A column's type decides what it is.
-            None if matches!(purpose, Purpose::Generation | Purpose::Transform) => self.expr(expr),
-            None => self.expr(expr).and_then(|value| self.known(value, expr.position)),
+        let level = QueryLevel::new(Scope::of(relation), Clause::Other(purpose.clause()));
+        self.levels.push(QueryLevel { is_standalone: true, ..level });
+        let is_persisted =
+            !matches!(purpose, RowExprKind::Check | RowExprKind::CopyWhere | RowExprKind::Transform);
+        let was_persisted = std::mem::replace(&mut self.is_persisted_expr, is_persisted);
+        let bound = match purpose.boolean_clause() {
+            Some(construct) => self.bind_condition(expr, construct),
+            // Leave an unknown literal as it is; the column's type determines its type.
+            None if matches!(purpose, RowExprKind::Generation | RowExprKind::Transform) => {
+                self.bind_expr(expr)
+            }
+            None => self.bind_expr(expr).and_then(|value| self.unknown_to_text(value, expr.position)),
         };
-        self.computes = computes;
-        let level = self.levels.pop().expect("it was pushed");
+        self.is_persisted_expr = was_persisted;
+        let level = self.levels.pop().expect("the level was pushed above");
         let value = bound?;
-        if !level.applies.is_empty() {
+        if !level.pending.is_empty() {
             let message = format!("cannot use subquery in {}", purpose.name());
             return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message).at(expr.position));
         }
-        // That one must be immutable is said elsewhere.
-        if is_kept && value.is_immutable() && !self.is_stored && value.calls_routines() {
-            let message = format!("a user's function that does more than compute in {}", purpose.clause());
+        // An expression that is not immutable is rejected by the caller, with a different error.
+        if is_persisted && value.is_immutable() && !self.is_stored && value.calls_routines() {
+            let message =
+                format!("a user-defined function that is not a pure computation in {}", purpose.clause());
             return Err(SqlError::unsupported(message).at(expr.position));
         }
         if value.any(&mut |s| matches!(s, Scalar::Param { .. })) {
@@ -131,7 +143,7 @@ impl Binder<'_> {
         Ok(value)
     }
 
-    /// As the catalog's texts are read, which depends on no setting.
+    /// Returns the settings for binding stored text, which does not depend on the session.
     pub(super) fn stored_settings(&self) -> PlanSettings {
         PlanSettings {
             text: Arc::new(self.settings.text.stored()),
@@ -142,45 +154,49 @@ impl Binder<'_> {
         }
     }
 
-    /// What the stored text of such an expression means.
-    pub(super) fn stored_over_row(
+    /// Parses and binds the stored text of a row expression.
+    pub(super) fn bind_stored_over_row(
         &self,
         text: &str,
         columns: &[ColumnDesc],
-        purpose: Purpose,
+        purpose: RowExprKind,
     ) -> Result<Scalar> {
         let settings = self.stored_settings();
         let expr = crate::parse::parse_expression(text)?;
         let mut binder = Binder::new(self.catalog, &settings, &[]);
-        binder.stored(|binder| binder.over_row(&expr, "", columns, stored_name, purpose)).map_err(unplaced)
+        binder
+            .in_stored_text(|binder| binder.bind_over_row(&expr, "", columns, stored_name, purpose))
+            .map_err(without_position)
     }
 
-    /// An expression of a definition as the catalog keeps it.
+    /// Binds a row expression from a definition and converts it to its stored form.
     pub(super) fn new_row_expression(
         &mut self,
         expr: &Expr,
         table: &str,
         columns: &[ColumnDesc],
-        purpose: Purpose,
+        purpose: RowExprKind,
     ) -> Result<RowExpression> {
-        let bound = self.with_notes(|binder| binder.over_row(expr, table, columns, own_name, purpose));
+        let bound =
+            self.with_annotations(|binder| binder.bind_over_row(expr, table, columns, visible_name, purpose));
         let text = text_over_row(expr, &bound?.1, columns, purpose)?;
-        self.row_expression(text, columns, purpose)
+        self.row_expression_from_text(text, columns, purpose)
     }
 
-    /// A stored text over these columns.
-    pub(super) fn row_expression(
+    /// Builds a bound [`RowExpression`] from stored text.
+    pub(super) fn row_expression_from_text(
         &self,
         text: String,
         columns: &[ColumnDesc],
-        purpose: Purpose,
+        purpose: RowExprKind,
     ) -> Result<RowExpression> {
-        let value = self.stored_over_row(&text, columns, purpose)?;
-        Ok(described(text, value, columns))
+        let value = self.bind_stored_over_row(&text, columns, purpose)?;
+        Ok(make_row_expression(text, value, columns))
     }
 
-    /// GENERATED ALWAYS AS of the column at `position`; `generated` are all those that are.
-    pub(super) fn generation(
+    /// Binds GENERATED ALWAYS AS for the column at `position`. `generated` lists the positions of
+    /// all generated columns.
+    pub(super) fn bind_generation_expr(
         &mut self,
         expr: &Expr,
         table: &str,
@@ -188,9 +204,9 @@ impl Binder<'_> {
         position: usize,
         generated: &[usize],
     ) -> Result<RowExpression> {
-        let purpose = Purpose::Generation;
-        let (value, notes) =
-            self.with_notes(|binder| binder.over_row(expr, table, columns, own_name, purpose))?;
+        let purpose = RowExprKind::Generation;
+        let (value, notes) = self
+            .with_annotations(|binder| binder.bind_over_row(expr, table, columns, visible_name, purpose))?;
         let mut other = None;
         value.for_each_column(&mut |used| {
             other = other.or(Some(used).filter(|used| generated.contains(used)))
@@ -206,32 +222,32 @@ impl Binder<'_> {
             return Err(SqlError::new(INVALID_DEFINITION, "generation expression is not immutable"));
         }
         let text = text_over_row(expr, &notes, columns, purpose)?;
-        self.generated_from(text, columns, position)
+        self.generation_from_text(text, columns, position)
     }
 
-    /// What the column at `position` is generated from, by a stored text. The text does not say that it becomes one of the
-    /// column's type.
-    pub(super) fn generated_from(
+    /// Builds the expression of the generated column at `position` from stored text, adding the
+    /// cast to the column's type, which the text omits.
+    pub(super) fn generation_from_text(
         &mut self,
         text: String,
         columns: &[ColumnDesc],
         position: usize,
     ) -> Result<RowExpression> {
-        let value = self.stored_over_row(&text, columns, Purpose::Generation)?;
-        let value = self.as_default(value, &columns[position], NOWHERE)?;
-        Ok(described(text, value, columns))
+        let value = self.bind_stored_over_row(&text, columns, RowExprKind::Generation)?;
+        let value = self.coerce_default(value, &columns[position], NO_POSITION)?;
+        Ok(make_row_expression(text, value, columns))
     }
 
-    /// A value as one of a column, whose default or definition it is.
-    pub(super) fn as_default(&mut self, value: Scalar, column: &ColumnDesc, at: usize) -> Result<Scalar> {
+    /// Coerces a default or generation expression to the column's type.
+    pub(super) fn coerce_default(&mut self, value: Scalar, column: &ColumnDesc, at: usize) -> Result<Scalar> {
         match self.try_coerce(value, column.ty, CastContext::Assignment, at)? {
-            Ok(value) => self.belonging(value, column.domain),
+            Ok(value) => self.coerce_to_domain(value, column.domain),
             Err(from) => {
                 let message = format!(
                     "column \"{}\" is of type {} but default expression is of type {}",
                     column.name,
-                    self.shown(column.ty.kind),
-                    self.shown(from.kind)
+                    self.format_type(column.ty.kind),
+                    self.format_type(from.kind)
                 );
                 Err(SqlError::new(SqlState::DATATYPE_MISMATCH, message)
                     .hint("You will need to rewrite or cast the expression."))
@@ -239,61 +255,72 @@ impl Binder<'_> {
         }
     }
 
-    /// Binds the expressions that a table's descriptor holds. Who plans for the table, or writes its rows, needs them.
-    pub fn bind_expressions(&self, table: &TableDesc) -> Result<()> {
-        let is_new = |expression: &RowExpression| !expression.is_bound();
+    /// Binds the row expressions of a table that are not bound yet. Must be called before planning
+    /// for the table or writing its rows.
+    pub fn bind_table_expressions(&self, table: &TableDesc) -> Result<()> {
+        let is_unbound = |expression: &RowExpression| !expression.is_bound();
         for (position, column) in table.columns.iter().enumerate() {
-            let Some(generated) = column.generated.as_ref().filter(|generated| is_new(generated)) else {
+            let Some(generated) = column.generated.as_ref().filter(|generated| is_unbound(generated)) else {
                 continue;
             };
             let mut binder = Binder::new(self.catalog, self.settings, &[]);
-            let value = binder.stored_over_row(&generated.text, &table.columns, Purpose::Generation)?;
-            let value = binder.as_default(value, &table.columns[position], NOWHERE)?;
+            let value =
+                binder.bind_stored_over_row(&generated.text, &table.columns, RowExprKind::Generation)?;
+            let value = binder.coerce_default(value, &table.columns[position], NO_POSITION)?;
             generated.bind(&table.columns, value);
         }
         table.row_expressions().try_for_each(|expression| self.bind_row_expression(expression, table))
     }
 
-    /// The same expressions as this catalog has them, whatever they were bound to before.
-    pub fn expressions_anew(&mut self, table: &TableDesc) -> Result<Vec<RowExpression>> {
+    /// Binds a table's row expressions again with the current catalog, ignoring cached results.
+    pub fn rebind_table_expressions(&mut self, table: &TableDesc) -> Result<Vec<RowExpression>> {
         let columns = &table.columns;
         let mut all = Vec::new();
         for (position, column) in columns.iter().enumerate() {
             if let Some(generated) = &column.generated {
-                all.push(self.generated_from(generated.text.clone(), columns, position)?);
+                all.push(self.generation_from_text(generated.text.clone(), columns, position)?);
             }
         }
         for expression in table.row_expressions() {
-            all.push(self.row_expression(expression.text.clone(), columns, Purpose::Key)?);
+            all.push(self.row_expression_from_text(
+                expression.text.clone(),
+                columns,
+                RowExprKind::IndexKey,
+            )?);
         }
         Ok(all)
     }
 
-    /// Binds one of them that is no definition of a column.
+    /// Binds one row expression, unless it is bound already. Not for generated columns.
     pub(super) fn bind_row_expression(&self, expression: &RowExpression, table: &TableDesc) -> Result<()> {
         if !expression.is_bound() {
-            // What is a condition has a text that is one.
-            let value = self.stored_over_row(&expression.text, &table.columns, Purpose::Key)?;
+            // The text of a predicate is already Boolean, so it can be bound like a key.
+            let value = self.bind_stored_over_row(&expression.text, &table.columns, RowExprKind::IndexKey)?;
             expression.bind(&table.columns, value);
         }
         Ok(())
     }
 
-    /// Stored expressions over a row as people see them: commas separate several.
-    pub fn shown_over_row(&self, text: &str, columns: &[ColumnDesc], pretty: bool) -> Result<Shown> {
+    /// Formats a comma-separated list of stored row expressions for display.
+    pub fn deparse_row_expressions(
+        &self,
+        text: &str,
+        columns: &[ColumnDesc],
+        pretty: bool,
+    ) -> Result<DisplayedExpr> {
         let expr = crate::parse::parse_expression(&format!("({text})"))?;
         let items = match &expr.kind {
             ExprKind::Row(items) => items.as_slice(),
             _ => std::slice::from_ref(&expr),
         };
-        let name = |NotedColumn { name, .. }: &NotedColumn| {
+        let name = |ColumnAnnotation { name, .. }: &ColumnAnnotation| {
             let attnum = name.strip_prefix('$').and_then(|number| number.parse::<i16>().ok());
             let column = columns.iter().find(|column| Some(column.attnum) == attnum);
             quote_identifier(column.map_or(name, |column| &column.name))
         };
         let item = |item: &Expr| {
-            self.shown_stored(item, &name, pretty, |binder| {
-                binder.over_row(item, "", columns, stored_name, Purpose::Key)
+            self.deparse_stored(item, &name, pretty, |binder| {
+                binder.bind_over_row(item, "", columns, stored_name, RowExprKind::IndexKey)
             })
         };
         let mut shown = items.iter().map(item).collect::<Result<Vec<_>>>()?;
@@ -301,40 +328,46 @@ impl Binder<'_> {
             return Ok(shown.remove(0));
         }
         let texts: Vec<String> = shown.into_iter().map(|shown| shown.text).collect();
-        Ok(Shown { text: texts.join(", "), is_call: false })
+        Ok(DisplayedExpr { text: texts.join(", "), is_call: false })
     }
 
-    /// A stored expression as people see it; `bind` binds it, and `columns` says what it calls its columns.
-    pub(super) fn shown_stored(
+    /// Formats a stored expression for display. `bind` binds it, and `columns` supplies the column
+    /// names.
+    pub(super) fn deparse_stored(
         &self,
         expr: &Expr,
-        columns: print::Columns<'_>,
+        columns: print::ColumnNamer<'_>,
         pretty: bool,
         bind: impl FnOnce(&mut Binder<'_>) -> Result<Scalar>,
-    ) -> Result<Shown> {
+    ) -> Result<DisplayedExpr> {
         let settings = self.stored_settings();
         let mut binder = Binder::new(self.catalog, &settings, &[]);
-        let (_, notes) = binder.stored(|binder| binder.with_notes(bind))?;
+        let (_, notes) = binder.in_stored_text(|binder| binder.with_annotations(bind))?;
         let layout = Layout { pretty, wrap: 0 };
-        Ok(print::shown_expression(expr, &notes, columns, self.catalog, &self.settings.text, layout))
+        Ok(print::display_expression(expr, &notes, columns, self.catalog, &self.settings.text, layout))
     }
 }
 
-/// The text of an expression that was bound over a row with these columns.
-fn text_over_row(expr: &Expr, notes: &Notes, columns: &[ColumnDesc], purpose: Purpose) -> Result<String> {
+/// Returns the stored text of an expression that was bound over a row with these columns.
+fn text_over_row(
+    expr: &Expr,
+    notes: &Annotations,
+    columns: &[ColumnDesc],
+    purpose: RowExprKind,
+) -> Result<String> {
     if !notes.rows.is_empty() {
-        let message = format!("a whole row in {}", purpose.clause());
+        let message = format!("a whole-row reference in {}", purpose.clause());
         return Err(SqlError::unsupported(message).at(expr.position));
     }
-    let name = |NotedColumn { name, .. }: &NotedColumn| {
+    let name = |ColumnAnnotation { name, .. }: &ColumnAnnotation| {
         let column = columns.iter().find(|column| column.name == *name && !column.hidden);
         column.map_or_else(|| quote_identifier(name), |column| format!("\"{}\"", stored_name(column)))
     };
     Ok(print::stored_expression(expr, notes, &name))
 }
 
-/// An expression by its text and by what that means.
-fn described(text: String, value: Scalar, columns: &[ColumnDesc]) -> RowExpression {
+/// Builds a [`RowExpression`] from its text and its bound form.
+fn make_row_expression(text: String, value: Scalar, columns: &[ColumnDesc]) -> RowExpression {
     let mut used = Vec::new();
     value.for_each_column(&mut |position| used.push(columns[position].attnum));
     used.sort_unstable();

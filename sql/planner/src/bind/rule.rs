@@ -1,15 +1,17 @@
-//! Rules: what is done besides a change to a relation, or instead of that.
+//! The rule system (CREATE RULE): actions that run in addition to, or instead of, an INSERT, UPDATE
+//! or DELETE.
 //!
-//! As in PostgreSQL, they are followed before anything runs: the statement becomes several, which run in turn and see what those
-//! before them have done. The rows that it is about, OLD and NEW, are an item of FROM of every command.
+//! As in PostgreSQL, rules are applied before execution. The statement is rewritten into several,
+//! which run in order and see the effects of the earlier ones. The affected rows, OLD and NEW, are
+//! added to the FROM clause of every action.
 
 use std::borrow::Cow;
 use std::cell::RefCell;
 use std::sync::Arc;
 
-use super::coerce::NOWHERE;
-use super::notes::Notes;
-use super::scope::{Clause, Level, Relation, Scope, ScopeColumn};
+use super::annotations::Annotations;
+use super::coerce::NO_POSITION;
+use super::scope::{Clause, QueryLevel, Relation, Scope, ScopeColumn};
 use super::select::project_items;
 use super::sql_body::check_round_trip;
 use super::{Binder, view};
@@ -21,33 +23,35 @@ use crate::catalog::{RuleDesc, TableDesc, ViewDesc};
 use crate::error::{Result, SqlError, SqlState};
 use crate::expr::Scalar;
 use crate::parse::{parse_expression, parse_one};
-use crate::plan::logical::{CommonTable, Op, Plan};
-use crate::plan::physical::Turn;
+use crate::plan::logical::{LogicalCte, Op, Plan};
+use crate::plan::physical::CteTiming;
 use crate::plan::print::{self, Layout, RuleClause};
 use crate::plan::{NewRule, OutputColumn, PlanSettings, with_stack};
 use crate::types::Oid;
 
-/// What a rule's commands call the rows of OLD and NEW in FROM.
-pub(super) const CHANGED: &str = "*changed*";
+/// Name of the FROM item that supplies OLD and NEW to a rule action.
+pub(super) const OLD_NEW_RELATION: &str = "*changed*";
 
-/// OLD and NEW, with the pseudo-positions under which [`Notes`] records them.
-pub const RULE_ROWS: [(&str, usize); 2] = [("old", NOWHERE - 1), ("new", NOWHERE - 2)];
+/// OLD and NEW, with the pseudo-positions under which [`Annotations`] records them.
+pub const RULE_ROWS: [(&str, usize); 2] = [("old", NO_POSITION - 1), ("new", NO_POSITION - 2)];
 
-/// The rules that are being followed.
+/// State of the rule expansions in progress.
 #[derive(Default)]
-pub(super) struct Following {
-    /// Outermost first.
+pub(super) struct RuleState {
+    /// The relations and events being expanded, outermost first. Used to detect infinite recursion.
     events: Vec<(Oid, RuleEvent)>,
-    /// The rows that each of them is for.
+    /// The OLD and NEW rows for each expansion.
     rows: Vec<(Plan, Scope)>,
-    /// A relation that need not be one that can be changed: rules do it.
+    /// A relation that need not be updatable, because rules handle its modification.
     replaced: Option<Oid>,
-    /// The statement at hand stands in WITH, where it has to stay one.
+    /// True if the current statement is in a WITH clause, where rules must produce exactly one
+    /// statement.
     pub is_in_with: bool,
 }
 
-/// What there is to know of a change's rows: what they come from, and OLD and NEW over that.
-struct Changed {
+/// The rows that a statement affects: its input plan, and OLD and NEW as expressions over that
+/// input.
+struct AffectedRows {
     input: Plan,
     old: Option<Vec<Scalar>>,
     new: Option<Vec<Scalar>>,
@@ -62,7 +66,7 @@ fn event_of(statement: &Statement) -> Option<RuleEvent> {
     }
 }
 
-/// A statement's RETURNING, which it is left without.
+/// Removes and returns a statement's RETURNING list.
 fn take_returning(statement: &mut Statement) -> Vec<SelectItem> {
     match statement {
         Statement::Insert(insert) => std::mem::take(&mut insert.returning),
@@ -72,33 +76,35 @@ fn take_returning(statement: &mut Statement) -> Vec<SelectItem> {
     }
 }
 
-fn command(text: &str) -> Result<Statement> {
+fn parse_action(text: &str) -> Result<Statement> {
     let parsed = parse_one(text)?;
-    parsed.map(|parsed| parsed.statement).ok_or_else(|| SqlError::new(SqlState::SYNTAX_ERROR, "no command"))
+    parsed
+        .map(|parsed| parsed.statement)
+        .ok_or_else(|| SqlError::new(SqlState::SYNTAX_ERROR, "rule action is empty"))
 }
 
-/// What a statement with rules must not have.
-fn check(statement: &Statement) -> Result<()> {
-    let (with, rest) = match statement {
+/// Fails if a statement uses a feature that cannot be combined with rules.
+fn check_rewritable(statement: &Statement) -> Result<()> {
+    let (with, has_unsupported) = match statement {
         Statement::Insert(insert) => (&insert.with, insert.on_conflict.is_some()),
         Statement::Update(update) => (&update.with, update.current_of.is_some()),
         Statement::Delete(delete) => (&delete.with, delete.current_of.is_some()),
         _ => return Ok(()),
     };
-    let refused = |message: &'static str| Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));
+    let reject = |message: &'static str| Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));
     if !with.is_empty() {
-        return refused("WITH cannot be used in a query that is rewritten by rules into multiple queries");
+        return reject("WITH cannot be used in a query that is rewritten by rules into multiple queries");
     }
     match statement {
-        _ if !rest => Ok(()),
-        Statement::Insert(_) => refused(
-            "INSERT with ON CONFLICT clause cannot be used with table that has INSERT or UPDATE rules",
-        ),
-        _ => refused("WHERE CURRENT OF on a relation with rules is not supported"),
+        _ if !has_unsupported => Ok(()),
+        Statement::Insert(_) => {
+            reject("INSERT with ON CONFLICT clause cannot be used with table that has INSERT or UPDATE rules")
+        }
+        _ => reject("WHERE CURRENT OF on a relation with rules is not supported"),
     }
 }
 
-/// Fails where a relation's rules make none or several of a statement.
+/// Fails unless the relation's rules rewrite the statement into exactly one statement.
 fn check_in_with(table: &TableDesc, event: RuleEvent) -> Result<()> {
     let rules = || table.rules.iter().filter(|rule| rule.event == event);
     let what = match rules().map(|rule| rule.actions.len()).sum::<usize>() {
@@ -112,10 +118,14 @@ fn check_in_with(table: &TableDesc, event: RuleEvent) -> Result<()> {
     Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message))
 }
 
-/// A command that has OLD and NEW in FROM.
-fn joined(mut statement: Statement) -> Result<Statement> {
+/// Adds the OLD and NEW rows to the FROM clause of a rule action.
+fn join_old_new(mut statement: Statement) -> Result<Statement> {
     let rows = TableRef::Table {
-        name: ObjectName { name: CHANGED.to_owned(), position: NOWHERE, ..ObjectName::default() },
+        name: ObjectName {
+            name: OLD_NEW_RELATION.to_owned(),
+            position: NO_POSITION,
+            ..ObjectName::default()
+        },
         alias: None,
     };
     match &mut statement {
@@ -172,24 +182,25 @@ fn joined(mut statement: Statement) -> Result<Statement> {
     Ok(statement)
 }
 
-/// A row of VALUES without DEFAULT, whose columns the INSERT does not name then.
+/// Removes the DEFAULT items from a VALUES row, and their columns from the INSERT's column list.
 fn without_defaults(insert: &mut Insert, row: Vec<Expr>) -> Result<Vec<Expr>> {
     let is_default = |expr: &Expr| matches!(expr.kind, ExprKind::Default);
     if !row.iter().any(is_default) {
         return Ok(row);
     }
     if insert.columns.len() != row.len() || row.iter().all(is_default) {
-        return Err(SqlError::unsupported("DEFAULT in a rule's command without a list of columns"));
+        return Err(SqlError::unsupported("DEFAULT in a rule action without a column list"));
     }
-    let mut kept = row.iter().map(|expr| !is_default(expr));
-    insert.columns.retain(|_| kept.next().unwrap_or(true));
-    let mut kept = row.iter().map(|expr| !is_default(expr));
-    insert.parts.retain(|_| kept.next().unwrap_or(true));
+    let mut keep = row.iter().map(|expr| !is_default(expr));
+    insert.columns.retain(|_| keep.next().unwrap_or(true));
+    let mut keep = row.iter().map(|expr| !is_default(expr));
+    insert.indirections.retain(|_| keep.next().unwrap_or(true));
     Ok(row.into_iter().filter(|expr| !is_default(expr)).collect())
 }
 
-/// OLD and NEW, whose columns have these values. Only their names lead there.
-fn scope_of(table: &TableDesc, old: Option<&[Scalar]>, new: Option<&[Scalar]>) -> Scope {
+/// Builds the scope for OLD and NEW with the given column values. The columns are visible only when
+/// qualified.
+fn old_new_scope(table: &TableDesc, old: Option<&[Scalar]>, new: Option<&[Scalar]>) -> Scope {
     let relation = |(alias, values): (&str, &[Scalar])| {
         let column = |(column, value): (&crate::catalog::ColumnDesc, &Scalar)| ScopeColumn {
             name: column.name.clone(),
@@ -200,13 +211,13 @@ fn scope_of(table: &TableDesc, old: Option<&[Scalar]>, new: Option<&[Scalar]>) -
         };
         let columns = table.columns.iter().zip(values).map(column).collect();
         let row = Some(table.row_type());
-        Relation { alias: alias.to_owned(), schema: None, columns, table: None, row, position: NOWHERE }
+        Relation { alias: alias.to_owned(), schema: None, columns, table: None, row, position: NO_POSITION }
     };
     let both = [old.map(|old| ("old", old)), new.map(|new| ("new", new))];
     Scope { relations: both.into_iter().flatten().map(relation).collect(), columns: Vec::new() }
 }
 
-/// The columns of a table from position `offset` on.
+/// Returns references to a table's columns in a row where they start at `offset`.
 fn columns_at(table: &TableDesc, offset: usize) -> Vec<Scalar> {
     let columns = table.columns.iter().enumerate();
     columns.map(|(index, column)| Scalar::Column { index: index + offset, ty: column.ty }).collect()
@@ -214,7 +225,7 @@ fn columns_at(table: &TableDesc, offset: usize) -> Vec<Scalar> {
 
 /// Returns the descriptor within which a rule's text is bound. It supplies the stored column names,
 /// and makes privilege checks apply to the table's owner.
-fn context_of(table: &TableDesc, rule: &RuleDesc) -> Arc<TableDesc> {
+fn rule_context(table: &TableDesc, rule: &RuleDesc) -> Arc<TableDesc> {
     let view = rule
         .bindings
         .as_ref()
@@ -223,11 +234,11 @@ fn context_of(table: &TableDesc, rule: &RuleDesc) -> Arc<TableDesc> {
 }
 
 /// Parses a rule's texts, in the order of [`RuleDesc::texts`].
-fn clauses_of(rule: &RuleDesc) -> Result<Vec<RuleClause>> {
+fn parse_clauses(rule: &RuleDesc) -> Result<Vec<RuleClause>> {
     let condition =
         rule.condition.iter().map(|text| parse_expression(text).map(Box::new).map(RuleClause::Condition));
     condition
-        .chain(rule.actions.iter().map(|text| command(text).map(Box::new).map(RuleClause::Action)))
+        .chain(rule.actions.iter().map(|text| parse_action(text).map(Box::new).map(RuleClause::Action)))
         .collect()
 }
 
@@ -237,9 +248,10 @@ fn with_texts(rule: &RuleDesc, mut texts: impl Iterator<Item = String>) -> RuleD
     RuleDesc { condition, actions: texts.collect(), ..rule.clone() }
 }
 
-impl Changed {
-    /// Of a change, which is left without its input.
-    fn of(op: &mut Op) -> Option<(Changed, &mut Plan)> {
+impl AffectedRows {
+    /// Takes the input of a modifying operator. Also returns the slot that held the input, so that
+    /// the caller can refill it. Returns `None` for other operators.
+    fn take_from(op: &mut Op) -> Option<(AffectedRows, &mut Plan)> {
         let (input, old, new) = match op {
             Op::Insert { input, values, .. } => (input, None, Some(values.clone())),
             Op::Update { table, input, assignments, .. } => {
@@ -254,11 +266,11 @@ impl Changed {
             _ => return None,
         };
         let taken = std::mem::replace(&mut **input, Plan::single_row());
-        Some((Changed { input: taken, old, new }, &mut **input))
+        Some((AffectedRows { input: taken, old, new }, &mut **input))
     }
 
-    /// The rows for a rule's commands.
-    fn rows(self, table: &TableDesc) -> (Plan, Scope) {
+    /// Builds the plan and scope that supply OLD and NEW to rule actions.
+    fn into_rows(self, table: &TableDesc) -> (Plan, Scope) {
         let width = table.columns.len();
         let sides = usize::from(self.old.is_some()) + usize::from(self.new.is_some());
         let column = |column: &crate::catalog::ColumnDesc| OutputColumn {
@@ -267,7 +279,7 @@ impl Changed {
             source: (0, 0),
         };
         let schema = (0..sides).flat_map(|_| table.columns.iter().map(column)).collect();
-        let scope = scope_of(
+        let scope = old_new_scope(
             table,
             self.old.as_ref().map(|_| columns_at(table, 0)).as_deref(),
             self.new.as_ref().map(|_| columns_at(table, (sides - 1) * width)).as_deref(),
@@ -278,39 +290,39 @@ impl Changed {
 }
 
 impl Binder<'_> {
-    /// INSERT.
-    pub(super) fn insert(&mut self, insert: &Insert) -> Result<Plan> {
-        match self.ruled(&insert.table, RuleEvent::Insert) {
-            Some(table) => self.follow(&table, &Statement::Insert(Box::new(insert.clone()))),
+    /// Binds an INSERT and applies the target's rules.
+    pub(super) fn bind_insert(&mut self, insert: &Insert) -> Result<Plan> {
+        match self.relation_with_rules(&insert.table, RuleEvent::Insert) {
+            Some(table) => self.apply_rules(&table, &Statement::Insert(Box::new(insert.clone()))),
             None => self.plain_insert(insert),
         }
     }
 
-    /// UPDATE.
-    pub(super) fn update(&mut self, update: &Update) -> Result<Plan> {
-        match self.ruled(&update.table, RuleEvent::Update) {
-            Some(table) => self.follow(&table, &Statement::Update(Box::new(update.clone()))),
+    /// Binds an UPDATE and applies the target's rules.
+    pub(super) fn bind_update(&mut self, update: &Update) -> Result<Plan> {
+        match self.relation_with_rules(&update.table, RuleEvent::Update) {
+            Some(table) => self.apply_rules(&table, &Statement::Update(Box::new(update.clone()))),
             None => self.plain_update(update),
         }
     }
 
-    /// DELETE.
-    pub(super) fn delete(&mut self, delete: &Delete) -> Result<Plan> {
-        match self.ruled(&delete.table, RuleEvent::Delete) {
-            Some(table) => self.follow(&table, &Statement::Delete(Box::new(delete.clone()))),
+    /// Binds a DELETE and applies the target's rules.
+    pub(super) fn bind_delete(&mut self, delete: &Delete) -> Result<Plan> {
+        match self.relation_with_rules(&delete.table, RuleEvent::Delete) {
+            Some(table) => self.apply_rules(&table, &Statement::Delete(Box::new(delete.clone()))),
             None => self.plain_delete(delete),
         }
     }
 
-    /// The relation of a name, if it has rules for this.
-    fn ruled(&self, name: &ObjectName, event: RuleEvent) -> Option<Arc<TableDesc>> {
+    /// Returns the named relation if it has active rules for `event`.
+    fn relation_with_rules(&self, name: &ObjectName, event: RuleEvent) -> Option<Arc<TableDesc>> {
         let table = self.catalog.table(name.schema.as_deref(), &name.name)?;
-        let has_some = !self.settings.is_replica && table.rules.iter().any(|rule| rule.event == event);
-        has_some.then_some(table)
+        let has_rules = !self.settings.is_replica && table.rules.iter().any(|rule| rule.event == event);
+        has_rules.then_some(table)
     }
 
-    /// A change, whatever rules there are.
-    fn plain(&mut self, statement: &Statement) -> Result<Plan> {
+    /// Binds an INSERT, UPDATE or DELETE without applying rules.
+    fn bind_without_rules(&mut self, statement: &Statement) -> Result<Plan> {
         match statement {
             Statement::Insert(insert) => self.plain_insert(insert),
             Statement::Update(update) => self.plain_update(update),
@@ -319,158 +331,175 @@ impl Binder<'_> {
         }
     }
 
-    /// A rule's command.
-    fn commanded(&mut self, statement: &Statement) -> Result<Plan> {
+    /// Binds a rule action, applying the rules of its own target.
+    fn bind_rule_action(&mut self, statement: &Statement) -> Result<Plan> {
         match statement {
-            Statement::Insert(insert) => self.insert(insert),
-            Statement::Update(update) => self.update(update),
-            Statement::Delete(delete) => self.delete(delete),
+            Statement::Insert(insert) => self.bind_insert(insert),
+            Statement::Update(update) => self.bind_update(update),
+            Statement::Delete(delete) => self.bind_delete(delete),
             _ => Err(SqlError::unsupported("this command in a rule")),
         }
     }
 
-    /// OLD and NEW, where [`CHANGED`] stands.
-    pub(super) fn changed(&self) -> Option<(Plan, Scope)> {
-        self.following.rows.last().cloned()
+    /// Returns the OLD and NEW rows of the innermost rule, for a reference to [`OLD_NEW_RELATION`].
+    pub(super) fn old_new_rows(&self) -> Option<(Plan, Scope)> {
+        self.rule_state.rows.last().cloned()
     }
 
-    /// Whether rules change what a view shows, and so it need not be possible.
-    pub(super) fn is_replaced(&self, id: Oid) -> bool {
-        self.following.replaced == Some(id)
+    /// Returns true if rules handle the modification of this view, so that it need not be
+    /// updatable.
+    pub(super) fn is_handled_by_rules(&self, id: Oid) -> bool {
+        self.rule_state.replaced == Some(id)
     }
 
-    /// Makes of a change what a relation's rules say.
-    fn follow(&mut self, table: &Arc<TableDesc>, statement: &Statement) -> Result<Plan> {
-        let Some(event) = event_of(statement) else { return self.plain(statement) };
-        if self.notes.is_some() {
+    /// Rewrites a statement with the rules of its target, after checking for recursion and
+    /// unsupported features.
+    fn apply_rules(&mut self, table: &Arc<TableDesc>, statement: &Statement) -> Result<Plan> {
+        let Some(event) = event_of(statement) else { return self.bind_without_rules(statement) };
+        if self.annotations.is_some() {
             // A statement that is being stored or deparsed is rewritten only when it runs.
-            let outer = self.following.replaced.replace(table.id);
-            let plan = self.plain(statement);
-            self.following.replaced = outer;
+            let outer = self.rule_state.replaced.replace(table.id);
+            let plan = self.bind_without_rules(statement);
+            self.rule_state.replaced = outer;
             return plan;
         }
-        if self.following.events.contains(&(table.id, event)) {
+        if self.rule_state.events.contains(&(table.id, event)) {
             let message = format!("infinite recursion detected in rules for relation \"{}\"", table.name);
             return Err(SqlError::new(SqlState(*b"42P17"), message));
         }
-        check(statement)?;
-        if self.following.is_in_with {
+        check_rewritable(statement)?;
+        if self.rule_state.is_in_with {
             check_in_with(table, event)?;
         }
         if !self.views.iter().any(|known| known.id == table.id) {
             self.views.push(table.clone());
         }
-        self.following.events.push((table.id, event));
-        let followed = self.followed(table, event, statement);
-        self.following.events.pop();
+        self.rule_state.events.push((table.id, event));
+        let followed = self.expand_rules(table, event, statement);
+        self.rule_state.events.pop();
         followed
     }
 
-    fn followed(&mut self, table: &Arc<TableDesc>, event: RuleEvent, statement: &Statement) -> Result<Plan> {
+    fn expand_rules(
+        &mut self,
+        table: &Arc<TableDesc>,
+        event: RuleEvent,
+        statement: &Statement,
+    ) -> Result<Plan> {
         let rules: Vec<&RuleDesc> = table.rules.iter().filter(|rule| rule.event == event).collect();
-        let is_all = |rule: &RuleDesc| rule.is_instead && rule.condition.is_none();
-        let is_replaced = rules.iter().any(|rule| is_all(rule));
-        let mut silent = statement.clone();
-        let returning = take_returning(&mut silent);
-        let outer = self.following.replaced.replace(table.id);
-        let about = self.plain(&silent);
-        self.following.replaced = outer;
-        let mut about = about?;
-        let Some((changed, _)) = Changed::of(&mut about.op) else {
+        let is_unconditional_instead = |rule: &RuleDesc| rule.is_instead && rule.condition.is_none();
+        let is_replaced = rules.iter().any(|rule| is_unconditional_instead(rule));
+        let mut without_returning = statement.clone();
+        let returning = take_returning(&mut without_returning);
+        let outer = self.rule_state.replaced.replace(table.id);
+        let original = self.bind_without_rules(&without_returning);
+        self.rule_state.replaced = outer;
+        let mut original = original?;
+        let Some((changed, _)) = AffectedRows::take_from(&mut original.op) else {
             return Err(SqlError::unsupported("this statement on a relation with rules"));
         };
-        let (rows, scope) = changed.rows(table);
-        let (mut steps, mut answer, mut returned) = (Vec::new(), None, None);
+        let (rows, scope) = changed.into_rows(table);
+        let (mut steps, mut result_step, mut returned) = (Vec::new(), None, None);
         for rule in rules {
             let rule = &*self.bound_rule(table, rule)?;
-            let of = context_of(table, rule);
-            let scope = self.apart(of.clone(), 1, |binder| Ok(binder.rule_scope(table, scope.clone())))?;
+            let context = rule_context(table, rule);
+            let scope = self.in_object_context(context.clone(), 1, |binder| {
+                Ok(binder.rule_scope(table, scope.clone()))
+            })?;
             let rows = match &rule.condition {
-                Some(text) => {
-                    self.apart(of.clone(), 1, |b| b.only(rows.clone(), &scope, &parse_expression(text)?))?
-                }
+                Some(text) => self.in_object_context(context.clone(), 1, |b| {
+                    b.filter_by_rule_condition(rows.clone(), &scope, &parse_expression(text)?)
+                })?,
                 None => rows.clone(),
             };
             for text in &rule.actions {
-                let mut action = command(text)?;
-                let answers = rule.is_instead && event_of(&action) == Some(event);
-                if returning.is_empty() || !is_all(rule) || !answers {
+                let mut action = parse_action(text)?;
+                let sets_result = rule.is_instead && event_of(&action) == Some(event);
+                if returning.is_empty() || !is_unconditional_instead(rule) || !sets_result {
                     take_returning(&mut action);
                 }
-                let action = joined(action)?;
-                self.following.rows.push((rows.clone(), scope.clone()));
-                let step = self.apart(of.clone(), 1, |binder| binder.commanded(&action));
-                self.following.rows.pop();
+                let action = join_old_new(action)?;
+                self.rule_state.rows.push((rows.clone(), scope.clone()));
+                let step =
+                    self.in_object_context(context.clone(), 1, |binder| binder.bind_rule_action(&action));
+                self.rule_state.rows.pop();
                 let step = step?;
-                if answers {
-                    answer = Some(steps.len());
+                if sets_result {
+                    result_step = Some(steps.len());
                     if !step.schema.is_empty() {
-                        returned = answer;
+                        returned = result_step;
                     }
                 }
                 steps.push(step);
             }
         }
         if !is_replaced {
-            let own = self.not_replaced(table, event, statement)?;
+            let remaining = self.bind_original_statement(table, event, statement)?;
             let at = if event == RuleEvent::Insert { 0 } else { steps.len() };
-            steps.insert(at, own);
-            return Ok(self.in_turn(steps, Some(at)));
+            steps.insert(at, remaining);
+            return Ok(self.sequence_plans(steps, Some(at)));
         }
         if !returning.is_empty() {
             let Some(at) = returned else {
-                let word = event.word();
+                let word = event.keyword();
                 let message = format!("cannot perform {word} RETURNING on relation \"{}\"", table.name);
                 return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message).hint(format!(
                     "You need an unconditional ON {word} DO INSTEAD rule with a RETURNING clause."
                 )));
             };
             let step = std::mem::replace(&mut steps[at], Plan::single_row());
-            steps[at] = self.returned(table, &returning, step)?;
-            answer = Some(at);
+            steps[at] = self.bind_rule_returning(table, &returning, step)?;
+            result_step = Some(at);
         }
-        Ok(self.in_turn(steps, answer))
+        Ok(self.sequence_plans(steps, result_step))
     }
 
-    /// Those of a plan's rows that a rule's condition is true for.
-    fn only(&mut self, plan: Plan, scope: &Scope, condition: &Expr) -> Result<Plan> {
-        // Unlike commands, it may name columns without OLD or NEW in front.
+    /// Filters `plan` by a rule's condition.
+    fn filter_by_rule_condition(&mut self, plan: Plan, scope: &Scope, condition: &Expr) -> Result<Plan> {
+        // Unlike an action, a condition may reference columns without OLD or NEW.
         let columns = scope.relations.iter().flat_map(|relation| relation.columns.iter().cloned());
         let scope = Scope { relations: scope.relations.clone(), columns: columns.collect() };
-        self.levels.push(Level::new(scope, Clause::Other("WHERE")));
-        let filtered = self.filter(plan, condition);
+        self.levels.push(QueryLevel::new(scope, Clause::Other("WHERE")));
+        let filtered = self.bind_where(plan, condition);
         self.levels.pop();
         filtered
     }
 
-    /// The statement itself, for the rows that no rule replaces.
-    fn not_replaced(
+    /// Binds the original statement, restricted to the rows that no conditional INSTEAD rule
+    /// matches.
+    fn bind_original_statement(
         &mut self,
         table: &Arc<TableDesc>,
         event: RuleEvent,
         statement: &Statement,
     ) -> Result<Plan> {
-        let mut plan = self.plain(statement)?;
+        let mut plan = self.bind_without_rules(statement)?;
         for rule in table.rules.iter().filter(|rule| rule.event == event && rule.is_instead) {
             let rule = &*self.bound_rule(table, rule)?;
             let Some(condition) = &rule.condition else { continue };
-            let Some((changed, input)) = Changed::of(&mut plan.op).filter(|_| !table.is_view()) else {
+            let Some((changed, input)) = AffectedRows::take_from(&mut plan.op).filter(|_| !table.is_view())
+            else {
                 return Err(SqlError::unsupported("this statement with a conditional rule"));
             };
-            let scope = scope_of(table, changed.old.as_deref(), changed.new.as_deref());
+            let scope = old_new_scope(table, changed.old.as_deref(), changed.new.as_deref());
             let condition = parse_expression(&format!("({condition}) IS NOT TRUE"))?;
-            *input = self.apart(context_of(table, rule), 1, |binder| {
+            *input = self.in_object_context(rule_context(table, rule), 1, |binder| {
                 let scope = binder.rule_scope(table, scope);
-                binder.only(changed.input, &scope, &condition)
+                binder.filter_by_rule_condition(changed.input, &scope, &condition)
             })?;
         }
         Ok(plan)
     }
 
-    /// RETURNING over what a rule's command returns in place of the relation's rows.
-    fn returned(&mut self, table: &Arc<TableDesc>, items: &[SelectItem], plan: Plan) -> Result<Plan> {
-        let shown = table.columns.iter().filter(|column| !column.hidden);
-        let columns: Vec<ScopeColumn> = shown
+    /// Evaluates the statement's RETURNING list over the rows that an INSTEAD action returns.
+    fn bind_rule_returning(
+        &mut self,
+        table: &Arc<TableDesc>,
+        items: &[SelectItem],
+        plan: Plan,
+    ) -> Result<Plan> {
+        let visible = table.columns.iter().filter(|column| !column.hidden);
+        let columns: Vec<ScopeColumn> = visible
             .zip(plan.schema.iter().enumerate())
             .map(|(column, (index, output))| ScopeColumn {
                 name: column.name.clone(),
@@ -482,28 +511,33 @@ impl Binder<'_> {
             .collect();
         let alias = table.name.clone();
         let row = Some(table.row_type());
-        let mut relation = Relation { alias, schema: None, columns, table: None, row, position: NOWHERE };
-        self.declare_row(table, &mut relation, None, NOWHERE);
-        self.levels.push(Level::new(Scope::of(relation), Clause::Other("RETURNING")));
-        let bound = self.items(items, None);
-        let level = self.levels.pop().expect("it was pushed");
-        if !level.applies.is_empty() {
+        let mut relation = Relation { alias, schema: None, columns, table: None, row, position: NO_POSITION };
+        self.declare_row(table, &mut relation, None, NO_POSITION);
+        self.levels.push(QueryLevel::new(Scope::of(relation), Clause::Other("RETURNING")));
+        let bound = self.bind_select_list(items, None);
+        let level = self.levels.pop().expect("the level was pushed above");
+        if !level.pending.is_empty() {
             return Err(SqlError::unsupported("a subquery in RETURNING of a rule"));
         }
         Ok(project_items(plan, bound?))
     }
 
-    /// Plans that run one after the other, of which one's rows are the statement's.
-    fn in_turn(&mut self, steps: Vec<Plan>, answer: Option<usize>) -> Plan {
+    /// Combines plans so that they run in order. The plan at index `result_step` provides the
+    /// statement's result.
+    fn sequence_plans(&mut self, steps: Vec<Plan>, result_step: Option<usize>) -> Plan {
         let mut input = Plan { op: Op::Values { rows: Vec::new() }, schema: Vec::new() };
         let mut tables = Vec::with_capacity(steps.len());
         for (n, plan) in steps.into_iter().enumerate() {
-            if answer == Some(n) {
+            if result_step == Some(n) {
                 input = plan;
                 continue;
             }
-            let turn = if answer.is_some_and(|answer| answer < n) { Turn::After } else { Turn::Before };
-            tables.push(CommonTable { number: self.cte_count, name: "rule".into(), plan, turn });
+            let timing = if result_step.is_some_and(|result_step| result_step < n) {
+                CteTiming::After
+            } else {
+                CteTiming::Before
+            };
+            tables.push(LogicalCte { number: self.cte_count, name: "rule".into(), plan, timing });
             self.cte_count += 1;
         }
         if tables.is_empty() {
@@ -524,8 +558,8 @@ impl Binder<'_> {
     }
 
     /// Binds CREATE RULE.
-    pub(super) fn new_rule(&self, create: &CreateRule) -> Result<NewRule> {
-        let table = self.changed_relation(&create.table)?;
+    pub(super) fn bind_create_rule(&self, create: &CreateRule) -> Result<NewRule> {
+        let table = self.lookup_target_relation(&create.table)?;
         let written = RuleDesc {
             id: 0,
             name: create.name.name.clone(),
@@ -542,14 +576,14 @@ impl Binder<'_> {
 
     /// Converts a rule as written to its stored form. Also returns the versions of its relations.
     fn bind_rule(&self, table: &Arc<TableDesc>, written: &RuleDesc) -> Result<(RuleDesc, Vec<(Oid, u64)>)> {
-        let mut clauses: Vec<(RuleClause, Notes)> = Vec::new();
-        for clause in clauses_of(written)? {
+        let mut clauses: Vec<(RuleClause, Annotations)> = Vec::new();
+        for clause in parse_clauses(written)? {
             // Positions belong to one clause, while dependencies accumulate over all of them.
-            let notes = clauses.last().map_or_else(Notes::default, |(_, last)| Notes {
+            let notes = clauses.last().map_or_else(Annotations::default, |(_, last)| Annotations {
                 used: last.used.clone(),
                 versions: last.versions.clone(),
                 members: last.members.clone(),
-                ..Notes::default()
+                ..Annotations::default()
             });
             let notes = self.analyze_clause(table, written, &clause, notes)?;
             clauses.push((clause, notes));
@@ -559,9 +593,14 @@ impl Binder<'_> {
             written,
             clauses.iter().map(|(clause, notes)| print::stored_rule_clause(clause, notes)),
         );
-        rule.bindings = Some(Arc::new(all.map(Notes::bindings).unwrap_or_default()));
-        for (stored, (_, notes)) in clauses_of(&rule).map_err(view::unplaced)?.iter().zip(&clauses) {
-            check_round_trip(notes, self.analyze_clause(table, &rule, stored, Notes::default()), "a rule")?;
+        rule.bindings = Some(Arc::new(all.map(Annotations::bindings).unwrap_or_default()));
+        for (stored, (_, notes)) in parse_clauses(&rule).map_err(view::without_position)?.iter().zip(&clauses)
+        {
+            check_round_trip(
+                notes,
+                self.analyze_clause(table, &rule, stored, Annotations::default()),
+                "a rule",
+            )?;
         }
         Ok((rule, all.into_iter().flat_map(|notes| &notes.versions).copied().collect()))
     }
@@ -577,12 +616,18 @@ impl Binder<'_> {
     }
 
     /// Returns a copy of `rule` whose texts use current object names, for `pg_get_ruledef`.
-    pub fn shown_rule(&self, table: &Arc<TableDesc>, rule: &RuleDesc, pretty: bool) -> Result<RuleDesc> {
+    pub fn deparse_rule(&self, table: &Arc<TableDesc>, rule: &RuleDesc, pretty: bool) -> Result<RuleDesc> {
         let (rule, layout) = (self.bound_rule(table, rule)?, Layout { pretty, wrap: 0 });
         let mut texts = Vec::new();
-        for clause in clauses_of(&rule)? {
-            let notes = self.analyze_clause(table, &rule, &clause, Notes::default())?;
-            texts.push(print::shown_rule_clause(&clause, &notes, self.catalog, &self.settings.text, layout));
+        for clause in parse_clauses(&rule)? {
+            let notes = self.analyze_clause(table, &rule, &clause, Annotations::default())?;
+            texts.push(print::display_rule_clause(
+                &clause,
+                &notes,
+                self.catalog,
+                &self.settings.text,
+                layout,
+            ));
         }
         Ok(with_texts(&rule, texts.into_iter()))
     }
@@ -593,32 +638,32 @@ impl Binder<'_> {
         table: &Arc<TableDesc>,
         rule: &RuleDesc,
         clause: &RuleClause,
-        notes: Notes,
-    ) -> Result<Notes> {
+        notes: Annotations,
+    ) -> Result<Annotations> {
         let old = (rule.event != RuleEvent::Insert).then(|| columns_at(table, 0));
         let new = (rule.event != RuleEvent::Delete).then(|| columns_at(table, 0));
         let column =
             |c: &crate::catalog::ColumnDesc| OutputColumn { name: c.name.clone(), ty: c.ty, source: (0, 0) };
         let schema = table.columns.iter().map(column).collect();
         let input = Plan { op: Op::Values { rows: Vec::new() }, schema };
-        let (rows, scope) = Changed { input, old, new }.rows(table);
+        let (rows, scope) = AffectedRows { input, old, new }.into_rows(table);
         let settings =
             PlanSettings { variables: None, is_replica: false, ..self.settings.without_policies() };
         let mut binder = Binder::new(self.catalog, &settings, &[]);
-        binder.notes = Some(RefCell::new(notes));
+        binder.annotations = Some(RefCell::new(notes));
         if rule.bindings.is_some() {
-            binder.within.push(context_of(table, rule));
+            binder.view_stack.push(rule_context(table, rule));
             binder.is_stored = true;
         }
         let scope = binder.rule_scope(table, scope);
         let bound = with_stack(|| match clause {
-            RuleClause::Condition(condition) => binder.only(rows, &scope, condition),
+            RuleClause::Condition(condition) => binder.filter_by_rule_condition(rows, &scope, condition),
             RuleClause::Action(action) => {
-                binder.following.rows.push((rows, scope));
-                binder.commanded(&joined((**action).clone())?)
+                binder.rule_state.rows.push((rows, scope));
+                binder.bind_rule_action(&join_old_new((**action).clone())?)
             }
         });
-        bound.and_then(|_| binder.check_storable()).map_err(view::unplaced)?;
-        Ok(binder.notes.take().unwrap_or_default().into_inner())
+        bound.and_then(|_| binder.check_storable()).map_err(view::without_position)?;
+        Ok(binder.annotations.take().unwrap_or_default().into_inner())
     }
 }

@@ -1,38 +1,42 @@
-//! What names mean at a place of a statement.
+//! Name resolution: scopes, query levels and column references.
+//!
+//! A [`Scope`] lists the relations and columns of one FROM clause. The binder keeps a stack of
+//! [`QueryLevel`]s, one per nested query. A reference to a column of an outer level is captured: it
+//! gets a slot, through which the outer query passes the value to the subquery.
 
 use std::sync::Arc;
 
-use super::coerce::NOWHERE;
+use super::coerce::NO_POSITION;
 use super::{Binder, system_column};
 use crate::ast::{Expr, ExprKind, FunctionCall, Ident, Window};
 use crate::catalog::TableDesc;
-use crate::catalog::privilege::Rights;
+use crate::catalog::privilege::Privileges;
 use crate::error::{Result, SqlError, SqlState};
 use crate::expr::Scalar;
 use crate::plan::OutputColumn;
 use crate::plan::logical::{Plan, Subquery};
-use crate::plan::physical::{Branch, RowSource, SortKey, WindowCall};
+use crate::plan::physical::{LazySubquery, RowSource, SortKey, WindowCall};
 use crate::types::{Repr, TypeKind};
 
-/// First virtual position of values that subqueries append to the row (see [`Level`]).
-pub const APPLIED: usize = 1 << 40;
+/// First virtual position of pending columns (see [`QueryLevel`]).
+pub const PENDING_BASE: usize = 1 << 40;
 /// First virtual position of aggregates.
-pub const AGGREGATED: usize = 1 << 41;
-/// First virtual position of calls of GROUPING.
-pub const GROUPING: usize = 1 << 42;
+pub const AGGREGATE_BASE: usize = 1 << 41;
+/// First virtual position of `GROUPING_BASE(...)` calls.
+pub const GROUPING_BASE: usize = 1 << 42;
 
-/// A column that a relation in FROM offers.
+/// A column that is visible through a FROM item.
 #[derive(Clone, Debug)]
 pub struct ScopeColumn {
-    /// Name.
     pub name: String,
-    /// The column over the row of the FROM clause (a COALESCE for FULL JOIN … USING).
+    /// The column's value over the row of the FROM clause. For FULL JOIN ... USING it is a
+    /// COALESCE.
     pub value: Scalar,
-    /// As in [`OutputColumn`].
+    /// Table OID and attribute number, as in [`OutputColumn`].
     pub source: (u32, i16),
-    /// Not shown by `*`.
+    /// Excluded from `*`.
     pub hidden: bool,
-    /// Found by its name though it is hidden.
+    /// Can be referenced by name even though it is hidden.
     pub is_system: bool,
 }
 
@@ -53,17 +57,16 @@ impl ScopeColumn {
 /// A relation in FROM.
 #[derive(Clone, Debug)]
 pub struct Relation {
-    /// Its alias or name.
+    /// The alias, or the name if there is none.
     pub alias: String,
-    /// Its schema, when it has no alias.
+    /// The schema, if the relation has no alias.
     pub schema: Option<String>,
-    /// Columns.
     pub columns: Vec<ScopeColumn>,
-    /// The table it is, with the position of its encoded key.
+    /// For a table: its descriptor and the position of its encoded key in the row.
     pub table: Option<(Arc<TableDesc>, usize)>,
-    /// The type of its rows, where that has a name.
+    /// The named row type, if there is one.
     pub row: Option<TypeKind>,
-    /// Where it stands in the text.
+    /// Position in the statement text.
     pub position: usize,
 }
 
@@ -77,12 +80,12 @@ pub struct Scope {
 }
 
 impl Scope {
-    /// The scope of one relation.
+    /// Creates a scope with one relation.
     pub fn of(relation: Relation) -> Scope {
         Scope { columns: relation.columns.clone(), relations: vec![relation] }
     }
 
-    /// The scope with its row moved by `offset`.
+    /// Adds `offset` to all column positions.
     pub fn shifted(mut self, offset: usize) -> Scope {
         for column in self.columns.iter_mut().chain(self.relations.iter_mut().flat_map(|r| &mut r.columns)) {
             column.value.map_columns(&mut |i| i + offset);
@@ -95,7 +98,7 @@ impl Scope {
         self
     }
 
-    /// Adds another scope's relations.
+    /// Adds the relations of another scope. Fails if a name is used twice.
     pub fn join(&mut self, other: Scope) -> Result<()> {
         for relation in &other.relations {
             if self.relations.iter().any(|r| r.alias == relation.alias && r.schema == relation.schema) {
@@ -111,157 +114,160 @@ impl Scope {
     }
 }
 
-/// A column that is appended to the row because an expression of the level uses it: the value of a
-/// subquery, or of an expression that holds some.
+/// A pending column: a value that an expression uses but that a plan operator must compute, such as
+/// a subquery or a window function. [`Binder::attach_pending`] later appends it to the row.
 #[derive(Debug)]
-pub struct Applied {
-    /// Its virtual position is [`APPLIED`] and this.
+pub struct PendingColumn {
+    /// The column's virtual position is [`PENDING_BASE`] plus this number.
     pub number: usize,
-    /// Name and type.
     pub column: OutputColumn,
-    /// What appends it.
-    pub by: AppliedBy,
-    /// A group key or an aggregate reads it: it is appended before the rows are grouped.
+    pub source: PendingSource,
+    /// True if a grouping key or an aggregate reads the column, so that it must be appended before
+    /// grouping.
     pub before_grouping: bool,
 }
 
-/// See [`Applied`].
+/// How a pending column is computed.
 #[derive(Debug)]
-pub enum AppliedBy {
-    /// `Apply`.
+pub enum PendingSource {
+    /// A subquery, run by an `Apply` operator.
     Subquery { subplan: Plan, slots: Vec<(usize, Scalar)>, kind: Subquery },
-    /// `Conditional`.
-    Conditional { subqueries: Vec<Branch<Plan>>, value: Scalar },
-    /// `Project`.
+    /// An expression whose subqueries run only when it needs them, in a `Conditional` operator.
+    Conditional { subqueries: Vec<LazySubquery<Plan>>, value: Scalar },
+    /// An expression, evaluated by a `Project` operator.
     Value(Scalar),
-    /// A join with what a set-returning function returns.
-    Set(RowSource),
-    /// `Window`, over rows sorted by the partition and this order.
+    /// A set-returning function, whose rows are joined with the input.
+    SetFunction(RowSource),
+    /// A window function, computed by a `Window` operator over rows sorted by `partition` and
+    /// `order`.
     Window { partition: Vec<Scalar>, order: Vec<SortKey>, call: WindowCall },
 }
 
-impl Applied {
-    /// The expressions over the level's row.
+impl PendingColumn {
+    /// Returns the expressions that are evaluated over the level's row.
     pub fn scalars_mut(&mut self) -> Vec<&mut Scalar> {
-        match &mut self.by {
-            AppliedBy::Subquery { slots, kind, .. } => {
+        match &mut self.source {
+            PendingSource::Subquery { slots, kind, .. } => {
                 let left = match kind {
                     Subquery::Quantified { left, .. } => Some(left),
                     _ => None,
                 };
                 slots.iter_mut().map(|(_, s)| s).chain(left).collect()
             }
-            AppliedBy::Conditional { subqueries, value } => {
+            PendingSource::Conditional { subqueries, value } => {
                 let slots = subqueries.iter_mut().flat_map(|b| &mut b.slots);
                 slots.map(|(_, s)| s).chain([value]).collect()
             }
-            AppliedBy::Value(value) => vec![value],
-            AppliedBy::Set(source) => source.scalars_mut().iter_mut().collect(),
-            AppliedBy::Window { partition, order, call } => {
+            PendingSource::Value(value) => vec![value],
+            PendingSource::SetFunction(source) => source.scalars_mut().iter_mut().collect(),
+            PendingSource::Window { partition, order, call } => {
                 let order = order.iter_mut().map(|key| &mut key.expr);
                 partition.iter_mut().chain(order).chain(call.scalars_mut()).collect()
             }
         }
     }
 
-    /// What stands for it in expressions of the level.
+    /// Returns a reference to the column by its virtual position.
     pub fn value(&self) -> Scalar {
-        Scalar::Column { index: APPLIED + self.number, ty: self.column.ty }
+        Scalar::Column { index: PENDING_BASE + self.number, ty: self.column.ty }
     }
 }
 
-/// Where in a query an expression stands, for errors about aggregates.
+/// The clause that contains an expression. Determines whether aggregates are allowed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Clause {
-    /// Aggregates are allowed.
+    /// A clause that allows aggregates.
     Grouped,
-    /// Within an aggregate's arguments.
+    /// The arguments of an aggregate.
     AggregateArgument,
-    /// Anywhere else: its name.
+    /// A clause that does not allow aggregates, with its name for error messages.
     Other(&'static str),
 }
 
-/// A level of query nesting while its expressions are bound.
+/// The state of one query level while its expressions are bound.
 ///
 /// Subqueries in expressions become `Apply` operators below the operator that uses them. Until that
-/// one is made, their values have virtual positions from [`APPLIED`] on, aggregates such from
-/// [`AGGREGATED`] on.
+/// operator is built, their values have virtual column positions starting at [`PENDING_BASE`].
+/// Aggregates have virtual positions starting at [`AGGREGATE_BASE`].
 #[derive(Debug)]
-pub struct Level {
-    /// Names.
+pub struct QueryLevel {
     pub scope: Scope,
-    /// Columns that the subquery being bound has used: slot and column.
+    /// Values of this level that the subquery being bound references, as pairs of slot and value.
     pub captures: Vec<(usize, Scalar)>,
-    /// Subqueries in expressions, not yet attached.
-    pub applies: Vec<Applied>,
-    /// How many there have been.
-    pub applied: usize,
-    /// Aggregates.
+    /// Pending columns that are not attached to the plan yet.
+    pub pending: Vec<PendingColumn>,
+    /// Number of pending columns created so far.
+    pub pending_count: usize,
     pub aggregates: Vec<crate::plan::physical::AggregateCall>,
-    /// Arguments of GROUPING, with where they stand.
+    /// The arguments of each `GROUPING_BASE(...)` call, with their text positions.
     pub groupings: Vec<Vec<(Scalar, usize)>>,
     /// The WINDOW clause.
     pub windows: Vec<(String, Window)>,
-    /// Within a window function's call: why there must be no other.
+    /// Set while binding a window function call: the error message for a nested window function.
     pub in_window: Option<&'static str>,
-    /// FROM has a recursive table that is being defined.
-    pub reads_itself: bool,
-    /// Clause.
+    /// True if FROM references the recursive CTE that is being defined.
+    pub has_self_reference: bool,
+    /// The clause being bound.
     pub clause: Clause,
-    /// Its expressions are evaluated by themselves, not by a plan: calls of users' routines stay in them.
-    pub is_lone: bool,
-    /// A call of a user's function that is written twice is one: rows are grouped or sorted by it.
+    /// True if the expressions are evaluated on their own, outside a plan. Calls of user-defined
+    /// routines then stay in the expression.
+    pub is_standalone: bool,
+    /// True if identical calls of a user-defined function share one column, because the query
+    /// groups or sorts by them.
     pub shares_calls: bool,
-    /// Whether a set-returning function may stand there.
-    pub takes_sets: bool,
-    /// Whether subqueries may see it (FROM items see their left neighbours only under LATERAL).
+    /// True if set-returning functions are allowed.
+    pub allows_srfs: bool,
+    /// True if nested queries can reference this level. FROM items see preceding items only under
+    /// LATERAL.
     pub visible: bool,
     /// For the left side of a join: the depth of the first level of the same FROM clause. Nested
     /// joins add a level each, but share one namespace.
     pub from_start: Option<usize>,
-    /// Where columns were last named, for errors about grouping.
-    pub named: Vec<(usize, usize, String)>,
+    /// Column references so far, as column position, text position and qualified name. Used for
+    /// grouping errors.
+    pub column_refs: Vec<(usize, usize, String)>,
 }
 
-impl Level {
-    /// A level over a scope.
-    pub fn new(scope: Scope, clause: Clause) -> Level {
-        Level {
+impl QueryLevel {
+    pub fn new(scope: Scope, clause: Clause) -> QueryLevel {
+        QueryLevel {
             scope,
             captures: Vec::new(),
-            applies: Vec::new(),
-            applied: 0,
+            pending: Vec::new(),
+            pending_count: 0,
             aggregates: Vec::new(),
             groupings: Vec::new(),
             windows: Vec::new(),
             in_window: None,
-            reads_itself: false,
+            has_self_reference: false,
             clause,
-            is_lone: false,
+            is_standalone: false,
             shares_calls: false,
-            takes_sets: false,
+            allows_srfs: false,
             visible: true,
             from_start: None,
-            named: Vec::new(),
+            column_refs: Vec::new(),
         }
     }
 }
 
 impl Binder<'_> {
-    /// Resolves the name of a column, or of a variable around the statement. `relation.f` may be a function's call.
-    pub(super) fn column(&mut self, parts: &[Ident], position: usize) -> Result<Scalar> {
+    /// Resolves a reference to a column or to a variable of the enclosing routine. `relation.f` may
+    /// also be the function call `f(relation)`.
+    pub(super) fn bind_column_ref(&mut self, parts: &[Ident], position: usize) -> Result<Scalar> {
         match self.column_or_variable(parts, position) {
             Err(error) if parts.len() > 1 && error.state() == SqlState::UNDEFINED_COLUMN => {
                 if !self.has_function_of_row(parts)? {
                     return Err(error);
                 }
-                self.function(&FunctionCall::of_row(parts, position), position)
+                self.bind_function_call(&FunctionCall::from_attribute_notation(parts, position), position)
             }
             found => found,
         }
     }
 
-    /// Whether a user's function takes the rows of a relation, as a column that is not there is named.
+    /// Returns true if `relation.name` can be read as a call of a user-defined function on the
+    /// relation's row.
     fn has_function_of_row(&self, parts: &[Ident]) -> Result<bool> {
         let Some((name, relation)) = parts.split_last().filter(|_| !self.ignores_search_path()) else {
             return Ok(false);
@@ -279,10 +285,10 @@ impl Binder<'_> {
     }
 
     fn column_or_variable(&mut self, parts: &[Ident], position: usize) -> Result<Scalar> {
-        let Some(variables) = self.variables() else { return self.column_of_query(parts, position) };
+        let Some(variables) = self.variables() else { return self.resolve_query_column(parts, position) };
         let columns_first = variables.columns_first;
-        let variable = self.variable(parts, position);
-        match (self.column_of_query(parts, position), variable) {
+        let variable = self.resolve_variable(parts, position);
+        match (self.resolve_query_column(parts, position), variable) {
             (Ok(column), Err(_) | Ok(None)) => Ok(column),
             (Ok(column), _) if columns_first => Ok(column),
             (Ok(_), _) => {
@@ -292,7 +298,7 @@ impl Binder<'_> {
                 Err(SqlError::new(SqlState::AMBIGUOUS_COLUMN, message).detail(detail).at(position))
             }
             (Err(_), Ok(Some(variable))) => {
-                self.note_parameter(parts, position);
+                self.annotate_parameter(parts, position);
                 Ok(variable)
             }
             (Err(_), Err(error)) => Err(error),
@@ -300,7 +306,7 @@ impl Binder<'_> {
         }
     }
 
-    fn column_of_query(&mut self, parts: &[Ident], position: usize) -> Result<Scalar> {
+    fn resolve_query_column(&mut self, parts: &[Ident], position: usize) -> Result<Scalar> {
         let top = self.levels.len();
         for depth in (0..top).rev() {
             if !self.levels[depth].visible {
@@ -314,32 +320,33 @@ impl Binder<'_> {
                     }
                 }
             }
-            self.note_column(depth, &column, position);
-            self.need_column(column.source, Rights::SELECT);
+            self.annotate_column(depth, &column, position);
+            self.require_column_privileges(column.source, Privileges::SELECT);
             if depth + 1 == top {
                 if let Scalar::Column { index, .. } = column.value {
-                    let shown = match parts {
+                    let display_name = match parts {
                         [.., table, column] => format!("{}.{}", table.name, column.name),
-                        _ => self.qualified(depth, index, &column.name),
+                        _ => self.qualified_column_name(depth, index, &column.name),
                     };
-                    self.levels[depth].named.push((index, position, shown));
+                    self.levels[depth].column_refs.push((index, position, display_name));
                 }
                 return Ok(column.value);
             }
             if let Scalar::Column { index, .. } = column.value {
-                let shown = self.qualified(depth, index, &column.name);
-                self.levels[depth].named.push((index, position, shown));
+                let display_name = self.qualified_column_name(depth, index, &column.name);
+                self.levels[depth].column_refs.push((index, position, display_name));
             }
-            return Ok(self.captured(depth, column.value));
+            return Ok(self.capture_outer(depth, column.value));
         }
-        match self.whole_row(parts, position)? {
+        match self.bind_whole_row(parts, position)? {
             Some(row) => Ok(row),
             None => Err(self.unknown_column(parts, position)),
         }
     }
 
-    /// What stands for a value of an outer query's row.
-    pub(super) fn captured(&mut self, depth: usize, value: Scalar) -> Scalar {
+    /// Captures a value from the outer level `depth` and returns the slot reference that stands for
+    /// it.
+    pub(super) fn capture_outer(&mut self, depth: usize, value: Scalar) -> Scalar {
         let ty = value.ty();
         let captures = &mut self.levels[depth].captures;
         if let Scalar::Column { index, .. } = value
@@ -354,28 +361,31 @@ impl Binder<'_> {
         Scalar::Outer { slot, ty }
     }
 
-    /// Binds what belongs to the innermost query of which it names a column: an aggregate, or GROUPING. That may be
-    /// one around the present query.
-    pub(super) fn at_home<'e>(
+    /// Runs `bind` for an aggregate or `GROUPING_BASE` call at the level that it belongs to: the
+    /// innermost level whose columns `exprs` reference. That may be an enclosing query.
+    pub(super) fn at_aggregate_level<'e>(
         &mut self,
         exprs: impl Iterator<Item = &'e Expr>,
         bind: impl FnOnce(&mut Self) -> Result<Scalar>,
     ) -> Result<Scalar> {
-        let home = self.innermost_level_used(exprs.collect())?;
-        let Some(home) = home.filter(|home| home + 1 < self.levels.len()) else { return bind(self) };
+        let target_depth = self.innermost_level_used(exprs.collect())?;
+        let Some(target_depth) = target_depth.filter(|target_depth| target_depth + 1 < self.levels.len())
+        else {
+            return bind(self);
+        };
         // The outer query evaluates the arguments, where the CTEs of inner queries do not exist.
         let nested_references = |binder: &Self| -> usize {
-            binder.ctes.iter().filter(|cte| cte.depth > home).map(|cte| cte.references).sum()
+            binder.ctes.iter().filter(|cte| cte.depth > target_depth).map(|cte| cte.references).sum()
         };
         let before = nested_references(self);
-        let inner = self.levels.split_off(home + 1);
+        let inner = self.levels.split_off(target_depth + 1);
         let value = bind(self);
         self.levels.extend(inner);
         if nested_references(self) != before {
             let message = "outer-level aggregate cannot use a nested CTE";
             return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));
         }
-        Ok(self.captured(home, value?))
+        Ok(self.capture_outer(target_depth, value?))
     }
 
     /// Returns the depth of the innermost level whose columns or whole rows the expressions use,
@@ -405,26 +415,28 @@ impl Binder<'_> {
         if subqueries.is_empty() || visible().count() < 2 || used == Some(self.levels.len() - 1) {
             return Ok(used);
         }
-        // Only binding shows what a subquery uses, so bind it on trial against copies of the levels.
-        // Trials do not nest, as that would take exponential time.
-        if std::mem::replace(&mut self.is_trial, true) {
+        // Only binding reveals which levels a subquery references, so do a dry run against copies
+        // of the levels. Dry runs do not nest, because that would take exponential time.
+        if std::mem::replace(&mut self.is_dry_run, true) {
             return Ok(None);
         }
-        let counters = (self.operators, self.calls);
-        let copy =
-            |level: &Level| Level { visible: level.visible, ..Level::new(level.scope.clone(), level.clause) };
-        let own = Level::new(Scope::default(), Clause::AggregateArgument);
+        let counters = (self.operator_count, self.routine_call_count);
+        let copy = |level: &QueryLevel| QueryLevel {
+            visible: level.visible,
+            ..QueryLevel::new(level.scope.clone(), level.clause)
+        };
+        let own = QueryLevel::new(Scope::default(), Clause::AggregateArgument);
         let copies = self.levels.iter().map(copy).chain([own]).collect();
         let levels = std::mem::replace(&mut self.levels, copies);
-        let bound = subqueries.into_iter().try_for_each(|query| self.subquery(query).map(drop));
+        let bound = subqueries.into_iter().try_for_each(|query| self.bind_subquery(query).map(drop));
         let copies = std::mem::replace(&mut self.levels, levels);
-        (self.operators, self.calls) = counters;
-        self.is_trial = false;
+        (self.operator_count, self.routine_call_count) = counters;
+        self.is_dry_run = false;
         bound?;
         Ok(used.max(copies.iter().rposition(|level| !level.captures.is_empty())))
     }
 
-    fn qualified(&self, depth: usize, index: usize, name: &str) -> String {
+    fn qualified_column_name(&self, depth: usize, index: usize, name: &str) -> String {
         for relation in &self.levels[depth].scope.relations {
             for column in &relation.columns {
                 if matches!(column.value, Scalar::Column { index: i, .. } if i == index) {
@@ -503,7 +515,7 @@ impl Binder<'_> {
 
     fn unknown_column(&self, parts: &[Ident], position: usize) -> SqlError {
         let in_table = self.levels.iter().any(|l| l.scope.relations.iter().any(|r| r.table.is_some()));
-        if let Some(missing) = parts.last().and_then(|name| system_column::missing(&name.name))
+        if let Some(missing) = parts.last().and_then(|name| system_column::unavailable_error(&name.name))
             && in_table
         {
             return missing.at(position);
@@ -543,14 +555,15 @@ impl Binder<'_> {
         let name = &parts[0].name;
         let error = SqlError::new(SqlState::UNDEFINED_COLUMN, format!("column \"{name}\" does not exist"))
             .at(position);
-        match self.similar_column(name) {
+        match self.similar_column_hint(name) {
             Some(hint) => error.hint(hint),
             None => error,
         }
     }
 
-    /// `Perhaps you meant to reference the column "t.a".`, for a name at a small distance.
-    fn similar_column(&self, name: &str) -> Option<String> {
+    /// Returns the hint `Perhaps you meant to reference the column
+    /// "t.a".` if a column name is within a small edit distance.
+    fn similar_column_hint(&self, name: &str) -> Option<String> {
         let level = self.levels.last()?;
         let limit = (name.chars().count() / 2).min(3);
         let mut best: Option<(usize, String)> = None;
@@ -586,7 +599,7 @@ fn edit_distance(a: &str, b: &str) -> usize {
     row[b.len()]
 }
 
-/// The columns of a plan as a relation of a given name offers them.
+/// Builds a scope entry named `alias` that exposes the output columns of a plan.
 pub fn relation_of(alias: &str, schema: &[OutputColumn]) -> Relation {
     let columns = schema
         .iter()
@@ -599,5 +612,5 @@ pub fn relation_of(alias: &str, schema: &[OutputColumn]) -> Relation {
             is_system: false,
         })
         .collect();
-    Relation { alias: alias.to_owned(), schema: None, columns, table: None, row: None, position: NOWHERE }
+    Relation { alias: alias.to_owned(), schema: None, columns, table: None, row: None, position: NO_POSITION }
 }

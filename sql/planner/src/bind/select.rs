@@ -1,40 +1,46 @@
-//! Queries.
+//! Binds queries: SELECT, VALUES and set operations, with ORDER BY, LIMIT and locking clauses.
+//!
+//! The plan of a SELECT is built bottom-up: FROM, WHERE, grouping, HAVING, window and set-returning
+//! functions, sorting, DISTINCT ON, row locks, projection, DISTINCT and LIMIT.
 
 use super::aggregate::{Grouping, grouping_sets};
-use super::coerce::NOWHERE;
-use super::scope::{AGGREGATED, APPLIED, Applied, AppliedBy, Clause, Level, Scope, relation_of};
-use super::with::{Defined, share};
+use super::coerce::NO_POSITION;
+use super::cte::{BoundCte, attach_ctes};
+use super::scope::{
+    AGGREGATE_BASE, Clause, PENDING_BASE, PendingColumn, PendingSource, QueryLevel, Scope, relation_of,
+};
 use super::{Binder, locking, window};
 use crate::ast::{
-    CastContext, Distinct, Expr, ExprKind, GroupItem, Ident, Literal, LockWait, Locking, OrderItem, Query,
-    QueryBody, Select, SelectItem, SetLink, SetOperator,
+    CastContext, Distinct, Expr, ExprKind, GroupItem, Ident, Literal, LockWait, LockingClause, OrderItem,
+    Query, QueryBody, Select, SelectItem, SetLink, SetOperator,
 };
-use crate::catalog::privilege::Rights;
+use crate::catalog::privilege::Privileges;
 use crate::error::{Result, SqlError, SqlState};
 use crate::expr::Scalar;
-use crate::func::SEARCH_ORDER;
+use crate::func::SEARCH_SORT_KEY;
 use crate::interrupt;
 use crate::plan::OutputColumn;
 use crate::plan::logical::{Op, Plan};
 use crate::plan::physical::{JoinKind, SortKey};
 use crate::types::{Type, TypeKind};
 
-/// Targets that leave constants as they are, for as many items as a select list may have.
-static UNKNOWN: [Type; 1664] = [Type { kind: TypeKind::Unknown, modifier: -1 }; 1664];
+/// Target types that leave unknown literals unresolved. The length is the maximum size of a select
+/// list.
+static UNKNOWN_TARGETS: [Type; 1664] = [Type { kind: TypeKind::Unknown, modifier: -1 }; 1664];
 
-/// What stands behind a SELECT and concerns its rows.
+/// The clauses that follow a SELECT in its enclosing query and affect its plan.
 #[derive(Clone, Copy, Default)]
-struct Tail<'q> {
+struct TrailingClauses<'q> {
     order_by: &'q [OrderItem],
-    locking: &'q [Locking],
-    /// The query, where its LIMIT is one WITH TIES.
+    locking: &'q [LockingClause],
+    /// The enclosing query, if it has FETCH FIRST ... WITH TIES.
     ties: Option<&'q Query>,
-    /// It is a cursor's.
+    /// True if this is a cursor's query.
     is_cursor: bool,
 }
 
-/// An item of a select list.
-pub struct Item {
+/// A bound item of a select list.
+pub struct TargetEntry {
     pub value: Scalar,
     pub name: String,
     pub source: (u32, i16),
@@ -42,13 +48,16 @@ pub struct Item {
 }
 
 impl Binder<'_> {
-    /// A query.
-    pub(super) fn query(&mut self, query: &Query) -> Result<Plan> {
-        self.query_into(query, None)
+    pub(super) fn bind_query(&mut self, query: &Query) -> Result<Plan> {
+        self.bind_query_with_targets(query, None)
     }
 
-    /// A query whose constants of unknown type take the types of `targets`.
-    pub(super) fn query_into(&mut self, query: &Query, targets: Option<&[Type]>) -> Result<Plan> {
+    /// Binds a query. Unknown literals in its select list take the types in `targets`.
+    pub(super) fn bind_query_with_targets(
+        &mut self,
+        query: &Query,
+        targets: Option<&[Type]>,
+    ) -> Result<Plan> {
         interrupt::checkpoint();
         let ctes = self.ctes.len();
         let result = self.query_inner(query, targets);
@@ -56,45 +65,46 @@ impl Binder<'_> {
         result
     }
 
-    /// The expression of AS OF SYSTEM TIME.
-    pub fn point_in_time(&mut self, as_of: &Expr) -> Result<Scalar> {
-        let value = self.lone_expr(as_of, "AS OF SYSTEM TIME")?;
-        self.known(value, as_of.position)
+    /// Binds the expression of AS OF SYSTEM TIME.
+    pub fn bind_as_of_expr(&mut self, as_of: &Expr) -> Result<Scalar> {
+        let value = self.bind_standalone_expr(as_of, "AS OF SYSTEM TIME")?;
+        self.unknown_to_text(value, as_of.position)
     }
 
-    /// Queries nest: what is not needed for that stands in functions of its own, to keep the frame small.
+    /// Recurses for nested queries. Work that the recursion does not need is in separate functions,
+    /// to keep the stack frame small.
     fn query_inner(&mut self, query: &Query, targets: Option<&[Type]>) -> Result<Plan> {
-        let tables = self.with(&query.with)?;
-        self.read_as_of(query)?;
+        let ctes = self.bind_with_clause(&query.with)?;
+        self.bind_as_of_clause(query)?;
         let ties = query.with_ties.then_some(query);
         let plan = match &query.body {
             QueryBody::Select(select) => {
                 let (order_by, locking) = (&query.order_by[..], &query.locking[..]);
-                let tail = Tail { order_by, locking, ties, is_cursor: query.is_cursor };
-                self.select(select, tail, targets)?
+                let tail = TrailingClauses { order_by, locking, ties, is_cursor: query.is_cursor };
+                self.bind_select(select, tail, targets)?
             }
-            _ => self.ordered_body(query, targets)?,
+            _ => self.bind_ordered_body(query, targets)?,
         };
-        self.limited(plan, query, tables)
+        self.finish_query(plan, query, ctes)
     }
 
-    fn read_as_of(&mut self, query: &Query) -> Result<()> {
+    fn bind_as_of_clause(&mut self, query: &Query) -> Result<()> {
         if let Some(as_of) = &query.as_of {
             if self.as_of.is_some() || !self.levels.is_empty() {
                 return Err(SqlError::unsupported("AS OF SYSTEM TIME in a subquery").at(as_of.position));
             }
-            self.as_of = Some(self.point_in_time(as_of)?);
+            self.as_of = Some(self.bind_as_of_expr(as_of)?);
         }
         Ok(())
     }
 
-    /// A query that is no SELECT.
-    fn ordered_body(&mut self, query: &Query, targets: Option<&[Type]>) -> Result<Plan> {
+    /// Binds a query whose body is not a plain SELECT, with its ORDER BY.
+    fn bind_ordered_body(&mut self, query: &Query, targets: Option<&[Type]>) -> Result<Plan> {
         let plan = match (&query.body, query.locking.first()) {
-            (body, None) => self.body(body, targets)?,
+            (body, None) => self.bind_query_body(body, targets)?,
             (QueryBody::Nested(inner), Some(_)) => {
-                let inner = locking::with_clauses_of(inner, query.locking.iter().cloned());
-                self.query_into(&inner, targets)?
+                let inner = locking::with_outer_locking(inner, query.locking.iter().cloned());
+                self.bind_query_with_targets(&inner, targets)?
             }
             (QueryBody::Values(_), Some(clause)) => return Err(locking::not_applicable(clause, "VALUES")),
             (_, Some(clause)) => return Err(locking::not_allowed(clause, "UNION/INTERSECT/EXCEPT")),
@@ -102,49 +112,51 @@ impl Binder<'_> {
         self.order_output(plan, query)
     }
 
-    /// LIMIT and OFFSET, and the tables of WITH.
-    fn limited(&mut self, mut plan: Plan, query: &Query, tables: Vec<Defined>) -> Result<Plan> {
-        // One WITH TIES stands where the rows are sorted.
+    /// Adds LIMIT and OFFSET, and attaches the CTEs.
+    fn finish_query(&mut self, mut plan: Plan, query: &Query, ctes: Vec<BoundCte>) -> Result<Plan> {
+        // A limit WITH TIES was already added, next to the sort.
         if (query.limit.is_some() || query.offset.is_some()) && !query.with_ties {
-            plan = self.first_rows(plan, query, Vec::new())?;
+            plan = self.add_limit(plan, query, Vec::new())?;
         }
-        Ok(share(plan, tables))
+        Ok(attach_ctes(plan, ctes))
     }
 
-    /// The rows that LIMIT and OFFSET leave, and those that have the same in `ties` as the last of them.
-    fn first_rows(&mut self, plan: Plan, query: &Query, ties: Vec<Scalar>) -> Result<Plan> {
+    /// Adds the `Limit` operator. It also returns the rows that equal the last row in the `ties`
+    /// expressions.
+    fn add_limit(&mut self, plan: Plan, query: &Query, ties: Vec<Scalar>) -> Result<Plan> {
         if query.with_ties {
             check_ties(query)?;
         }
-        self.levels.push(Level::new(Scope::default(), Clause::Other("LIMIT")));
+        self.levels.push(QueryLevel::new(Scope::default(), Clause::Other("LIMIT")));
         let limit = query.limit.as_ref().map(|expr| self.row_count(expr, "LIMIT")).transpose();
         let offset = query.offset.as_ref().map(|expr| self.row_count(expr, "OFFSET")).transpose();
-        let level = self.levels.pop().expect("it was pushed");
+        let level = self.levels.pop().expect("the level was pushed above");
         let (mut limit, mut offset) = (limit?, offset?);
-        // The values of subqueries are in a row of their own.
-        let row = if level.applies.is_empty() {
+        // Subqueries in LIMIT and OFFSET are evaluated in a separate single-row plan.
+        let row = if level.pending.is_empty() {
             None
         } else {
-            let (row, placed) = self.attach(Plan::single_row(), level.applies)?;
-            limit.iter_mut().chain(&mut offset).for_each(|count| placed.place(count));
-            Some((row, self.slots_for(limit.iter_mut().chain(&mut offset))))
+            let (row, attached) = self.attach_pending(Plan::single_row(), level.pending)?;
+            limit.iter_mut().chain(&mut offset).for_each(|count| attached.resolve(count));
+            Some((row, self.move_to_slots(limit.iter_mut().chain(&mut offset))))
         };
         let schema = plan.schema.clone();
         let plan = Plan { op: Op::Limit { input: Box::new(plan), limit, offset, ties }, schema };
         Ok(match row {
-            Some((row, slots)) => reading(row, slots, plan),
+            Some((row, slots)) => with_slot_row(row, slots, plan),
             None => plan,
         })
     }
 
     fn row_count(&mut self, expr: &Expr, clause: &'static str) -> Result<Scalar> {
         self.level().clause = Clause::Other(clause);
-        let value = self.expr(expr)?;
-        self.argument(value, TypeKind::Int8, clause, expr.position)
+        let value = self.bind_expr(expr)?;
+        self.coerce_clause_argument(value, TypeKind::Int8, clause, expr.position)
     }
 
-    /// Puts slots in the place of what is computed from a row, for a plan that does not have that row.
-    pub(super) fn slots_for<'v>(
+    /// Replaces each row-dependent value with a slot reference, for use in a plan that does not see
+    /// the row. Returns the slots and their values.
+    pub(super) fn move_to_slots<'v>(
         &mut self,
         values: impl Iterator<Item = &'v mut Scalar>,
     ) -> Vec<(usize, Scalar)> {
@@ -157,8 +169,8 @@ impl Binder<'_> {
         slots
     }
 
-    /// A clause's argument, which has to have a type.
-    pub(super) fn argument(
+    /// Coerces a clause's argument to the type that the clause requires.
+    pub(super) fn coerce_clause_argument(
         &mut self,
         value: Scalar,
         kind: TypeKind,
@@ -168,23 +180,23 @@ impl Binder<'_> {
         match self.try_coerce(value, Type::new(kind), CastContext::Assignment, position)? {
             Ok(value) => Ok(value),
             Err(from) => {
-                let (wanted, given) = (self.shown(kind), self.shown(from));
-                let message = format!("argument of {clause} must be type {wanted}, not type {given}");
+                let (expected, given) = (self.format_type(kind), self.format_type(from));
+                let message = format!("argument of {clause} must be type {expected}, not type {given}");
                 Err(SqlError::new(SqlState::DATATYPE_MISMATCH, message).at(position))
             }
         }
     }
 
-    /// A body without the clauses around it.
-    pub(super) fn body(&mut self, body: &QueryBody, targets: Option<&[Type]>) -> Result<Plan> {
+    /// Binds a query body without its surrounding clauses.
+    pub(super) fn bind_query_body(&mut self, body: &QueryBody, targets: Option<&[Type]>) -> Result<Plan> {
         match body {
-            QueryBody::Select(select) => self.select(select, Tail::default(), targets),
-            QueryBody::Nested(query) => self.query_into(query, targets),
-            QueryBody::Values(rows) => self.values(rows),
+            QueryBody::Select(select) => self.bind_select(select, TrailingClauses::default(), targets),
+            QueryBody::Nested(query) => self.bind_query_with_targets(query, targets),
+            QueryBody::Values(rows) => self.bind_values(rows),
             QueryBody::Set { first, rest } => {
-                let mut left = self.arm(first)?;
+                let mut left = self.bind_set_operand(first)?;
                 for link in rest {
-                    let right = self.arm(&link.body)?;
+                    let right = self.bind_set_operand(&link.body)?;
                     left = self.set_operation(left, right, link)?;
                 }
                 Ok(left)
@@ -192,15 +204,16 @@ impl Binder<'_> {
         }
     }
 
-    /// One side of a set operation: the constants of unknown type in it take the common type.
-    pub(super) fn arm(&mut self, body: &QueryBody) -> Result<Plan> {
+    /// Binds one side of a set operation. Unknown literals stay unresolved, so that they can take
+    /// the common type.
+    pub(super) fn bind_set_operand(&mut self, body: &QueryBody) -> Result<Plan> {
         let leave_unknown = matches!(body, QueryBody::Select(select) if select.distinct == Distinct::All);
-        self.body(body, leave_unknown.then_some(&UNKNOWN[..]))
+        self.bind_query_body(body, leave_unknown.then_some(&UNKNOWN_TARGETS[..]))
     }
 
     fn set_operation(&mut self, mut left: Plan, mut right: Plan, link: &SetLink) -> Result<Plan> {
         let SetLink { operator, all, position, .. } = *link;
-        // Errors point at the right side's items.
+        // Errors point at the items of the right side.
         let item = |n: usize| item_position(&link.body, n).unwrap_or(position);
         let word = match operator {
             SetOperator::Union => "UNION",
@@ -220,8 +233,8 @@ impl Binder<'_> {
         }
         self.resolve_unknown(&mut left, &types, &|_| position)?;
         self.resolve_unknown(&mut right, &types, &item)?;
-        let left = self.retype(left, &types, position)?;
-        let right = self.retype(right, &types, position)?;
+        let left = self.coerce_plan_output(left, &types, position)?;
+        let right = self.coerce_plan_output(right, &types, position)?;
         let schema: Vec<OutputColumn> = left
             .schema
             .iter()
@@ -232,7 +245,7 @@ impl Binder<'_> {
             SetOperator::Union => {
                 let mut inputs = Vec::new();
                 match left {
-                    // UNION ALL of several, and UNION of several: one operator.
+                    // Flatten a chain of UNION ALL, or of UNION, into one operator.
                     Plan { op: Op::Append { inputs: more }, .. } if all => inputs.extend(more),
                     Plan { op: Op::Distinct { input, on }, schema } if !all && on.is_empty() => {
                         match *input {
@@ -270,7 +283,7 @@ impl Binder<'_> {
         })
     }
 
-    /// Converts the constants that [`Binder::arm`] left without a type, where they stand.
+    /// Coerces in place the literals that [`Binder::bind_set_operand`] left unresolved.
     pub(super) fn resolve_unknown(
         &mut self,
         plan: &mut Plan,
@@ -295,8 +308,8 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// A plan with its columns converted to types.
-    pub(super) fn retype(&mut self, plan: Plan, types: &[Type], position: usize) -> Result<Plan> {
+    /// Casts the output columns of a plan to `types`.
+    pub(super) fn coerce_plan_output(&mut self, plan: Plan, types: &[Type], position: usize) -> Result<Plan> {
         if plan.schema.iter().zip(types).all(|(c, ty)| c.ty.kind == ty.kind) {
             return Ok(plan);
         }
@@ -309,32 +322,34 @@ impl Binder<'_> {
         Ok(self.project(plan, exprs, Some(names)))
     }
 
-    /// A projection; names default to those below.
+    /// Adds a projection. Without `names`, a column reference keeps the name of the input column.
     pub(super) fn project(&mut self, input: Plan, exprs: Vec<Scalar>, names: Option<Vec<String>>) -> Plan {
         let schema = exprs
             .iter()
             .enumerate()
             .map(|(i, e)| {
-                let below = match e {
+                let input_column = match e {
                     Scalar::Column { index, .. } => input.schema.get(*index),
                     _ => None,
                 };
-                let name = names.as_ref().and_then(|n| n.get(i).cloned()).or(below.map(|c| c.name.clone()));
+                let name =
+                    names.as_ref().and_then(|n| n.get(i).cloned()).or(input_column.map(|c| c.name.clone()));
                 OutputColumn {
                     name: name.unwrap_or_else(|| "?column?".into()),
                     ty: e.ty(),
-                    source: below.map_or((0, 0), |c| c.source),
+                    source: input_column.map_or((0, 0), |c| c.source),
                 }
             })
             .collect();
         Plan { op: Op::Project { input: Box::new(input), exprs }, schema }
     }
 
-    fn values(&mut self, rows: &[Vec<Expr>]) -> Result<Plan> {
+    fn bind_values(&mut self, rows: &[Vec<Expr>]) -> Result<Plan> {
         let width = rows[0].len();
-        // One row's expressions may come to stand in other operators, several rows keep theirs.
-        let level = Level::new(Scope::default(), Clause::Other("VALUES"));
-        self.levels.push(Level { is_lone: rows.len() > 1, ..level });
+        // The expressions of a single row can be moved into other operators. With several rows they
+        // must stay in the `Values` operator.
+        let level = QueryLevel::new(Scope::default(), Clause::Other("VALUES"));
+        self.levels.push(QueryLevel { is_standalone: rows.len() > 1, ..level });
         let bound: Result<_> = (|| {
             let mut bound = Vec::with_capacity(rows.len());
             for row in rows {
@@ -345,7 +360,7 @@ impl Binder<'_> {
                     )
                     .at(row[0].position));
                 }
-                bound.push(row.iter().map(|e| self.expr(e)).collect::<Result<Vec<_>>>()?);
+                bound.push(row.iter().map(|e| self.bind_expr(e)).collect::<Result<Vec<_>>>()?);
             }
             let mut types = Vec::with_capacity(width);
             for i in 0..width {
@@ -361,35 +376,35 @@ impl Binder<'_> {
             }
             Ok((bound, types))
         })();
-        let level = self.levels.pop().expect("it was pushed");
+        let level = self.levels.pop().expect("the level was pushed above");
         let (bound, types) = bound?;
         let schema: Vec<OutputColumn> = types
             .iter()
             .enumerate()
             .map(|(i, ty)| OutputColumn { name: format!("column{}", i + 1), ty: *ty, source: (0, 0) })
             .collect();
-        self.rows(bound, level, schema)
+        self.build_values_plan(bound, level, schema)
     }
 
-    /// Rows of expressions, with the subqueries in them attached.
-    pub(super) fn rows(
+    /// Builds the plan for rows of bound expressions and attaches their subqueries.
+    pub(super) fn build_values_plan(
         &mut self,
         mut rows: Vec<Vec<Scalar>>,
-        level: Level,
+        level: QueryLevel,
         schema: Vec<OutputColumn>,
     ) -> Result<Plan> {
-        if level.applies.is_empty() {
+        if level.pending.is_empty() {
             return Ok(Plan { op: Op::Values { rows }, schema });
         }
-        let (plan, placed) = self.attach(Plan::single_row(), level.applies)?;
-        rows.iter_mut().flatten().for_each(|value| placed.place(value));
+        let (plan, attached) = self.attach_pending(Plan::single_row(), level.pending)?;
+        rows.iter_mut().flatten().for_each(|value| attached.resolve(value));
         if let [exprs] = rows.as_mut_slice() {
             let exprs = std::mem::take(exprs);
             return Ok(Plan { op: Op::Project { input: Box::new(plan), exprs }, schema });
         }
-        // Several rows read the one that has the subqueries' values.
-        let slots = self.slots_for(rows.iter_mut().flatten());
-        Ok(reading(plan, slots, Plan { op: Op::Values { rows }, schema }))
+        // The rows read the subquery results from a single-row plan, through slots.
+        let slots = self.move_to_slots(rows.iter_mut().flatten());
+        Ok(with_slot_row(plan, slots, Plan { op: Op::Values { rows }, schema }))
     }
 
     /// ORDER BY over the output of a set operation, VALUES or a nested query.
@@ -414,8 +429,8 @@ impl Binder<'_> {
                         .hint("Add the expression/function to every SELECT, or move the UNION into a FROM clause.")
                         .at(position));
                     }
-                    self.levels.push(Level::new(scope.clone(), Clause::Other("ORDER BY")));
-                    let value = self.expr(&item.expr);
+                    self.levels.push(QueryLevel::new(scope.clone(), Clause::Other("ORDER BY")));
+                    let value = self.bind_expr(&item.expr);
                     self.levels.pop();
                     value?
                 }
@@ -424,21 +439,21 @@ impl Binder<'_> {
         }
         let ties = keys.iter().map(|key| key.expr.clone()).collect();
         let plan = sorted(plan, keys);
-        if query.with_ties { self.first_rows(plan, query, ties) } else { Ok(plan) }
+        if query.with_ties { self.add_limit(plan, query, ties) } else { Ok(plan) }
     }
 
     pub(super) fn sort_key(&mut self, expr: Scalar, item: &OrderItem) -> Result<SortKey> {
-        let expr = self.known(expr, item.expr.position)?;
-        if super::expr::equality(expr.ty().kind).is_none() {
+        let expr = self.unknown_to_text(expr, item.expr.position)?;
+        if super::expr::equality_operator(expr.ty().kind).is_none() {
             return Err(SqlError::new(
                 SqlState::UNDEFINED_FUNCTION,
-                format!("could not identify an ordering operator for type {}", self.shown(expr.ty())),
+                format!("could not identify an ordering operator for type {}", self.format_type(expr.ty())),
             )
             .hint("Use an explicit ordering operator or modify the query.")
             .at(item.expr.position));
         }
         if item.by_bytes {
-            // That is the order of all texts here; other types do not have the operator.
+            // All text is ordered bytewise here, so only check that the type has the operator.
             self.find_operator(None, "~<~", &[expr.ty().kind; 2], item.expr.position)?;
         }
         Ok(SortKey {
@@ -448,13 +463,17 @@ impl Binder<'_> {
         })
     }
 
-    /// The items of a select list, `*` expanded, at the current level.
-    pub(super) fn items(&mut self, items: &[SelectItem], targets: Option<&[Type]>) -> Result<Vec<Item>> {
+    /// Binds a select list at the current level, expanding `*`.
+    pub(super) fn bind_select_list(
+        &mut self,
+        items: &[SelectItem],
+        targets: Option<&[Type]>,
+    ) -> Result<Vec<TargetEntry>> {
         let mut out = Vec::new();
         for item in items {
             match item {
                 SelectItem::Star(position) => {
-                    let scope = &self.levels.last().expect("a level").scope;
+                    let scope = &self.levels.last().expect("a query level is open").scope;
                     if scope.relations.is_empty() {
                         return Err(SqlError::new(
                             SqlState::SYNTAX_ERROR,
@@ -463,14 +482,18 @@ impl Binder<'_> {
                         .at(*position));
                     }
                     let columns = scope.columns.clone();
-                    self.star(self.levels.len() - 1, columns, *position, &mut out);
+                    self.expand_star(self.levels.len() - 1, columns, *position, &mut out);
                 }
                 SelectItem::Expr { expr: Expr { kind: ExprKind::Wildcard(parts), position }, .. } => {
                     let Some((depth, relation)) = self.visible_relation(parts)? else {
                         if let Some(fields) = self.variable_fields(parts)? {
-                            self.note_parameter_star(parts, *position);
-                            let item =
-                                |(name, value)| Item { value, name, source: (0, 0), position: *position };
+                            self.annotate_parameter_star(parts, *position);
+                            let item = |(name, value)| TargetEntry {
+                                value,
+                                name,
+                                source: (0, 0),
+                                position: *position,
+                            };
                             out.extend(fields.into_iter().map(item));
                             continue;
                         }
@@ -478,24 +501,24 @@ impl Binder<'_> {
                             SqlState::UNDEFINED_TABLE,
                             format!(
                                 "missing FROM-clause entry for table \"{}\"",
-                                parts.last().expect("a name").name
+                                parts.last().expect("a name has at least one part").name
                             ),
                         )
                         .at(*position));
                     };
                     let columns = relation.columns.clone();
-                    self.star(depth, columns, *position, &mut out);
+                    self.expand_star(depth, columns, *position, &mut out);
                 }
                 SelectItem::Expr { expr: Expr { kind: ExprKind::Fields(operand), position }, .. } => {
-                    let fields = self.all_fields(operand, *position)?;
+                    let fields = self.expand_fields(operand, *position)?;
                     let names = fields.iter().map(|(name, _)| name.clone()).collect();
-                    self.note(|notes| notes.fields.insert(*position, names));
+                    self.annotate(|notes| notes.fields.insert(*position, names));
                     for (name, value) in fields {
-                        out.push(Item { value, name, source: (0, 0), position: *position });
+                        out.push(TargetEntry { value, name, source: (0, 0), position: *position });
                     }
                 }
                 SelectItem::Expr { expr, alias } => {
-                    let mut value = self.expr(expr)?;
+                    let mut value = self.bind_expr(expr)?;
                     if value.ty().kind == TypeKind::Unknown {
                         let ty = targets.and_then(|t| t.get(out.len()).copied());
                         let ty = ty.unwrap_or(Type::new(TypeKind::Text));
@@ -506,8 +529,8 @@ impl Binder<'_> {
                         Some(alias) => alias.name.clone(),
                         None => figure_name(expr).unwrap_or_else(|| "?column?".into()),
                     };
-                    let source = self.source(&value);
-                    out.push(Item { value, name, source, position: expr.position });
+                    let source = self.column_origin(&value);
+                    out.push(TargetEntry { value, name, source, position: expr.position });
                 }
             }
         }
@@ -515,14 +538,14 @@ impl Binder<'_> {
     }
 
     /// Expands `*` to `columns` of the level at `depth`, which may belong to an outer query.
-    fn star(
+    fn expand_star(
         &mut self,
         depth: usize,
         columns: Vec<super::scope::ScopeColumn>,
         position: usize,
-        out: &mut Vec<Item>,
+        out: &mut Vec<TargetEntry>,
     ) {
-        self.note_star(depth, &columns, position);
+        self.annotate_star(depth, &columns, position);
         let is_outer = depth + 1 < self.levels.len();
         for column in columns.into_iter().filter(|c| !c.hidden) {
             if let Scalar::Column { index, .. } = column.value {
@@ -537,18 +560,19 @@ impl Binder<'_> {
                     })
                     .map(|r| format!("{}.{}", r.alias, column.name));
                 let shown = owner.unwrap_or_else(|| column.name.clone());
-                self.levels[depth].named.push((index, position, shown));
+                self.levels[depth].column_refs.push((index, position, shown));
             }
-            self.need_column(column.source, Rights::SELECT);
-            let value = if is_outer { self.captured(depth, column.value) } else { column.value };
-            out.push(Item { value, name: column.name, source: column.source, position });
+            self.require_column_privileges(column.source, Privileges::SELECT);
+            let value = if is_outer { self.capture_outer(depth, column.value) } else { column.value };
+            out.push(TargetEntry { value, name: column.name, source: column.source, position });
         }
     }
 
-    /// The table column that a value is, unchanged.
-    fn source(&self, value: &Scalar) -> (u32, i16) {
+    /// Returns the table OID and attribute number if `value` is a plain column reference, or
+    /// `(0, 0)` otherwise.
+    fn column_origin(&self, value: &Scalar) -> (u32, i16) {
         let Scalar::Column { index, .. } = value else { return (0, 0) };
-        let scope = &self.levels.last().expect("a level").scope;
+        let scope = &self.levels.last().expect("a query level is open").scope;
         let columns = scope.relations.iter().flat_map(|r| &r.columns);
         columns
             .filter(|c| matches!(c.value, Scalar::Column { index: i, .. } if i == *index))
@@ -557,20 +581,26 @@ impl Binder<'_> {
             .unwrap_or((0, 0))
     }
 
-    /// A SELECT with the ORDER BY and locking around it.
-    fn select(&mut self, select: &Select, tail: Tail<'_>, targets: Option<&[Type]>) -> Result<Plan> {
-        // The level of the query's own expressions lies above those of its FROM clause.
+    /// Binds a SELECT with its ORDER BY and locking clauses.
+    fn bind_select(
+        &mut self,
+        select: &Select,
+        tail: TrailingClauses<'_>,
+        targets: Option<&[Type]>,
+    ) -> Result<Plan> {
+        // The FROM clause is bound first. The level for the query's own expressions is pushed
+        // afterwards.
         let chain = std::mem::take(&mut self.chain_depth);
         let references = self.self_references();
-        let around = std::mem::replace(&mut self.locking, tail.locking.to_vec());
+        let outer_locking = std::mem::replace(&mut self.locking, tail.locking.to_vec());
         let from = match tail.locking {
-            [] => self.from(&select.from),
-            locking => self.from(&locking::pushed_into(&select.from, locking)),
+            [] => self.bind_from(&select.from),
+            locking => self.bind_from(&locking::push_down_locking(&select.from, locking)),
         };
-        self.locking = around;
+        self.locking = outer_locking;
         let (plan, scope) = from?;
-        let reads_itself = self.self_references() != references;
-        self.levels.push(Level { reads_itself, ..Level::new(scope, Clause::Other("WHERE")) });
+        let has_self_reference = self.self_references() != references;
+        self.levels.push(QueryLevel { has_self_reference, ..QueryLevel::new(scope, Clause::Other("WHERE")) });
         let result = self.select_at_level(select, tail, targets, plan);
         self.levels.pop();
         self.chain_depth = chain;
@@ -580,35 +610,35 @@ impl Binder<'_> {
     fn select_at_level(
         &mut self,
         select: &Select,
-        Tail { order_by, locking, ties, is_cursor }: Tail<'_>,
+        TrailingClauses { order_by, locking, ties, is_cursor }: TrailingClauses<'_>,
         targets: Option<&[Type]>,
         mut plan: Plan,
     ) -> Result<Plan> {
         if let Some(filter) = &select.filter {
-            plan = self.filter(plan, filter)?;
+            plan = self.bind_where(plan, filter)?;
         }
-        self.level().windows = window::named(&select.windows)?;
+        self.level().windows = window::resolve_window_clause(&select.windows)?;
         self.level().clause = Clause::Grouped;
-        self.level().takes_sets = true;
+        self.level().allows_srfs = true;
         self.level().shares_calls = !select.group_by.is_empty();
-        let mut items = self.items(&select.items, targets)?;
+        let mut items = self.bind_select_list(&select.items, targets)?;
         self.level().shares_calls = true;
         self.level().clause = Clause::Other("GROUP BY");
-        let mut grouping = self.group_by(select, &mut items)?;
+        let mut grouping = self.bind_group_by(select, &mut items)?;
         self.level().clause = Clause::Grouped;
-        self.level().takes_sets = false;
-        let until = self.level().applied;
+        self.level().allows_srfs = false;
+        let having_start = self.level().pending_count;
         let mut having = match &select.having {
-            Some(having) => self.drawn_below(having, "HAVING")?,
+            Some(having) => self.bind_filter_conjuncts(having, "HAVING")?,
             None => Vec::new(),
         };
-        self.level().takes_sets = true;
-        let of_having = until..self.level().applied;
+        self.level().allows_srfs = true;
+        let having_range = having_start..self.level().pending_count;
         let mut on = Vec::new();
         if let Distinct::On(exprs) = &select.distinct {
             for expr in exprs {
                 let value = self.output_expr(expr, &mut items, "SELECT DISTINCT ON")?;
-                on.push((self.known(value, expr.position)?, expr.position));
+                on.push((self.unknown_to_text(value, expr.position)?, expr.position));
             }
         }
         let mut sort = Vec::new();
@@ -622,48 +652,53 @@ impl Binder<'_> {
             || select.having.is_some()
             || !groupings.is_empty()
             || !self.level().aggregates.is_empty();
-        let mut applies = std::mem::take(&mut self.level().applies);
+        let mut pending = std::mem::take(&mut self.level().pending);
         if grouped {
             let mut calls = std::mem::take(&mut self.level().aggregates);
-            let before: Vec<Applied>;
-            (before, applies) = applies.into_iter().partition(|a| a.before_grouping);
-            grouping.before = before.iter().map(|a| APPLIED + a.number).collect();
+            let before: Vec<PendingColumn>;
+            (before, pending) = pending.into_iter().partition(|a| a.before_grouping);
+            grouping.pre_grouping_columns = before.iter().map(|a| PENDING_BASE + a.number).collect();
             grouping.set_masks(&groupings)?;
-            let level = self.levels.last().expect("a level");
+            let level = self.levels.last().expect("a query level is open");
             for call in &mut calls {
-                grouping.regroup_direct(call, level)?;
+                grouping.rewrite_direct_args(call, level)?;
             }
             let mut over_groups: Vec<&mut Scalar> = items.iter_mut().map(|i| &mut i.value).collect();
             over_groups.extend(having.iter_mut());
             over_groups.extend(on.iter_mut().map(|(e, _)| e));
             over_groups.extend(sort.iter_mut().map(|k| &mut k.expr));
-            for apply in &mut applies {
+            for apply in &mut pending {
                 over_groups.extend(apply.scalars_mut());
             }
             for scalar in &mut over_groups {
-                grouping.regroup(scalar, level)?;
+                grouping.rewrite(scalar, level)?;
             }
             for scalar in over_groups {
-                grouping.place(scalar);
+                grouping.resolve_columns(scalar);
             }
-            self.note(|notes| grouping.by_key.iter().for_each(|table| notes.use_key(*table)));
-            let placed;
-            (plan, placed) = self.attach(plan, before)?;
-            grouping.keys.iter_mut().for_each(|k| placed.place(k));
-            calls.iter_mut().flat_map(|c| c.scalars_mut()).for_each(|s| placed.place(s));
+            self.annotate(|notes| {
+                grouping.primary_key_dependencies.iter().for_each(|table| notes.use_primary_key(*table))
+            });
+            let attached;
+            (plan, attached) = self.attach_pending(plan, before)?;
+            grouping.keys.iter_mut().for_each(|k| attached.resolve(k));
+            calls.iter_mut().flat_map(|c| c.scalars_mut()).for_each(|s| attached.resolve(s));
             let mut schema: Vec<OutputColumn> = Vec::new();
             for key in &grouping.keys {
-                let below = match key {
+                let input_column = match key {
                     Scalar::Column { index, .. } => plan.schema.get(*index).cloned(),
                     _ => None,
                 };
-                let column =
-                    below.unwrap_or(OutputColumn { name: "?column?".into(), ty: key.ty(), source: (0, 0) });
+                let column = input_column.unwrap_or(OutputColumn {
+                    name: "?column?".into(),
+                    ty: key.ty(),
+                    source: (0, 0),
+                });
                 schema.push(OutputColumn { ty: key.ty(), ..column });
             }
-            let totals;
-            (plan, totals) = grouping.spread(plan);
-            calls.iter_mut().for_each(|call| grouping.place_direct(call));
+            let empty_sets;
+            (plan, empty_sets) = grouping.expand_input(plan);
+            calls.iter_mut().for_each(|call| grouping.restore_direct_args(call));
             schema.extend(grouping.keys[schema.len()..].iter().map(|key| OutputColumn {
                 name: "set".into(),
                 ty: key.ty(),
@@ -676,24 +711,25 @@ impl Binder<'_> {
                     source: (0, 0),
                 });
             }
-            let op = Op::Aggregate { input: Box::new(plan), keys: grouping.keys, calls, totals };
+            let op = Op::Aggregate { input: Box::new(plan), keys: grouping.keys, calls, empty_sets };
             plan = Plan { op, schema };
         }
-        // Window functions see the rows that HAVING leaves.
-        let (applies_of_having, applies) = applies.into_iter().partition(|a| of_having.contains(&a.number));
-        let mut placed;
-        (plan, placed) = self.attach(plan, applies_of_having)?;
-        having.iter_mut().for_each(|scalar| placed.place(scalar));
+        // Window functions see only the rows that pass HAVING.
+        let (having_pending, pending) = pending.into_iter().partition(|a| having_range.contains(&a.number));
+        let mut attached;
+        (plan, attached) = self.attach_pending(plan, having_pending)?;
+        having.iter_mut().for_each(|scalar| attached.resolve(scalar));
         plan = plan.filter(having);
-        let is_windowed = applies.iter().any(|applied| matches!(applied.by, AppliedBy::Window { .. }));
-        let has_sets = applies.iter().any(|applied| matches!(applied.by, AppliedBy::Set(_)));
-        (plan, placed) = self.attach(plan, applies)?;
+        let is_windowed =
+            pending.iter().any(|applied| matches!(applied.source, PendingSource::Window { .. }));
+        let has_sets = pending.iter().any(|applied| matches!(applied.source, PendingSource::SetFunction(_)));
+        (plan, attached) = self.attach_pending(plan, pending)?;
         let values = items.iter_mut().map(|i| &mut i.value);
         let values = values.chain(on.iter_mut().map(|(e, _)| e)).chain(sort.iter_mut().map(|k| &mut k.expr));
-        values.for_each(|scalar| placed.place(scalar));
+        values.for_each(|scalar| attached.resolve(scalar));
         let distinct = select.distinct == Distinct::Distinct;
         if is_cursor && !grouped && select.distinct == Distinct::All {
-            items.extend(self.places());
+            items.extend(self.row_locator_items());
         }
         if !on.is_empty() {
             self.sort_for_distinct(&mut sort, &on)?;
@@ -707,7 +743,7 @@ impl Binder<'_> {
             plan = Plan { op: Op::Distinct { input: Box::new(plan), on }, schema };
         }
         if let Some(first) = locking.first() {
-            let refused = [
+            let forbidden = [
                 (select.distinct != Distinct::All, "DISTINCT clause"),
                 (!select.group_by.is_empty(), "GROUP BY clause"),
                 (select.having.is_some(), "HAVING clause"),
@@ -715,29 +751,29 @@ impl Binder<'_> {
                 (is_windowed, "window functions"),
                 (has_sets, "set-returning functions in the target list"),
             ];
-            if let Some((_, what)) = refused.into_iter().find(|(is_there, _)| *is_there) {
+            if let Some((_, what)) = forbidden.into_iter().find(|(is_present, _)| *is_present) {
                 return Err(locking::not_allowed(first, what));
             }
-            plan = self.lock(plan, &select.from, locking)?;
+            plan = self.add_row_locks(plan, &select.from, locking)?;
         }
         if let Some(query) = ties.filter(|_| !distinct) {
-            plan = self.first_rows(plan, query, sort.iter().map(|key| key.expr.clone()).collect())?;
+            plan = self.add_limit(plan, query, sort.iter().map(|key| key.expr.clone()).collect())?;
         }
         if distinct {
             for item in &items {
-                if super::expr::equality(item.value.ty().kind).is_none() {
+                if super::expr::equality_operator(item.value.ty().kind).is_none() {
                     return Err(SqlError::new(
                         SqlState::UNDEFINED_FUNCTION,
                         format!(
                             "could not identify an equality operator for type {}",
-                            self.shown(item.value.ty())
+                            self.format_type(item.value.ty())
                         ),
                     )
                     .at(item.position));
                 }
             }
             for (key, item) in sort.iter_mut().zip(order_by) {
-                let Some(i) = items.iter().position(|i| i.value.same(&key.expr)) else {
+                let Some(i) = items.iter().position(|i| i.value.is_same(&key.expr)) else {
                     return Err(SqlError::new(
                         SqlState::INVALID_COLUMN_REFERENCE,
                         "for SELECT DISTINCT, ORDER BY expressions must appear in select list",
@@ -755,21 +791,21 @@ impl Binder<'_> {
                 let same = sort.iter().map(|key| key.expr.clone()).collect();
                 plan = sorted(plan, sort);
                 if let Some(query) = ties {
-                    plan = self.first_rows(plan, query, same)?;
+                    plan = self.add_limit(plan, query, same)?;
                 }
             }
         }
         Ok(plan)
     }
 
-    /// The keys of GROUP BY.
-    fn group_by(&mut self, select: &Select, items: &mut [Item]) -> Result<Grouping> {
+    /// Binds the keys and grouping sets of GROUP BY.
+    fn bind_group_by(&mut self, select: &Select, items: &mut [TargetEntry]) -> Result<Grouping> {
         let mut grouping = Grouping::default();
         let sets = grouping_sets(&select.group_by, select.group_distinct, &mut |expr| {
             let (key, written) = self.group_key(expr, select, items)?;
-            self.append_before_grouping(&key);
-            grouping.once.extend(written.map(|written| (written, key.clone())));
-            Ok(grouping.keys.iter().position(|known| known.same(&key)).unwrap_or_else(|| {
+            self.mark_before_grouping(&key);
+            grouping.volatile_keys.extend(written.map(|written| (written, key.clone())));
+            Ok(grouping.keys.iter().position(|known| known.is_same(&key)).unwrap_or_else(|| {
                 grouping.keys.push(key);
                 grouping.keys.len() - 1
             }))
@@ -780,29 +816,29 @@ impl Binder<'_> {
         Ok(grouping)
     }
 
-    /// Binds the windows that have names, for what may be wrong with those that nobody uses.
+    /// Binds the named windows, to report errors in those that no function uses.
     fn check_windows(&mut self) -> Result<()> {
         for (_, window) in self.level().windows.clone() {
-            let mark = self.mark();
-            self.window(&window)?;
-            self.level().applies.truncate(mark);
+            let mark = self.pending_mark();
+            self.bind_window(&window)?;
+            self.level().pending.truncate(mark);
         }
         Ok(())
     }
 
-    /// WHERE at the current level.
-    pub(super) fn filter(&mut self, plan: Plan, filter: &Expr) -> Result<Plan> {
-        let mut predicates = self.drawn_below(filter, "WHERE")?;
-        let applies = std::mem::take(&mut self.level().applies);
-        let (plan, placed) = self.attach(plan, applies)?;
-        predicates.iter_mut().for_each(|p| placed.place(p));
+    /// Binds a WHERE condition at the current level and filters `plan` with it.
+    pub(super) fn bind_where(&mut self, plan: Plan, filter: &Expr) -> Result<Plan> {
+        let mut predicates = self.bind_filter_conjuncts(filter, "WHERE")?;
+        let pending = std::mem::take(&mut self.level().pending);
+        let (plan, attached) = self.attach_pending(plan, pending)?;
+        predicates.iter_mut().for_each(|p| attached.resolve(p));
         Ok(plan.filter(predicates))
     }
 
     fn sort_for_distinct(&mut self, sort: &mut Vec<SortKey>, on: &[(Scalar, usize)]) -> Result<()> {
         let leading = sort.len().min(on.len());
         for key in &sort[..leading] {
-            if !on.iter().any(|(e, _)| e.same(&key.expr)) {
+            if !on.iter().any(|(e, _)| e.is_same(&key.expr)) {
                 return Err(SqlError::new(
                     SqlState::INVALID_COLUMN_REFERENCE,
                     "SELECT DISTINCT ON expressions must match initial ORDER BY expressions",
@@ -811,7 +847,7 @@ impl Binder<'_> {
             }
         }
         for (expr, _) in on {
-            if !sort.iter().any(|key| key.expr.same(expr)) {
+            if !sort.iter().any(|key| key.expr.is_same(expr)) {
                 if sort.len() > on.len() {
                     return Err(SqlError::new(
                         SqlState::INVALID_COLUMN_REFERENCE,
@@ -825,116 +861,124 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// A key, and the volatile expression that it is computed from once for all who use it.
+    /// Binds one GROUP BY expression. If it is volatile, the key is a column that evaluates it
+    /// once, and the original expression is returned too.
     fn group_key(
         &mut self,
         expr: &Expr,
         select: &Select,
-        items: &mut [Item],
+        items: &mut [TargetEntry],
     ) -> Result<(Scalar, Option<Scalar>)> {
         if let Some(index) = ordinal(expr, items.len(), "GROUP BY")? {
             let value = self.item_as_key(&mut items[index], select)?;
-            return Ok((self.groupable(value, expr.position)?, None));
+            return Ok((self.check_groupable(value, expr.position)?, None));
         }
         if let ExprKind::Column(parts) = &expr.kind
             && let [name] = parts.as_slice()
         {
-            // An input column first, then an output name.
+            // An input column takes precedence over an output name.
             let depth = self.levels.len() - 1;
             let input = self.levels[depth].scope.columns.iter().any(|c| c.name == name.name && !c.hidden);
-            if !input && let Some(item) = aliased(select, items, &name.name) {
+            if !input && let Some(item) = find_aliased_item(select, items, &name.name) {
                 let value = self.item_as_key(item, select)?;
-                return Ok((self.groupable(value, expr.position)?, None));
+                return Ok((self.check_groupable(value, expr.position)?, None));
             }
         }
-        let value = self.expr(expr)?;
+        let value = self.bind_expr(expr)?;
         if !value.is_volatile() {
-            return Ok((self.groupable(value, expr.position)?, None));
+            return Ok((self.check_groupable(value, expr.position)?, None));
         }
-        // Rows put aside are grouped later: they must keep the key that they had.
-        let key = self.once(value.clone());
-        Ok((self.groupable(key, expr.position)?, Some(value)))
+        // Spilled rows are grouped later and must keep the key value that they first had.
+        let key = self.evaluate_once(value.clone());
+        Ok((self.check_groupable(key, expr.position)?, Some(value)))
     }
 
-    /// An item's value as a key of GROUP BY.
-    fn item_as_key(&mut self, item: &mut Item, select: &Select) -> Result<Scalar> {
-        let level = self.levels.last().expect("a level");
+    /// Returns a select-list item's value for use as a GROUP BY key.
+    fn item_as_key(&mut self, item: &mut TargetEntry, select: &Select) -> Result<Scalar> {
+        let level = self.levels.last().expect("a query level is open");
         let is_window = |index: usize| {
-            let number = index.wrapping_sub(APPLIED);
-            let applied = level.applies.iter().find(|applied| applied.number == number);
-            applied.is_some_and(|applied| matches!(applied.by, AppliedBy::Window { .. }))
+            let number = index.wrapping_sub(PENDING_BASE);
+            let applied = level.pending.iter().find(|applied| applied.number == number);
+            applied.is_some_and(|applied| matches!(applied.source, PendingSource::Window { .. }))
         };
         let (mut aggregate, mut window) = (false, false);
         item.value.for_each_column(&mut |index| {
-            aggregate |= index >= AGGREGATED;
+            aggregate |= index >= AGGREGATE_BASE;
             window |= is_window(index);
         });
-        let refused = [
+        let forbidden = [
             (aggregate, SqlState::GROUPING_ERROR, "aggregate functions are not allowed in GROUP BY"),
             (window, SqlState::WINDOWING_ERROR, "window functions are not allowed in GROUP BY"),
         ];
-        if let Some((_, state, message)) = refused.into_iter().find(|(is_there, ..)| *is_there) {
+        if let Some((_, state, message)) = forbidden.into_iter().find(|(is_present, ..)| *is_present) {
             return Err(SqlError::new(state, message).at(item.position));
         }
-        // A constant that only some grouping sets have is no constant.
+        // A constant key is NULL in the grouping sets that omit it, so it must become a column.
         let has_sets = select.group_by.iter().any(|item| !matches!(item, GroupItem::Exprs(_)));
         if has_sets && matches!(item.value, Scalar::Const { .. }) {
             let ty = item.value.ty();
             let value = std::mem::replace(&mut item.value, Scalar::And(Vec::new()));
-            item.value = self.applied(AppliedBy::Value(value), "?column?".into(), ty);
+            item.value = self.add_pending(PendingSource::Value(value), "?column?".into(), ty);
         }
-        Ok(self.item_once(item))
+        Ok(self.reuse_item(item))
     }
 
-    /// An item's value for one more place: a volatile one is computed once for all of them.
-    fn item_once(&mut self, item: &mut Item) -> Scalar {
+    /// Returns an item's value for use in another clause. A volatile value is evaluated once for
+    /// all uses.
+    fn reuse_item(&mut self, item: &mut TargetEntry) -> Scalar {
         if item.value.is_volatile() {
-            item.value = self.once(std::mem::replace(&mut item.value, Scalar::And(Vec::new())));
+            item.value = self.evaluate_once(std::mem::replace(&mut item.value, Scalar::And(Vec::new())));
         }
         item.value.clone()
     }
 
-    pub(super) fn groupable(&mut self, value: Scalar, position: usize) -> Result<Scalar> {
-        let value = self.known(value, position)?;
-        if super::expr::equality(value.ty().kind).is_none() {
+    pub(super) fn check_groupable(&mut self, value: Scalar, position: usize) -> Result<Scalar> {
+        let value = self.unknown_to_text(value, position)?;
+        if super::expr::equality_operator(value.ty().kind).is_none() {
             return Err(SqlError::new(
                 SqlState::UNDEFINED_FUNCTION,
-                format!("could not identify an equality operator for type {}", self.shown(value.ty())),
+                format!("could not identify an equality operator for type {}", self.format_type(value.ty())),
             )
             .at(position));
         }
         Ok(value)
     }
 
-    /// An expression of ORDER BY or DISTINCT ON: an ordinal, an output name, or over the input.
-    fn output_expr(&mut self, expr: &Expr, items: &mut [Item], clause: &'static str) -> Result<Scalar> {
+    /// Binds an expression of ORDER BY or DISTINCT ON: an ordinal, an output name, or an expression
+    /// over the input.
+    fn output_expr(
+        &mut self,
+        expr: &Expr,
+        items: &mut [TargetEntry],
+        clause: &'static str,
+    ) -> Result<Scalar> {
         if let Some(index) = ordinal(expr, items.len(), clause)? {
-            return Ok(self.item_once(&mut items[index]));
+            return Ok(self.reuse_item(&mut items[index]));
         }
         if let ExprKind::Column(parts) = &expr.kind
             && let [Ident { name, .. }] = parts.as_slice()
         {
             let mut found = items.iter_mut().filter(|i| i.name == *name);
             if let Some(first) = found.next() {
-                if found.any(|other| !other.value.same(&first.value)) {
+                if found.any(|other| !other.value.is_same(&first.value)) {
                     return Err(SqlError::new(
                         SqlState::AMBIGUOUS_COLUMN,
                         format!("{clause} \"{name}\" is ambiguous"),
                     )
                     .at(expr.position));
                 }
-                return Ok(self.item_once(first));
+                return Ok(self.reuse_item(first));
             }
         }
-        let value = self.expr(expr)?;
-        match items.iter_mut().find(|i| value.is_volatile() && i.value.same(&value)) {
-            Some(item) => Ok(self.item_once(item)),
-            None => Ok(self.once(value)),
+        let value = self.bind_expr(expr)?;
+        match items.iter_mut().find(|i| value.is_volatile() && i.value.is_same(&value)) {
+            Some(item) => Ok(self.reuse_item(item)),
+            None => Ok(self.evaluate_once(value)),
         }
     }
 }
 
-/// Fails where WITH TIES does not go with the rest.
+/// Fails if WITH TIES is combined with a NULL count or with SKIP LOCKED.
 fn check_ties(query: &Query) -> Result<()> {
     if let Some(ExprKind::Literal(Literal::Null)) = query.limit.as_ref().map(|limit| &limit.kind) {
         let message = "row count cannot be null in FETCH FIRST ... WITH TIES clause";
@@ -947,8 +991,9 @@ fn check_ties(query: &Query) -> Result<()> {
     Ok(())
 }
 
-/// The rows of a plan that reads the one row of another through slots.
-fn reading(row: Plan, slots: Vec<(usize, Scalar)>, plan: Plan) -> Plan {
+/// Runs `plan` with values from the single row of `row` passed through `slots`. Returns only the
+/// columns of `plan`.
+fn with_slot_row(row: Plan, slots: Vec<(usize, Scalar)>, plan: Plan) -> Plan {
     let schema = plan.schema.clone();
     let columns = schema.iter().zip(row.schema.len()..).map(|(c, index)| Scalar::Column { index, ty: c.ty });
     let exprs = columns.collect();
@@ -958,7 +1003,7 @@ fn reading(row: Plan, slots: Vec<(usize, Scalar)>, plan: Plan) -> Plan {
     Plan { op: Op::Project { input: Box::new(Plan { op, schema: both }), exprs }, schema }
 }
 
-/// Where the `n`th item of a body's select list stands.
+/// Returns the text position of the `n`th item in a body's select list.
 pub(super) fn item_position(body: &QueryBody, n: usize) -> Option<usize> {
     match body {
         QueryBody::Select(select) => match select.items.get(n)? {
@@ -971,8 +1016,8 @@ pub(super) fn item_position(body: &QueryBody, n: usize) -> Option<usize> {
     }
 }
 
-/// A projection to select-list items.
-pub fn project_items(plan: Plan, items: Vec<Item>) -> Plan {
+/// Adds the projection for a select list.
+pub fn project_items(plan: Plan, items: Vec<TargetEntry>) -> Plan {
     let schema = items
         .iter()
         .map(|i| OutputColumn { name: i.name.clone(), ty: i.value.ty(), source: i.source })
@@ -981,7 +1026,11 @@ pub fn project_items(plan: Plan, items: Vec<Item>) -> Plan {
     Plan { op: Op::Project { input: Box::new(plan), exprs }, schema }
 }
 
-fn aliased<'i>(select: &Select, items: &'i mut [Item], name: &str) -> Option<&'i mut Item> {
+fn find_aliased_item<'i>(
+    select: &Select,
+    items: &'i mut [TargetEntry],
+    name: &str,
+) -> Option<&'i mut TargetEntry> {
     let alias = select
         .items
         .iter()
@@ -989,7 +1038,8 @@ fn aliased<'i>(select: &Select, items: &'i mut [Item], name: &str) -> Option<&'i
     items.iter_mut().find(|i| alias && i.name == name)
 }
 
-/// The select-list position that an integer constant in ORDER BY or GROUP BY means.
+/// Returns the select-list index that an integer constant in ORDER BY or GROUP BY refers to, or
+/// `None` for other expressions.
 fn ordinal(expr: &Expr, items: usize, clause: &str) -> Result<Option<usize>> {
     match &expr.kind {
         ExprKind::Literal(Literal::Integer(digits)) => {
@@ -1012,12 +1062,12 @@ fn ordinal(expr: &Expr, items: usize, clause: &str) -> Result<Option<usize>> {
     }
 }
 
-/// The name that PostgreSQL gives an expression's column.
+/// Derives the name of an expression's output column, like PostgreSQL's `FigureColname`.
 pub fn figure_name(expr: &Expr) -> Option<String> {
     name_of(expr).map(|(name, _)| name)
 }
 
-/// A name and whether it is a strong one.
+/// Returns the derived name and whether it is strong. An enclosing cast replaces a weak name.
 fn name_of(expr: &Expr) -> Option<(String, bool)> {
     Some(match &expr.kind {
         ExprKind::Column(parts) => (parts.last()?.name.clone(), true),
@@ -1055,18 +1105,19 @@ fn name_of(expr: &Expr) -> Option<(String, bool)> {
     })
 }
 
-/// The rows of a plan in an order.
+/// Adds a `Sort` operator.
 pub(super) fn sorted(plan: Plan, keys: Vec<SortKey>) -> Plan {
-    let (schema, keys) = (plan.schema.clone(), keys.into_iter().map(as_sorted).collect());
+    let (schema, keys) = (plan.schema.clone(), keys.into_iter().map(to_sortable_key).collect());
     Plan { op: Op::Sort { input: Box::new(plan), keys }, schema }
 }
 
-/// A key whose values have the order of its type, which those of text search do not have as they are kept.
-pub(super) fn as_sorted(key: SortKey) -> SortKey {
+/// Wraps `tsvector` and `tsquery` sort keys in a call that yields the type's order, which differs
+/// from that of their stored form.
+pub(super) fn to_sortable_key(key: SortKey) -> SortKey {
     if !matches!(key.expr.ty().kind, TypeKind::TsVector | TypeKind::TsQuery) {
         return key;
     }
     let ty = Type::new(TypeKind::Bytea);
-    let expr = Scalar::Call { function: &SEARCH_ORDER, args: vec![key.expr], ty, position: NOWHERE };
+    let expr = Scalar::Call { function: &SEARCH_SORT_KEY, args: vec![key.expr], ty, position: NO_POSITION };
     SortKey { expr, ..key }
 }

@@ -6,13 +6,13 @@
 use std::cell::RefCell;
 use std::sync::Arc;
 
-use super::{Binder, Notes};
+use super::{Annotations, Binder};
 use crate::ast::Statement;
 use crate::catalog::cache::CatalogView;
-use crate::catalog::dependency::referenced;
+use crate::catalog::dependency::objects_in_text;
 use crate::catalog::routine::CalledRoutine;
 use crate::catalog::{Bindings, TableDesc};
-use crate::expr::Called;
+use crate::expr::ResolvedRoutine;
 use crate::parse;
 use crate::plan::{PlanSettings, Variables, print, with_stack};
 use crate::plpgsql::argument_variables;
@@ -40,11 +40,11 @@ impl Binder<'_> {
     /// Returns true if the current text must not consult the search path: an unqualified routine
     /// or operator name then always means a built-in one.
     pub(super) fn ignores_search_path(&self) -> bool {
-        self.is_stored || self.is_body || self.body_bindings().is_some()
+        self.is_stored || self.is_persisted_body || self.body_bindings().is_some()
     }
 
     /// Resolves the names of a body as the user wrote it. Error positions are offsets in `source`.
-    pub(super) fn bind_body(&self, called: &Called, source: &str) -> Result<BoundBody> {
+    pub(super) fn bind_body(&self, called: &ResolvedRoutine, source: &str) -> Result<BoundBody> {
         let (statements, notes) = self.analyze_body(called, source, None)?;
         let text = print::stored_body(&statements, is_return(source), &notes);
         let bindings = Arc::new(notes.bindings());
@@ -54,7 +54,7 @@ impl Binder<'_> {
     }
 
     /// Returns the bound body of a routine, or `None` if its body is a string.
-    pub fn sql_body(&self, called: &Called) -> Result<Option<BoundBody>> {
+    pub fn sql_body(&self, called: &ResolvedRoutine) -> Result<Option<BoundBody>> {
         let routine = called.routine();
         let Some(text) = &routine.sql_body else { return Ok(None) };
         if let Some(bindings) = routine.bindings.clone() {
@@ -69,7 +69,8 @@ impl Binder<'_> {
     pub fn with_bound_body(&self, desc: &Arc<TableDesc>) -> Result<TableDesc> {
         let mut bound = (**desc).clone();
         if let Some(routine) = bound.routine.as_mut().filter(|routine| routine.sql_body.is_some()) {
-            let called = self.called(desc, routine.inputs().map(|arg| arg.ty).collect(), None, 0)?;
+            let called =
+                self.instantiate_routine(desc, routine.inputs().map(|arg| arg.ty).collect(), None, 0)?;
             (routine.sql_body, routine.bindings) =
                 self.sql_body(&called)?.map(|body| (body.text, body.bindings)).unzip();
         }
@@ -77,12 +78,12 @@ impl Binder<'_> {
     }
 
     /// Deparses a routine's body with current object names, as `pg_get_function_sqlbody` does.
-    pub fn shown_body(&self, desc: &Arc<TableDesc>) -> Result<Option<String>> {
+    pub fn deparse_body(&self, desc: &Arc<TableDesc>) -> Result<Option<String>> {
         let Some(routine) = &desc.routine else { return Ok(None) };
-        let called = self.called(desc, routine.inputs().map(|arg| arg.ty).collect(), None, 0)?;
+        let called = self.instantiate_routine(desc, routine.inputs().map(|arg| arg.ty).collect(), None, 0)?;
         let Some(BoundBody { text, bindings, .. }) = self.sql_body(&called)? else { return Ok(None) };
         let (statements, notes) = self.analyze_body(&called, &text, Some(bindings))?;
-        Ok(Some(print::shown_body(
+        Ok(Some(print::display_body(
             desc,
             &statements,
             is_return(&text),
@@ -95,24 +96,24 @@ impl Binder<'_> {
     /// Parses and binds each statement. `bindings` is `Some` if `source` is in stored form.
     fn analyze_body(
         &self,
-        called: &Called,
+        called: &ResolvedRoutine,
         source: &str,
         bindings: Option<Arc<Bindings>>,
-    ) -> Result<(Vec<Statement>, Notes)> {
+    ) -> Result<(Vec<Statement>, Annotations)> {
         let variables = Arc::new(Variables { bindings, ..argument_variables(self, called) });
         let settings = PlanSettings { values: None, ..self.settings.without_policies() };
-        let settings = settings.inside(Some(variables.clone()));
+        let settings = settings.with_variables(Some(variables.clone()));
         let text = statement_list(source);
-        let (mut statements, mut notes) = (Vec::new(), Notes::default());
+        let (mut statements, mut notes) = (Vec::new(), Annotations::default());
         for parsed in parse::parse(&text)? {
             check_allowed(&parsed.statement, &text[parsed.text.clone()])?;
             let mut binder = Binder::new(self.catalog, &settings, &variables.types);
-            binder.notes = Some(RefCell::new(notes));
+            binder.annotations = Some(RefCell::new(notes));
             // The plan is discarded, and inlining would not end for an unbound recursive routine.
             binder.is_inlined = true;
-            with_stack(|| binder.statement(&parsed.statement))?;
+            with_stack(|| binder.bind_statement(&parsed.statement))?;
             binder.check_storable()?;
-            notes = binder.notes.take().unwrap_or_default().into_inner();
+            notes = binder.annotations.take().unwrap_or_default().into_inner();
             statements.push(parsed.statement);
         }
         Ok((statements, notes))
@@ -141,7 +142,7 @@ impl Binder<'_> {
     ) -> Result<T> {
         let no_catalog =
             || SqlError::new(SqlState::INTERNAL, "no catalog to bind a stored statement against");
-        let catalog = self.catalog.whole().ok_or_else(no_catalog)?;
+        let catalog = self.catalog.full_catalog().ok_or_else(no_catalog)?;
         let search_path = catalog.owner_search_path(object);
         let names = self
             .settings
@@ -153,10 +154,10 @@ impl Binder<'_> {
         let view = CatalogView { catalog: Arc::new(catalog.clone()), search_path };
         let settings = PlanSettings { text, variables: None, ..self.settings.without_policies() };
         bind(&Binder::new(&view, &settings, &[])).map_err(|error| {
-            super::view::unplaced(error).hint(format!(
+            super::view::without_position(error).hint(format!(
                 "A definition in {} \"{}\" was stored by an earlier version without resolving its names. \
                  Run CREATE OR REPLACE for it.",
-                object.word(),
+                object.kind_noun(),
                 object.name
             ))
         })
@@ -165,13 +166,14 @@ impl Binder<'_> {
     /// Fails if a text that [`Binder::in_owner_namespace`] bound names an object in `pg_temp`,
     /// which would be the caller's.
     pub(super) fn check_permanent(&self, object: &TableDesc, text: &str) -> Result<()> {
-        let mut used = referenced(text).into_iter().filter_map(|used| self.catalog.relation(used.object));
+        let mut used =
+            objects_in_text(text).into_iter().filter_map(|used| self.catalog.relation(used.object));
         let Some(used) = used.find(|used| used.is_temporary()) else { return Ok(()) };
         Err(SqlError::unsupported(format!(
             "a reference to temporary {} \"{}\" in {} \"{}\"",
-            used.word(),
+            used.kind_noun(),
             used.name,
-            object.word(),
+            object.kind_noun(),
             object.name
         )))
     }
@@ -180,12 +182,18 @@ impl Binder<'_> {
 /// Fails with 0A000 unless the stored form of a statement binds like the original.
 ///
 /// Constructs such as IN and BETWEEN have no place to name a user-defined operator by OID.
-pub(super) fn check_round_trip(original: &Notes, reread: Result<Notes>, place: &str) -> Result<()> {
+pub(super) fn check_round_trip(
+    original: &Annotations,
+    reread: Result<Annotations>,
+    place: &str,
+) -> Result<()> {
     match reread {
         Ok(reread) if reread.operators.len() >= original.operators.len() => Ok(()),
         Ok(_) => Err(SqlError::unsupported(format!("implicit use of a user-defined operator in {place}"))
             .hint("Write the comparison with the operator itself.")),
-        Err(error) if error.state() == SqlState::STATEMENT_TOO_COMPLEX => Err(super::view::unplaced(error)),
+        Err(error) if error.state() == SqlState::STATEMENT_TOO_COMPLEX => {
+            Err(super::view::without_position(error))
+        }
         Err(error) => Err(SqlError::unsupported(format!("this statement in {place}"))
             .detail(format!("Its stored form cannot be bound: {}.", error.message()))),
     }

@@ -1,20 +1,25 @@
-//! Subqueries in expressions, and what else is computed below the operator that uses it.
+//! Subqueries in expressions, and the other pending columns that are computed below the operator
+//! that uses them.
+//!
+//! A subquery normally becomes an `Apply` operator that runs for every row. In a branch that may
+//! not be evaluated (CASE, COALESCE, AND, OR), it moves into a `Conditional` operator and runs only
+//! on demand.
 
 use super::Binder;
 use super::expr::negate;
-use super::scope::{AGGREGATED, APPLIED, Applied, AppliedBy};
+use super::scope::{AGGREGATE_BASE, PENDING_BASE, PendingColumn, PendingSource};
 use crate::ast::{self, CastContext, Expr, ExprKind};
 use crate::error::{Result, SqlError, SqlState};
 use crate::expr::Scalar;
 use crate::func::{ROW, ROWS_EQUAL};
 use crate::plan::OutputColumn;
 use crate::plan::logical::{Op, Plan, Subquery};
-use crate::plan::physical::Branch;
+use crate::plan::physical::LazySubquery;
 use crate::types::{Field, Type, TypeKind};
 
-/// Fails where a subquery does not have as many columns as what it is compared with.
-pub(super) fn check_width(plan: &Plan, wanted: usize, position: usize) -> Result<()> {
-    let many = match plan.schema.len().cmp(&wanted) {
+/// Fails unless a subquery returns exactly `needed` columns.
+pub(super) fn check_width(plan: &Plan, needed: usize, position: usize) -> Result<()> {
+    let many = match plan.schema.len().cmp(&needed) {
         std::cmp::Ordering::Equal => return Ok(()),
         std::cmp::Ordering::Less => "few",
         std::cmp::Ordering::Greater => "many",
@@ -24,8 +29,8 @@ pub(super) fn check_width(plan: &Plan, wanted: usize, position: usize) -> Result
 }
 
 impl Binder<'_> {
-    /// `left operator ANY|ALL (query)`, and IN.
-    pub(super) fn quantified(
+    /// Binds `left operator ANY (query)`, `left operator ALL (query)` and IN.
+    pub(super) fn bind_quantified_subquery(
         &mut self,
         left: &Expr,
         operator: &ast::OperatorName,
@@ -35,16 +40,16 @@ impl Binder<'_> {
     ) -> Result<Scalar> {
         if let ExprKind::Row(parts) = &left.kind {
             return match (operator.symbol.as_str(), all) {
-                ("=", false) => self.row_in(parts, query, position),
-                ("<>", true) => Ok(negate(self.row_in(parts, query, position)?)),
+                ("=", false) => self.bind_row_in_subquery(parts, query, position),
+                ("<>", true) => Ok(negate(self.bind_row_in_subquery(parts, query, position)?)),
                 (symbol, _) => {
-                    let feature = format!("operator {symbol} of a row and the rows of a subquery");
+                    let feature = format!("operator {symbol} between a row and the rows of a subquery");
                     Err(SqlError::unsupported(feature).at(position))
                 }
             };
         }
-        let value = self.expr(left)?;
-        let (mut plan, slots) = self.subquery(query)?;
+        let value = self.bind_expr(left)?;
+        let (mut plan, slots) = self.bind_subquery(query)?;
         check_width(&plan, 1, position)?;
         let column = plan.schema[0].ty;
         let builtin = self.find_operator(
@@ -64,10 +69,15 @@ impl Binder<'_> {
         Ok(self.apply_subquery(plan, slots, kind, Type::new(TypeKind::Bool)))
     }
 
-    /// `(a, b) IN (query)`
-    fn row_in(&mut self, parts: &[Expr], query: &ast::Query, position: usize) -> Result<Scalar> {
-        let left = self.parts(parts)?;
-        let (plan, slots) = self.subquery(query)?;
+    /// Binds `(a, b) IN (query)`.
+    fn bind_row_in_subquery(
+        &mut self,
+        parts: &[Expr],
+        query: &ast::Query,
+        position: usize,
+    ) -> Result<Scalar> {
+        let left = self.bind_expr_list(parts)?;
+        let (plan, slots) = self.bind_subquery(query)?;
         check_width(&plan, left.len(), position)?;
         let (input, columns) = match plan {
             Plan { op: Op::Project { input, exprs }, .. } => (input, exprs),
@@ -77,24 +87,25 @@ impl Binder<'_> {
                 (Box::new(plan), columns)
             }
         };
-        let (mut own, mut others) = (Vec::with_capacity(left.len()), Vec::with_capacity(left.len()));
+        let (mut left_fields, mut right_fields) =
+            (Vec::with_capacity(left.len()), Vec::with_capacity(left.len()));
         for ((value, at), column) in left.into_iter().zip(columns) {
             self.find_operator(None, "=", &[value.ty().kind, column.ty().kind], position)?;
             let ty = self.common_type(&[(value.ty(), at), (column.ty(), position)], "IN")?;
-            own.push(self.coerce(value, ty, CastContext::Implicit, at)?);
-            others.push(self.coerce(column, ty, CastContext::Implicit, position)?);
+            left_fields.push(self.coerce(value, ty, CastContext::Implicit, at)?);
+            right_fields.push(self.coerce(column, ty, CastContext::Implicit, position)?);
         }
         let record = Type::new(TypeKind::Record);
-        let left = self.call(&ROW, own, record, position)?;
-        let exprs = vec![self.call(&ROW, others, record, position)?];
+        let left = self.build_call(&ROW, left_fields, record, position)?;
+        let exprs = vec![self.build_call(&ROW, right_fields, record, position)?];
         let schema = vec![OutputColumn { name: "row".into(), ty: record, source: (0, 0) }];
         let kind = Subquery::Quantified { left, operator: &ROWS_EQUAL, all: false };
         let plan = Plan { op: Op::Project { input, exprs }, schema };
         Ok(self.apply_subquery(plan, slots, kind, Type::new(TypeKind::Bool)))
     }
 
-    /// The values of the one row that a subquery returns.
-    pub(super) fn values_of(
+    /// Returns one expression per column of a subquery that yields a single row.
+    pub(super) fn subquery_row_values(
         &mut self,
         plan: Plan,
         slots: Vec<(usize, Scalar)>,
@@ -103,13 +114,13 @@ impl Binder<'_> {
         let record = Type::new(TypeKind::Record);
         let fields: Vec<Field> = plan.schema.iter().map(|c| Field::new(c.name.clone(), c.ty)).collect();
         let columns = fields.iter().enumerate().map(|(index, field)| Scalar::Column { index, ty: field.ty });
-        let row = self.call(&ROW, columns.collect(), record, position)?;
+        let row = self.build_call(&ROW, columns.collect(), record, position)?;
         let plan = self.project(plan, vec![row], None);
         let row = self.apply_subquery(plan, slots, Subquery::Scalar, record);
         (0..fields.len()).map(|at| self.field_at(row.clone(), &fields, at, position)).collect()
     }
 
-    /// The type of a subquery's only column.
+    /// Returns the type of a subquery's only column. Fails if it does not have exactly one.
     pub(super) fn single_column(&self, plan: &Plan, position: usize) -> Result<Type> {
         match plan.schema.as_slice() {
             [column] => Ok(column.ty),
@@ -120,23 +131,24 @@ impl Binder<'_> {
         }
     }
 
-    /// Binds a subquery within an expression; the slots hold what it uses of the current level.
-    pub(super) fn subquery(&mut self, query: &ast::Query) -> Result<(Plan, Vec<(usize, Scalar)>)> {
+    /// Binds a subquery in an expression. Returns its plan and the slots for the values of the
+    /// current level that it references.
+    pub(super) fn bind_subquery(&mut self, query: &ast::Query) -> Result<(Plan, Vec<(usize, Scalar)>)> {
         self.count_operator(query.position)?;
         if self.levels.is_empty() {
-            let plan = self.without_recursion("a subquery", |binder| binder.query(query))?;
+            let plan = self.without_recursion("a subquery", |binder| binder.bind_query(query))?;
             return Ok((plan, Vec::new()));
         }
         let depth = self.levels.len() - 1;
         let saved = std::mem::take(&mut self.levels[depth].captures);
-        let (chain, sets) = (std::mem::take(&mut self.chain_depth), self.sets);
-        let plan = self.without_recursion("a subquery", |binder| binder.query(query));
-        (self.chain_depth, self.sets) = (chain, sets);
+        let (chain, sets) = (std::mem::take(&mut self.chain_depth), self.srf_count);
+        let plan = self.without_recursion("a subquery", |binder| binder.bind_query(query));
+        (self.chain_depth, self.srf_count) = (chain, sets);
         let slots = std::mem::replace(&mut self.levels[depth].captures, saved);
         Ok((plan?, slots))
     }
 
-    /// The column that a subquery appends.
+    /// Registers a subquery as a pending column and returns a reference to it.
     pub(super) fn apply_subquery(
         &mut self,
         subplan: Plan,
@@ -145,132 +157,142 @@ impl Binder<'_> {
         ty: Type,
     ) -> Scalar {
         let name = subplan.schema.first().map_or("?column?", |c| c.name.as_str()).to_owned();
-        self.applied(AppliedBy::Subquery { subplan, slots, kind }, name, ty)
+        self.add_pending(PendingSource::Subquery { subplan, slots, kind }, name, ty)
     }
 
-    pub(super) fn applied(&mut self, by: AppliedBy, name: String, ty: Type) -> Scalar {
+    /// Adds a pending column to the current level and returns a reference to it.
+    pub(super) fn add_pending(&mut self, source: PendingSource, name: String, ty: Type) -> Scalar {
         let level = self.level();
-        let number = level.applied;
-        level.applied += 1;
+        let number = level.pending_count;
+        level.pending_count += 1;
         let column = OutputColumn { name, ty, source: (0, 0) };
-        let applied = Applied { number, column, by, before_grouping: false };
-        let value = applied.value();
-        level.applies.push(applied);
+        let pending = PendingColumn { number, column, source, before_grouping: false };
+        let value = pending.value();
+        level.pending.push(pending);
         value
     }
 
-    /// A column of what several places use and would compute differently each time.
-    pub(super) fn once(&mut self, value: Scalar) -> Scalar {
+    /// Moves a volatile expression into a pending column, so that all its uses see the same value.
+    /// Other expressions are returned unchanged.
+    pub(super) fn evaluate_once(&mut self, value: Scalar) -> Scalar {
         if !value.is_volatile() {
             return value;
         }
         let ty = value.ty();
-        self.applied(AppliedBy::Value(value), "?column?".into(), ty)
+        self.add_pending(PendingSource::Value(value), "?column?".into(), ty)
     }
 
-    /// Where the subqueries of what is bound next begin, for [`Binder::conditional`].
-    pub(super) fn mark(&self) -> usize {
-        self.levels.last().map_or(0, |level| level.applies.len())
+    /// Returns the current number of pending columns, as a mark for [`Binder::make_conditional`].
+    pub(super) fn pending_mark(&self) -> usize {
+        self.levels.last().map_or(0, |level| level.pending.len())
     }
 
-    /// An expression whose parts may not all be wanted: CASE, COALESCE, AND, OR. Subqueries since `mark`
-    /// are of such parts: they run where its evaluation comes to them, not below it for every row.
-    pub(super) fn conditional(&mut self, mark: usize, mut value: Scalar) -> Scalar {
-        let Some(level) = self.levels.last_mut().filter(|level| level.applies.len() > mark) else {
+    /// Finishes an expression with short-circuit evaluation: CASE, COALESCE, AND or OR. The
+    /// subqueries added since `mark` belong to operands that may be skipped, so they are changed to
+    /// run on demand instead of for every row.
+    pub(super) fn make_conditional(&mut self, mark: usize, mut value: Scalar) -> Scalar {
+        let Some(level) = self.levels.last_mut().filter(|level| level.pending.len() > mark) else {
             return value;
         };
-        let since = level.applies.split_off(mark);
-        let is_over_all = |by: &AppliedBy| matches!(by, AppliedBy::Set(_) | AppliedBy::Window { .. });
-        let (grouped, taken): (Vec<Applied>, Vec<Applied>) =
-            since.into_iter().partition(|a| a.before_grouping || is_over_all(&a.by));
-        level.applies.extend(grouped);
-        if taken.is_empty() {
+        let since = level.pending.split_off(mark);
+        let is_batched =
+            |by: &PendingSource| matches!(by, PendingSource::SetFunction(_) | PendingSource::Window { .. });
+        let (unconditional, on_demand): (Vec<PendingColumn>, Vec<PendingColumn>) =
+            since.into_iter().partition(|a| a.before_grouping || is_batched(&a.source));
+        level.pending.extend(unconditional);
+        if on_demand.is_empty() {
             return value;
         }
-        let subqueries = run_within(taken, [&mut value]);
+        let subqueries = inline_pending(on_demand, [&mut value]);
         let ty = value.ty();
-        self.applied(AppliedBy::Conditional { subqueries, value }, "?column?".into(), ty)
+        self.add_pending(PendingSource::Conditional { subqueries, value }, "?column?".into(), ty)
     }
 
-    /// What a group key or an aggregate reads is appended before the rows are grouped.
-    pub(super) fn append_before_grouping(&mut self, scalar: &Scalar) {
-        let mut wanted = vec![scalar.clone()];
-        while let Some(scalar) = wanted.pop() {
+    /// Marks the pending columns that a grouping key or aggregate argument reads, directly or
+    /// indirectly, to be attached before grouping.
+    pub(super) fn mark_before_grouping(&mut self, scalar: &Scalar) {
+        let mut needed = vec![scalar.clone()];
+        while let Some(scalar) = needed.pop() {
             scalar.for_each_column(&mut |index| {
-                if !(APPLIED..AGGREGATED).contains(&index) {
+                if !(PENDING_BASE..AGGREGATE_BASE).contains(&index) {
                     return;
                 }
-                let applies = &mut self.level().applies;
-                if let Some(applied) = applies.iter_mut().find(|a| a.number == index - APPLIED)
-                    && !std::mem::replace(&mut applied.before_grouping, true)
+                let pending_columns = &mut self.level().pending;
+                if let Some(pending) = pending_columns.iter_mut().find(|a| a.number == index - PENDING_BASE)
+                    && !std::mem::replace(&mut pending.before_grouping, true)
                 {
-                    wanted.extend(applied.scalars_mut().into_iter().map(|s| s.clone()));
+                    needed.extend(pending.scalars_mut().into_iter().map(|s| s.clone()));
                 }
             });
         }
     }
 }
 
-/// Takes subqueries back into the expressions that use them, which run them where evaluation comes there.
-pub(super) fn run_within<'s>(
-    applies: Vec<Applied>,
+/// Substitutes pending columns back into `scalars`, so that their subqueries run on demand during
+/// evaluation. Returns these subqueries.
+pub(super) fn inline_pending<'s>(
+    pending_columns: Vec<PendingColumn>,
     scalars: impl IntoIterator<Item = &'s mut Scalar>,
-) -> Vec<Branch<Plan>> {
-    let mut subqueries: Vec<Branch<Plan>> = Vec::new();
-    // What the columns stand for there.
-    let mut known: Vec<(usize, Scalar)> = Vec::with_capacity(applies.len());
-    for applied in applies {
-        let ty = applied.column.ty;
-        let instead = match applied.by {
-            AppliedBy::Subquery { subplan, slots, mut kind } => {
+) -> Vec<LazySubquery<Plan>> {
+    let mut subqueries: Vec<LazySubquery<Plan>> = Vec::new();
+    // The replacement expression for each pending column.
+    let mut replacements: Vec<(usize, Scalar)> = Vec::with_capacity(pending_columns.len());
+    for pending in pending_columns {
+        let ty = pending.column.ty;
+        let replacement = match pending.source {
+            PendingSource::Subquery { subplan, slots, mut kind } => {
                 let left = match &mut kind {
                     Subquery::Quantified { left, .. } => {
                         let mut left = std::mem::replace(left, Scalar::Local { index: 0, ty: left.ty() });
-                        replace(&mut left, &known);
+                        substitute_pending(&mut left, &replacements);
                         Some(Box::new(left))
                     }
                     _ => None,
                 };
-                subqueries.push(Branch { subplan, slots, kind: kind.into() });
+                subqueries.push(LazySubquery { subplan, slots, kind: kind.into() });
                 Scalar::Subquery { index: subqueries.len() - 1, left, ty }
             }
-            AppliedBy::Conditional { subqueries: inner, mut value } => {
-                renumber(&mut value, subqueries.len());
-                replace(&mut value, &known);
+            PendingSource::Conditional { subqueries: inner, mut value } => {
+                shift_subquery_indexes(&mut value, subqueries.len());
+                substitute_pending(&mut value, &replacements);
                 subqueries.extend(inner);
                 value
             }
-            AppliedBy::Value(mut value) => {
-                replace(&mut value, &known);
+            PendingSource::Value(mut value) => {
+                substitute_pending(&mut value, &replacements);
                 value
             }
-            AppliedBy::Set(_) | AppliedBy::Window { .. } => unreachable!("they are over all rows"),
+            PendingSource::SetFunction(_) | PendingSource::Window { .. } => {
+                unreachable!("set-returning and window functions cannot run on demand")
+            }
         };
-        known.push((applied.number, instead));
+        replacements.push((pending.number, replacement));
     }
-    scalars.into_iter().for_each(|scalar| replace(scalar, &known));
+    scalars.into_iter().for_each(|scalar| substitute_pending(scalar, &replacements));
     subqueries
 }
 
-/// Puts expressions in the place of appended columns.
-fn replace(scalar: &mut Scalar, known: &[(usize, Scalar)]) {
+/// Replaces references to pending columns with their expressions.
+fn substitute_pending(scalar: &mut Scalar, replacements: &[(usize, Scalar)]) {
     if let Scalar::Column { index, ty } = scalar {
-        if let Some((_, instead)) = known.iter().find(|(number, _)| APPLIED + number == *index) {
+        if let Some((_, replacement)) =
+            replacements.iter().find(|(number, _)| PENDING_BASE + number == *index)
+        {
             let ty = *ty;
-            *scalar = instead.clone().retyped(ty);
+            *scalar = replacement.clone().retyped(ty);
         }
         return;
     }
     for child in scalar.children_mut() {
-        replace(child, known);
+        substitute_pending(child, replacements);
     }
 }
 
-fn renumber(scalar: &mut Scalar, offset: usize) {
+fn shift_subquery_indexes(scalar: &mut Scalar, offset: usize) {
     if let Scalar::Subquery { index, .. } = scalar {
         *index += offset;
     }
     for child in scalar.children_mut() {
-        renumber(child, offset);
+        shift_subquery_indexes(child, offset);
     }
 }

@@ -1,47 +1,49 @@
-//! Columns that tables have without naming them: `tableoid`, `ctid` and `xmin`. Others that would tell of transactions are refused,
+//! System columns: `tableoid`, `ctid` and `xmin`. The other transaction-related ones are rejected,
 //! except for `xmax` in the RETURNING list of an INSERT.
 //!
-//! `ctid` tells a row from all others of its table, and of the partitioned table that this belongs to: people delete duplicates
-//! by it, and clients split scans and change rows by it alone. It is a number of 48 bits, so it is made of the hidden row id, which no other row
-//! has, or of a primary key that is one integer, and is there for tables with either. Unlike PostgreSQL's it outlives changes of the row.
+//! `ctid` identifies a row within its table and within the partitioned table that contains it.
+//! Users delete duplicates by it, and clients use it to split scans and to update rows. It has 48
+//! bits, so it is derived from the hidden row id, which is globally unique, or from a primary key
+//! that is a single integer. Other tables have no `ctid`. Unlike in PostgreSQL, it does not change
+//! when the row is updated.
 //!
-//! `xmin` is another one after each transaction that has written the row: object mappers change a row only if it is as they have read it.
+//! `xmin` changes with each transaction that writes the row. ORMs use it for optimistic locking.
 
-use super::coerce::NOWHERE;
+use super::coerce::NO_POSITION;
 use super::scope::ScopeColumn;
 use crate::catalog::TableDesc;
 use crate::error::{Result, SqlError, SqlState};
 use crate::expr::Scalar;
-use crate::func::{OWN_XID, PLACE};
+use crate::func::{CURRENT_XID, KEY_TO_TID};
 use crate::plan::OutputColumn;
 use crate::plan::logical::Plan;
 use crate::types::{Datum, Type, TypeKind};
 
-/// Their names, which no other column has.
+/// Names of the system columns. A user column cannot have one of them.
 pub const SYSTEM_COLUMNS: [&str; 6] = ["tableoid", "ctid", "xmin", "xmax", "cmin", "cmax"];
 
-/// Says in which table a row is.
+/// The column that holds the OID of a row's table.
 pub const TABLE_OID: &str = "tableoid";
 
-/// A number of the transaction that wrote the row.
+/// The column that identifies the transaction that wrote the row.
 pub const XMIN: &str = "xmin";
 
-/// The number that PostgreSQL gives `xmin` among a table's columns. No other column of a plan says that it comes from there.
-const XMIN_NUMBER: i16 = -2;
+/// PostgreSQL's attribute number for `xmin`. No other plan column has it as its source.
+const XMIN_ATTNUM: i16 = -2;
 
-/// `xmin` of rows that were written before: the column of a plan that has it.
-pub fn column_of_xmin(table: &TableDesc) -> OutputColumn {
-    OutputColumn { name: XMIN.into(), ty: TypeKind::Xid.into(), source: (table.id, XMIN_NUMBER) }
+/// Returns the plan column for the `xmin` of existing rows.
+pub fn xmin_output_column(table: &TableDesc) -> OutputColumn {
+    OutputColumn { name: XMIN.into(), ty: TypeKind::Xid.into(), source: (table.id, XMIN_ATTNUM) }
 }
 
-/// The same for expressions, at a position of the plan.
+/// Returns the scope column for an `xmin` at position `index` of the row.
 pub fn xmin(index: usize) -> ScopeColumn {
-    system(XMIN, Scalar::Column { index, ty: TypeKind::Xid.into() })
+    system_scope_column(XMIN, Scalar::Column { index, ty: TypeKind::Xid.into() })
 }
 
-/// `xmin` of a row that the statement writes.
+/// Returns the scope column for the `xmin` of a row that the statement writes.
 pub fn new_xmin() -> ScopeColumn {
-    system(XMIN, own_xid())
+    system_scope_column(XMIN, own_xid())
 }
 
 /// `xmax` in the RETURNING list of an INSERT: 0 for an inserted row, and the transaction's `xmin`
@@ -52,14 +54,15 @@ pub fn new_xmax(table: &TableDesc, has_on_conflict: bool) -> ScopeColumn {
         true => Scalar::Column { index: table.columns.len() + 1, ty: TypeKind::Xid.into() },
         false => Scalar::constant(Datum::Oid(0), TypeKind::Xid),
     };
-    system("xmax", value)
+    system_scope_column("xmax", value)
 }
 
 fn own_xid() -> Scalar {
-    Scalar::Call { function: &OWN_XID, args: Vec::new(), ty: TypeKind::Xid.into(), position: NOWHERE }
+    Scalar::Call { function: &CURRENT_XID, args: Vec::new(), ty: TypeKind::Xid.into(), position: NO_POSITION }
 }
 
-/// Has expressions over rows that were changed tell their new `xmin`; `input` is where the table's rows come from.
+/// Rewrites expressions over updated rows so that they return the new `xmin`. `input` is the plan
+/// that supplies the table's rows.
 pub fn renew_xmin(exprs: &mut [Scalar], table: &TableDesc, input: &Plan) {
     fn renew(expr: &mut Scalar, xmin: usize) {
         match expr {
@@ -67,13 +70,13 @@ pub fn renew_xmin(exprs: &mut [Scalar], table: &TableDesc, input: &Plan) {
             other => other.children_mut().into_iter().for_each(|child| renew(child, xmin)),
         }
     }
-    let source = column_of_xmin(table).source;
+    let source = xmin_output_column(table).source;
     if let Some(xmin) = input.schema.iter().position(|column| column.source == source) {
         exprs.iter_mut().for_each(|expr| renew(expr, xmin));
     }
 }
 
-/// Fails where a new column is called like them.
+/// Fails if a new column has the name of a system column.
 pub fn check_column_name(name: &str) -> Result<()> {
     if !SYSTEM_COLUMNS.contains(&name) {
         return Ok(());
@@ -82,42 +85,49 @@ pub fn check_column_name(name: &str) -> Result<()> {
     Err(SqlError::new(SqlState::DUPLICATE_COLUMN, message))
 }
 
-/// The error for a system column that is not there.
-pub fn missing(name: &str) -> Option<SqlError> {
-    let is_one = SYSTEM_COLUMNS.contains(&name);
-    is_one.then(|| match name {
+/// Returns the error for a system column that is not available, or `None` if `name` is not a system
+/// column.
+pub fn unavailable_error(name: &str) -> Option<SqlError> {
+    let is_system = SYSTEM_COLUMNS.contains(&name);
+    is_system.then(|| match name {
         "ctid" => SqlError::unsupported("ctid of a table whose primary key is not one integer"),
         _ => SqlError::unsupported(format!("the system column \"{name}\"")),
     })
 }
 
-fn system(name: &str, value: Scalar) -> ScopeColumn {
+fn system_scope_column(name: &str, value: Scalar) -> ScopeColumn {
     ScopeColumn { name: name.to_owned(), value, source: (0, 0), hidden: true, is_system: true }
 }
 
-/// A value for rows that are there: an outer join may have found none, where `never_null` is.
-fn of_row(never_null: &Scalar, value: Scalar) -> Scalar {
-    let is_there = Scalar::Not(Box::new(Scalar::IsNull(Box::new(never_null.clone()))));
+/// Returns `value`, or NULL for a row that an outer join NULL-extended. `never_null` is a column
+/// that is NULL only in that case.
+fn if_row_present(never_null: &Scalar, value: Scalar) -> Scalar {
+    let is_present = Scalar::Not(Box::new(Scalar::IsNull(Box::new(never_null.clone()))));
     let ty = value.ty();
-    Scalar::Case { whens: vec![(is_there, value)], otherwise: None, ty }
+    Scalar::Case { whens: vec![(is_present, value)], otherwise: None, ty }
 }
 
-/// `tableoid`
+/// Returns the scope column for `tableoid`.
 pub fn table_oid(never_null: &Scalar, oid: u32) -> ScopeColumn {
-    system(TABLE_OID, of_row(never_null, Scalar::constant(Datum::Oid(oid), TypeKind::Oid)))
+    system_scope_column(
+        TABLE_OID,
+        if_row_present(never_null, Scalar::constant(Datum::Oid(oid), TypeKind::Oid)),
+    )
 }
 
-/// `ctid` of rows whose columns begin at `offset`; `None`: they have none.
-pub fn place(never_null: &Scalar, table: &TableDesc, offset: usize) -> Option<ScopeColumn> {
+/// Returns the scope column for the `ctid` of rows whose columns start at `offset`, or `None` if
+/// the table has no `ctid`.
+pub fn ctid_column(never_null: &Scalar, table: &TableDesc, offset: usize) -> Option<ScopeColumn> {
     let hidden = table.columns.iter().position(|column| column.hidden);
-    let of_key = || match table.indexes.first()?.columns.as_slice() {
+    let key_column = || match table.indexes.first()?.columns.as_slice() {
         [part] => part.column(),
         _ => None,
     };
-    let index = hidden.or_else(of_key)?;
+    let index = hidden.or_else(key_column)?;
     let ty = table.columns[index].ty;
     let is_number = matches!(ty.kind, TypeKind::Int2 | TypeKind::Int4 | TypeKind::Int8);
     let args = vec![Scalar::Column { index: index + offset, ty }];
-    let value = Scalar::Call { function: &PLACE, args, ty: Type::new(TypeKind::Tid), position: NOWHERE };
-    is_number.then(|| system("ctid", of_row(never_null, value)))
+    let value =
+        Scalar::Call { function: &KEY_TO_TID, args, ty: Type::new(TypeKind::Tid), position: NO_POSITION };
+    is_number.then(|| system_scope_column("ctid", if_row_present(never_null, value)))
 }

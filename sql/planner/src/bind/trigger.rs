@@ -1,10 +1,11 @@
-//! Triggers: which a statement may run, and their conditions, from CREATE TRIGGER to the text that the catalog keeps and back.
+//! Triggers: selects those that a statement may fire, and converts their WHEN conditions to and
+//! from stored text.
 
 use std::sync::Arc;
 
-use super::row_expression::{own_name, stored_name};
-use super::scope::{Clause, Level, Relation, Scope, ScopeColumn};
-use super::{Binder, Changes, NotedColumn};
+use super::row_expression::{stored_name, visible_name};
+use super::scope::{Clause, QueryLevel, Relation, Scope, ScopeColumn};
+use super::{Binder, ColumnAnnotation, TableChanges};
 use crate::ast::{CreateTrigger, Expr};
 use crate::catalog::{ColumnDesc, TableDesc, TriggerDesc};
 use crate::error::{Result, SqlError, SqlState};
@@ -12,13 +13,13 @@ use crate::expr::Scalar;
 use crate::plan::NewTrigger;
 use crate::plan::print::{self, Layout};
 
-/// The rows of a condition, by which the binder tells them apart.
+/// Pseudo text positions of OLD and NEW, which identify them in annotations.
 const OLD: usize = 0;
 const NEW: usize = 1;
 
 impl Binder<'_> {
-    /// A condition over the columns of OLD, and behind them those of NEW.
-    fn trigger_condition(&mut self, expr: &Expr, columns: &[ColumnDesc]) -> Result<Scalar> {
+    /// Binds a WHEN condition over a row that holds the columns of OLD followed by those of NEW.
+    fn bind_trigger_condition(&mut self, expr: &Expr, columns: &[ColumnDesc]) -> Result<Scalar> {
         let relation = |alias: &str, position: usize| {
             let offset = position * columns.len();
             let column = |(index, column): (usize, &ColumnDesc)| ScopeColumn {
@@ -28,7 +29,7 @@ impl Binder<'_> {
                 hidden: column.hidden,
                 is_system: false,
             };
-            // Stored text calls them by their numbers; whole rows have their names all the same.
+            // Stored text refers to columns by number. Whole-row values still use their names.
             let numbered = |(index, described): (usize, &ColumnDesc)| ScopeColumn {
                 name: stored_name(described),
                 hidden: true,
@@ -39,17 +40,17 @@ impl Binder<'_> {
             let columns = all().map(column).chain(all().map(numbered).filter(|_| self.is_stored)).collect();
             let relation =
                 Relation { alias: alias.to_owned(), schema: None, columns, table: None, row: None, position };
-            self.note_relation(&relation, None);
+            self.annotate_relation(&relation, None);
             relation
         };
         let mut scope = Scope::of(relation("old", OLD));
         scope.join(Scope::of(relation("new", NEW)))?;
         let clause = Clause::Other("trigger WHEN conditions");
-        self.levels.push(Level { is_lone: true, ..Level::new(scope, clause) });
-        let bound = self.condition(expr, "WHEN");
-        let level = self.levels.pop().expect("it was pushed");
+        self.levels.push(QueryLevel { is_standalone: true, ..QueryLevel::new(scope, clause) });
+        let bound = self.bind_condition(expr, "WHEN");
+        let level = self.levels.pop().expect("the level was pushed above");
         let condition = bound?;
-        if !level.applies.is_empty() {
+        if !level.pending.is_empty() {
             let message = "cannot use subquery in trigger WHEN condition";
             return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message).at(expr.position));
         }
@@ -58,15 +59,16 @@ impl Binder<'_> {
 
     fn stored_trigger_condition(&mut self, text: &str, columns: &[ColumnDesc]) -> Result<Scalar> {
         let expr = crate::parse::parse_expression(text)?;
-        self.stored(|binder| binder.trigger_condition(&expr, columns))
+        self.in_stored_text(|binder| binder.bind_trigger_condition(&expr, columns))
     }
 
-    pub(super) fn new_trigger(&mut self, create: &CreateTrigger) -> Result<NewTrigger> {
-        let table = self.changed_relation(&create.table)?;
+    pub(super) fn bind_create_trigger(&mut self, create: &CreateTrigger) -> Result<NewTrigger> {
+        let table = self.lookup_target_relation(&create.table)?;
         let mut new = NewTrigger { create: create.clone(), condition: None };
         let Some(expr) = &create.condition else { return Ok(new) };
         let columns = &table.columns;
-        let (condition, notes) = self.with_notes(|binder| binder.trigger_condition(expr, columns))?;
+        let (condition, notes) =
+            self.with_annotations(|binder| binder.bind_trigger_condition(expr, columns))?;
         let (mut uses_old, mut uses_new) = (false, false);
         condition.for_each_column(&mut |position| {
             if position < columns.len() { uses_old = true } else { uses_new = true }
@@ -83,7 +85,7 @@ impl Binder<'_> {
         if !problem.is_empty() {
             return Err(SqlError::new(SqlState::INVALID_OBJECT_DEFINITION, problem).at(expr.position));
         }
-        let name = |noted: &NotedColumn| {
+        let name = |noted: &ColumnAnnotation| {
             let column = columns.iter().find(|column| column.name == noted.name && !column.hidden);
             let name = column.map_or_else(|| noted.name.clone(), stored_name);
             format!("{}.\"{name}\"", if noted.relation == Some(NEW) { "new" } else { "old" })
@@ -94,28 +96,28 @@ impl Binder<'_> {
         Ok(new)
     }
 
-    /// A trigger's condition as people see it.
-    pub fn shown_trigger_condition(&self, table: &TableDesc, text: &str, pretty: bool) -> Result<String> {
+    /// Formats a trigger's WHEN condition for display.
+    pub fn deparse_trigger_condition(&self, table: &TableDesc, text: &str, pretty: bool) -> Result<String> {
         let (expr, settings) = (crate::parse::parse_expression(text)?, self.stored_settings());
         let mut binder = Binder::new(self.catalog, &settings, &[]);
-        let bind = |binder: &mut Binder<'_>| binder.trigger_condition(&expr, &table.columns);
-        let (_, notes) = binder.stored(|binder| binder.with_notes(bind))?;
+        let bind = |binder: &mut Binder<'_>| binder.bind_trigger_condition(&expr, &table.columns);
+        let (_, notes) = binder.in_stored_text(|binder| binder.with_annotations(bind))?;
         let shown = table.columns.iter().filter(|column| !column.hidden);
-        let names: Vec<String> = shown.map(own_name).collect();
+        let names: Vec<String> = shown.map(visible_name).collect();
         let rows = [(OLD, "old", names.clone()), (NEW, "new", names)];
         let layout = Layout { pretty, wrap: 0 };
-        Ok(print::shown_over_rows(&expr, &notes, &rows, self.catalog, &self.settings.text, layout))
+        Ok(print::display_over_rows(&expr, &notes, &rows, self.catalog, &self.settings.text, layout))
     }
 
-    /// The triggers that changes to a table may run, by name.
-    pub(super) fn triggers(
+    /// Returns the triggers that `changes` may fire, with their bound conditions, sorted by name.
+    pub(super) fn bind_triggers(
         &mut self,
         table: &Arc<TableDesc>,
-        changes: &Changes,
+        changes: &TableChanges,
     ) -> Result<Vec<(TriggerDesc, Option<Scalar>)>> {
         let mut triggers = Vec::new();
         let is_replica = self.settings.is_replica;
-        for trigger in table.triggers.iter().filter(|trigger| trigger.enabled.runs(is_replica)) {
+        for trigger in table.triggers.iter().filter(|trigger| trigger.enabled.fires(is_replica)) {
             let mut trigger = trigger.clone();
             trigger.on_insert &= changes.inserts;
             trigger.on_delete &= changes.deletes;

@@ -1,114 +1,113 @@
-//! Rule: which keys of which index a scan visits.
+//! Access path selection: chooses the index for a table scan and the key conditions to apply to it.
+//!
+//! Each index is matched against the predicates and costed. The cost includes the sort that would
+//! be needed if the index does not provide the required order, and is discounted under a LIMIT.
 
 use std::sync::Arc;
 
-use super::conditions::{Finder, Found, is_distinct, usable};
-use super::estimate::{DEFAULT_ROWS, Estimator, counted, table_rows, width};
+use super::estimate::{DEFAULT_ROWS, Estimator, row_width, table_rows, usable_stats};
 use super::implication::implies_with;
+use super::index_conditions::{IndexQual, IndexQualMatcher, has_unique_match, usable_conditions};
 use super::simplify;
 use crate::catalog::{IndexColumn, IndexDesc, TableDesc};
 use crate::expr::Scalar;
 use crate::func::Comparison;
-use crate::plan::physical::{Access, KeyCondition, Node, Op};
+use crate::plan::physical::{AccessPath, KeyCondition, Node, Op};
 use crate::plan::{OutputColumn, PlanSettings};
 
-/// Cost of a row that an index entry leads to. Measured on 300,000 rows: 4 to 5 µs, where one read in order takes 0.36 µs, which
-/// is 0.02 here.
-const FETCH: f64 = 0.3;
+/// Cost of fetching a row through a secondary index entry. Measured on 300,000 rows: a fetch takes
+/// 4 to 5 µs, and a sequential read takes 0.36 µs, which has cost 0.02.
+const ROW_FETCH_COST: f64 = 0.3;
 
-/// An order that rows come in.
-pub type Ordering = Vec<OrderedColumn>;
+/// A sort order of rows.
+pub type SortOrder = Vec<OrderedColumn>;
 
-/// A part of an order.
+/// One key of a sort order.
 #[derive(Clone, Debug)]
 pub struct OrderedColumn {
-    /// Column of the output, or an expression over it.
+    /// An output column, or an expression over the output.
     pub key: Scalar,
-    /// Descending.
     pub descending: bool,
-    /// NULLs first.
     pub nulls_first: bool,
-    /// It holds no NULLs.
+    /// Whether the key is never NULL, so that `nulls_first` does not matter.
     pub not_null: bool,
 }
 
-/// Whether two keys of an order are the same.
-pub fn is_same(a: &Scalar, b: &Scalar) -> bool {
+/// Returns true if two sort keys are the same.
+pub fn is_same_sort_key(a: &Scalar, b: &Scalar) -> bool {
     match (a, b) {
-        // As what type it is taken makes no difference.
+        // Ignore the type of a column reference.
         (Scalar::Column { index: a, .. }, Scalar::Column { index: b, .. }) => a == b,
-        _ => a.same(b),
+        _ => a.is_same(b),
     }
 }
 
-/// A node with the order of its rows.
+/// A physical node with the known order of its output.
 #[derive(Clone, Debug)]
-pub struct Ordered {
-    /// Node.
+pub struct OrderedNode {
     pub node: Node,
-    /// Order, by leading columns.
-    pub order: Ordering,
-    /// Columns that have one value only.
-    pub fixed: Vec<usize>,
+    pub order: SortOrder,
+    /// Columns that have the same value in every row.
+    pub constant_columns: Vec<usize>,
 }
 
-/// What the operators above want of a scan.
+/// The properties that the parent operators would like a node's output to have.
 #[derive(Clone, Debug, Default)]
-pub struct Wish {
-    /// Order that saves a sort.
-    pub order: Ordering,
-    /// How many rows suffice.
+pub struct RequiredProperties {
+    /// An order that would avoid a sort.
+    pub order: SortOrder,
+    /// The number of rows that the parent needs, if limited.
     pub limit: Option<f64>,
 }
 
-/// The columns of a table in a row of predicates.
+/// Maps the columns of a row, on which predicates are evaluated, to the columns of a scanned table.
 pub struct TableColumns<'a> {
-    /// The table.
     pub table: &'a TableDesc,
-    /// Positions in the table of the scan's output.
+    /// The table position of each output column of the scan.
     pub columns: &'a [usize],
-    /// Where that begins in the row.
+    /// The position in the row at which the scan's output starts.
     pub offset: usize,
 }
 
 impl TableColumns<'_> {
-    /// The position in the table of a column of the row.
+    /// Returns the table position of a row column, or `None` if it is not a column of this table.
     pub fn position(&self, column: usize) -> Option<usize> {
         let position = *self.columns.get(column.checked_sub(self.offset)?)?;
         (position < self.table.columns.len()).then_some(position)
     }
 
-    /// An expression over the table's columns as one over the row; `None`: the row lacks some of them.
-    pub fn in_row(&self, mut scalar: Scalar) -> Option<Scalar> {
-        let mut is_whole = true;
+    /// Rewrites an expression over table columns into one over the row. Returns `None` if the row
+    /// lacks one of the columns.
+    pub fn to_row_expr(&self, mut scalar: Scalar) -> Option<Scalar> {
+        let mut has_all_columns = true;
         scalar.map_columns(&mut |position| {
             let found = self.columns.iter().position(|column| *column == position);
-            is_whole &= found.is_some();
+            has_all_columns &= found.is_some();
             found.unwrap_or(0) + self.offset
         });
-        is_whole.then_some(scalar)
+        has_all_columns.then_some(scalar)
     }
 }
 
-/// What an index offers for some predicates.
-pub struct Match {
-    /// Keys to visit.
-    pub access: Access,
-    /// Predicates that the access makes superfluous.
+/// The result of matching predicates against an index.
+pub struct IndexMatch {
+    pub access: AccessPath,
+    /// Positions of the predicates that the access path enforces exactly, so that no filter is
+    /// needed for them.
     pub used: Vec<usize>,
-    /// Fraction of the table's rows visited.
+    /// Estimated fraction of the table's rows that the scan reads.
     pub fraction: f64,
 }
 
-impl Match {
+impl IndexMatch {
     /// Returns whether this match constrains a longer prefix of its index than `other` does, and
     /// should therefore visit fewer rows. A match without equalities is left to the cost model,
     /// because it may be useful for its order.
-    fn is_longer_than(&self, other: &Match) -> bool {
+    fn is_longer_than(&self, other: &IndexMatch) -> bool {
         if other.access.unique || other.access.prefix.is_empty() {
             return false;
         }
-        let length = |m: &Match| (m.access.prefix.len(), !m.access.conditions.is_empty());
+        let length = |m: &IndexMatch| (m.access.prefix.len(), !m.access.conditions.is_empty());
         let is_narrower = self.fraction < other.fraction || self.fraction == 0.0;
         self.access.unique || length(self) > length(other) && is_narrower
     }
@@ -119,24 +118,24 @@ impl Match {
 /// Without statistics, or for a value that they lack, a few equalities already give an estimate
 /// below one row. All such indexes then seem equally selective, although the one with the shorter
 /// prefix may cover much of the table.
-pub fn prefer_longest(table: &TableDesc, matches: Vec<Match>) -> Vec<Match> {
-    let (has_stats, rows) = (counted(table).is_some(), table_rows(table));
-    let is_beaten = |m: &Match| {
+pub fn prefer_longest(table: &TableDesc, matches: Vec<IndexMatch>) -> Vec<IndexMatch> {
+    let (has_stats, rows) = (usable_stats(table).is_some(), table_rows(table));
+    let is_beaten = |m: &IndexMatch| {
         (!has_stats || rows * m.fraction < 1.0) && matches.iter().any(|other| other.is_longer_than(m))
     };
     let beaten: Vec<bool> = matches.iter().map(is_beaten).collect();
     matches.into_iter().zip(beaten).filter(|(_, is_beaten)| !is_beaten).map(|(m, _)| m).collect()
 }
 
-/// Matches predicates with an index. `bound` tells what is a constant to the scan. `None`: the index may lack rows that
-/// fulfil them.
+/// Matches predicates against an index. `is_bound` tells whether an expression is constant for the
+/// duration of the scan. Returns `None` if the index may lack rows that satisfy the predicates.
 pub fn match_index(
     columns: &TableColumns<'_>,
     index: usize,
     predicates: &[Scalar],
-    bound: &dyn Fn(&Scalar) -> bool,
+    is_bound: &dyn Fn(&Scalar) -> bool,
     settings: &PlanSettings,
-) -> Option<Match> {
+) -> Option<IndexMatch> {
     let table = columns.table;
     let values = settings.values.as_deref();
     let estimator = Estimator { row: Some(columns), values };
@@ -146,21 +145,22 @@ pub fn match_index(
     }
     let (mut used, mut fraction) = (Vec::new(), 1.0);
     if let Some(predicate) = &desc.predicate {
-        // In the form that the query's conditions have.
-        let predicate = simplify::conditions(vec![columns.in_row(predicate.over(table)?)?]);
+        // Normalize the index predicate in the same way as the query's conditions.
+        let predicate =
+            simplify::normalize_conjuncts(vec![columns.to_row_expr(predicate.to_scalar(table)?)?]);
         let predicate = [conjunction(predicate.collect())?];
         if !implies_with(values, predicates, &predicate[0]) {
             return None;
         }
-        fraction = estimator.one(&predicate[0]);
+        fraction = estimator.selectivity(&predicate[0]);
         used.extend((0..predicates.len()).filter(|p| implies_with(values, &predicate, &predicates[*p])));
     }
-    let finder = Finder::new(columns, desc, bound, &settings.text);
+    let finder = IndexQualMatcher::new(columns, desc, is_bound, &settings.text);
     if desc.is_inverted() {
-        let kept = |n: usize| estimator.one(&predicates[n]);
+        let selectivity = |n: usize| estimator.selectivity(&predicates[n]);
         let found = (0..predicates.len()).filter_map(|n| Some((n, finder.find_terms(&predicates[n])?)));
-        let (best, condition) = found.min_by(|(a, _), (b, _)| kept(*a).total_cmp(&kept(*b)))?;
-        let access = Access {
+        let (best, condition) = found.min_by(|(a, _), (b, _)| selectivity(*a).total_cmp(&selectivity(*b)))?;
+        let access = AccessPath {
             index,
             prefix: Vec::new(),
             conditions: vec![condition],
@@ -168,11 +168,11 @@ pub fn match_index(
             reverse: false,
             unique: false,
         };
-        return Some(Match { access, used, fraction: fraction * kept(best) });
+        return Some(IndexMatch { access, used, fraction: fraction * selectivity(best) });
     }
     let kind = |column: usize| finder.kind(column);
-    let mut found: Vec<Option<Found>> = predicates.iter().map(|p| finder.find(p)).collect();
-    let mut access = Access {
+    let mut found: Vec<Option<IndexQual>> = predicates.iter().map(|p| finder.find(p)).collect();
+    let mut access = AccessPath {
         index,
         prefix: Vec::new(),
         conditions: Vec::new(),
@@ -182,47 +182,52 @@ pub fn match_index(
     };
     for n in 0..desc.columns.len() {
         let equal = found.iter().position(|f| match f {
-            Some(Found { condition: KeyCondition::Compare { column, comparison, value }, .. }) => {
-                *column == n && *comparison == Comparison::Eq && is_distinct(kind(n), value.ty().kind)
+            Some(IndexQual { condition: KeyCondition::Compare { column, comparison, value }, .. }) => {
+                *column == n && *comparison == Comparison::Eq && has_unique_match(kind(n), value.ty().kind)
             }
             _ => false,
         });
         let Some(predicate) = equal else { break };
-        let Some(Found { condition: KeyCondition::Compare { value, .. }, exact }) = found[predicate].take()
+        let Some(IndexQual { condition: KeyCondition::Compare { value, .. }, exact }) =
+            found[predicate].take()
         else {
-            unreachable!("just seen")
+            unreachable!("the condition was matched above")
         };
         access.prefix.push(value);
         if exact {
             used.push(predicate);
         }
-        fraction *= estimator.one(&predicates[predicate]);
+        fraction *= estimator.selectivity(&predicates[predicate]);
     }
     access.unique = desc.unique && access.prefix.len() == desc.columns.len();
     if access.unique {
-        return Some(Match { access, used, fraction: 1.0 / table_rows(table) });
+        return Some(IndexMatch { access, used, fraction: 1.0 / table_rows(table) });
     }
-    let (usable, known) = usable(&found, access.prefix.len(), &kind);
-    let ranges = usable.iter().map(|p| &predicates[*p]).filter(|p| estimator.searched(p) <= estimator.one(p));
-    fraction *= estimator.all(ranges);
+    let (usable, known) = usable_conditions(&found, access.prefix.len(), &kind);
+    let ranges = usable
+        .iter()
+        .map(|p| &predicates[*p])
+        .filter(|p| estimator.index_selectivity(p) <= estimator.selectivity(p));
+    fraction *= estimator.conjunction_selectivity(ranges);
     let conditions = || usable.iter().filter_map(|p| Some(&found[*p].as_ref()?.condition));
-    access.may_widen = conditions().map(KeyCondition::lists).sum::<usize>() > 1
-        && !conditions().all(KeyCondition::is_counted);
+    access.may_widen = conditions().map(KeyCondition::list_count).sum::<usize>() > 1
+        && !conditions().all(KeyCondition::has_known_size);
     for predicate in usable {
-        let Found { condition, exact } = found[predicate].take().expect("it is usable");
-        if exact && !access.may_widen && condition.is_settled(known, &kind) {
+        let IndexQual { condition, exact } =
+            found[predicate].take().expect("a usable predicate has a key condition");
+        if exact && !access.may_widen && condition.is_exact_for_prefix(known, &kind) {
             used.push(predicate);
         }
         access.conditions.push(condition);
-        let searched = estimator.searched(&predicates[predicate]);
-        if searched > estimator.one(&predicates[predicate]) {
+        let searched = estimator.index_selectivity(&predicates[predicate]);
+        if searched > estimator.selectivity(&predicates[predicate]) {
             fraction *= searched;
         }
     }
-    Some(Match { access, used, fraction })
+    Some(IndexMatch { access, used, fraction })
 }
 
-/// Whether an index's entries alone hold the columns.
+/// Returns true if the index entries contain all of `columns`.
 fn covers(table: &TableDesc, index: &IndexDesc, columns: &[usize]) -> bool {
     let primary = &table.indexes[0];
     !index.is_inverted()
@@ -233,64 +238,66 @@ fn covers(table: &TableDesc, index: &IndexDesc, columns: &[usize]) -> bool {
         })
 }
 
-/// The cheapest scan of a table under some predicates over its output.
-pub fn scan(
+/// Returns the cheapest scan of a table. The predicates refer to the scan's output columns.
+pub fn best_scan(
     table: &Arc<TableDesc>,
     columns: &[usize],
     schema: &[OutputColumn],
     predicates: Vec<Scalar>,
-    wish: &Wish,
+    required: &RequiredProperties,
     settings: &PlanSettings,
-) -> Ordered {
-    let bound = |s: &Scalar| s.is_row_independent() && !s.is_volatile();
+) -> OrderedNode {
+    let is_bound = |s: &Scalar| s.is_row_independent() && !s.is_volatile();
     let rows = table_rows(table);
     let row = TableColumns { table, columns, offset: 0 };
-    let total = Estimator { row: Some(&row), values: settings.values.as_deref() }.all(&predicates);
-    let mut best: Option<(f64, Ordered)> = None;
+    let total = Estimator { row: Some(&row), values: settings.values.as_deref() }
+        .conjunction_selectivity(&predicates);
+    let mut best: Option<(f64, OrderedNode)> = None;
     // Automatic ANALYZE can catch a table, such as a queue, while it is nearly empty. Switching to
     // full scans would save little, and would add conflicts between SERIALIZABLE transactions.
-    let is_automatic = counted(table).is_some_and(|stats| stats.is_automatic);
+    let is_automatic = usable_stats(table).is_some_and(|stats| stats.is_automatic);
     let full_scan_factor = if is_automatic { (DEFAULT_ROWS / rows).max(1.0) } else { 1.0 };
-    let matches =
-        (0..table.indexes.len()).filter_map(|index| match_index(&row, index, &predicates, &bound, settings));
+    let matches = (0..table.indexes.len())
+        .filter_map(|index| match_index(&row, index, &predicates, &is_bound, settings));
     for m in prefer_longest(table, matches.collect()) {
         let (index, desc) = (m.access.index, &table.indexes[m.access.index]);
-        let keyed = m.access.is_keyed();
-        // An inverted index yields rows as they are stored.
+        let is_keyed = m.access.is_keyed();
+        // An inverted index scan returns rows in primary key order.
         let ordering = if desc.is_inverted() { &table.indexes[0] } else { desc };
-        let mut full = ordering_of(table, ordering, m.access.prefix.len(), columns);
+        let mut full = index_order(table, ordering, m.access.prefix.len(), columns);
         let usable =
             full.iter().take_while(|part| settings.text.has_ordered_keys(part.key.ty().kind)).count();
         full.truncate(usable);
-        let fixed = fixed_columns(desc, m.access.prefix.len(), columns);
-        let ordered = !wish.order.is_empty() && satisfies(&full, &fixed, &wish.order, m.access.unique);
-        let reversed = !wish.order.is_empty()
+        let fixed = constant_columns(desc, m.access.prefix.len(), columns);
+        let ordered =
+            !required.order.is_empty() && satisfies_order(&full, &fixed, &required.order, m.access.unique);
+        let reversed = !required.order.is_empty()
             && !ordered
             && !desc.is_inverted()
-            && satisfies(&reverse(&full), &fixed, &wish.order, m.access.unique);
-        if index > 0 && !keyed && !ordered && !reversed {
-            // Where it leaves rows out, it may be worth reading through.
+            && satisfies_order(&reverse(&full), &fixed, &required.order, m.access.unique);
+        if index > 0 && !is_keyed && !ordered && !reversed {
+            // A full scan of a partial or covering index may still be the cheapest plan.
             if desc.predicate.is_none() && !covers(table, desc, columns) {
                 continue;
             }
         }
         let visited = (rows * m.fraction).max(if m.access.unique { 1.0 } else { 1.0_f64.min(rows) });
-        let rest: Vec<Scalar> = predicates
+        let residual: Vec<Scalar> = predicates
             .iter()
             .enumerate()
             .filter(|(i, _)| !m.used.contains(i))
             .map(|(_, p)| p.clone())
             .collect();
         let covering = index == 0 || covers(table, desc, columns);
-        let pages = visited * (width(schema).max(16) + 32) as f64 / 8192.0;
-        let mut cost = visited * (0.01 + 0.0025 * rest.len() as f64) + pages;
-        if keyed {
+        let pages = visited * (row_width(schema).max(16) + 32) as f64 / 8192.0;
+        let mut cost = visited * (0.01 + 0.0025 * residual.len() as f64) + pages;
+        if is_keyed {
             cost += 0.3;
         }
         if !covering {
-            cost += visited * FETCH;
+            cost += visited * ROW_FETCH_COST;
         }
-        let penalty = if keyed { !settings.enable_indexscan } else { !settings.enable_seqscan };
+        let penalty = if is_keyed { !settings.enable_indexscan } else { !settings.enable_seqscan };
         if penalty {
             cost += 1e10;
         }
@@ -298,46 +305,49 @@ pub fn scan(
         let mut access = m.access;
         access.reverse = reversed;
         let order = if reversed { reverse(&full) } else { full };
-        // What the query pays in the end: a sort, or only the rows up to its limit.
-        let sorted = wish.order.is_empty() || ordered || reversed;
-        let paid = if sorted {
-            match wish.limit {
+        // The effective cost includes a sort if one is needed, or covers only the rows up to the
+        // limit.
+        let sorted = required.order.is_empty() || ordered || reversed;
+        let effective_cost = if sorted {
+            match required.limit {
                 Some(limit) if out > limit => cost * (limit / out).max(1.0 / visited),
                 _ => cost,
             }
         } else {
             cost + out * (out + 2.0).log2() * 0.005 + 0.01
         };
-        let paid = if keyed { paid } else { paid * full_scan_factor };
-        if best.as_ref().is_some_and(|(known, _)| *known <= paid) {
+        let effective_cost = if is_keyed { effective_cost } else { effective_cost * full_scan_factor };
+        if best.as_ref().is_some_and(|(known, _)| *known <= effective_cost) {
             continue;
         }
-        let filter = conjunction(rest);
+        let filter = conjunction(residual);
         let op =
             Op::TableScan { table: table.clone(), access, columns: columns.to_vec(), filter, limit: None };
         let node = Node { op, schema: schema.to_vec(), rows: out, cost };
-        best = Some((paid, Ordered { node, order, fixed }));
+        best = Some((effective_cost, OrderedNode { node, order, constant_columns: fixed }));
     }
     best.expect("a table has a primary index").1
 }
 
-/// The order of an index's entries behind a fixed prefix, over a scan's output.
-pub fn ordering_of(table: &TableDesc, index: &IndexDesc, prefix: usize, columns: &[usize]) -> Ordering {
+/// Returns the order of an index's entries after `prefix` equality columns, in terms of the scan's
+/// output.
+pub fn index_order(table: &TableDesc, index: &IndexDesc, prefix: usize, columns: &[usize]) -> SortOrder {
     let row = TableColumns { table, columns, offset: 0 };
-    // Equal entries come in the order of what is behind their keys.
-    let behind = index.included_in_key().iter().copied().map(IndexColumn::new);
-    let behind = behind.chain(table.indexes[0].columns.iter().cloned()).filter(|_| !index.unique);
-    let mut order = Ordering::new();
-    for (n, part) in index.columns.iter().cloned().chain(behind).enumerate().skip(prefix) {
+    // Entries with equal keys are ordered by the key suffix: the included columns and the primary
+    // key.
+    let suffix = index.included_in_key().iter().copied().map(IndexColumn::new);
+    let suffix = suffix.chain(table.indexes[0].columns.iter().cloned()).filter(|_| !index.unique);
+    let mut order = SortOrder::new();
+    for (n, part) in index.columns.iter().cloned().chain(suffix).enumerate().skip(prefix) {
         let position = part.column();
         if n >= index.columns.len() && index.positions().any(|own| Some(own) == position) {
             continue;
         }
         let key = match (position, part.expression()) {
             (Some(index), _) => Some(Scalar::Column { index, ty: table.columns[index].ty }),
-            (None, expression) => expression.and_then(|expression| expression.over(table)),
+            (None, expression) => expression.and_then(|expression| expression.to_scalar(table)),
         };
-        let Some(key) = key.and_then(|key| row.in_row(key)) else { break };
+        let Some(key) = key.and_then(|key| row.to_row_expr(key)) else { break };
         let not_null = position.is_some_and(|position| table.columns[position].not_null);
         let IndexColumn { descending, nulls_first, .. } = part;
         order.push(OrderedColumn { key, descending, nulls_first, not_null });
@@ -345,12 +355,12 @@ pub fn ordering_of(table: &TableDesc, index: &IndexDesc, prefix: usize, columns:
     order
 }
 
-fn fixed_columns(index: &IndexDesc, prefix: usize, columns: &[usize]) -> Vec<usize> {
-    let fixed = index.columns[..prefix].iter().filter_map(IndexColumn::column);
-    fixed.filter_map(|position| columns.iter().position(|column| *column == position)).collect()
+fn constant_columns(index: &IndexDesc, prefix: usize, columns: &[usize]) -> Vec<usize> {
+    let constant_columns = index.columns[..prefix].iter().filter_map(IndexColumn::column);
+    constant_columns.filter_map(|position| columns.iter().position(|column| *column == position)).collect()
 }
 
-fn reverse(order: &Ordering) -> Ordering {
+fn reverse(order: &SortOrder) -> SortOrder {
     order
         .iter()
         .cloned()
@@ -358,37 +368,43 @@ fn reverse(order: &Ordering) -> Ordering {
         .collect()
 }
 
-/// Whether rows in `order` are in the order of `wanted`; `single`: there is one row at most.
-pub fn satisfies(order: &Ordering, fixed: &[usize], wanted: &Ordering, single: bool) -> bool {
+/// Returns true if rows sorted by `order` are also sorted by `required_order`. `single` means that
+/// there is at most one row.
+pub fn satisfies_order(
+    order: &SortOrder,
+    constant_columns: &[usize],
+    required_order: &SortOrder,
+    single: bool,
+) -> bool {
     if single {
         return true;
     }
-    let mut have = order.iter();
-    for want in wanted {
-        if matches!(&want.key, Scalar::Column { index, .. } if fixed.contains(index)) {
+    let mut provided = order.iter();
+    for required_key in required_order {
+        if matches!(&required_key.key, Scalar::Column { index, .. } if constant_columns.contains(index)) {
             continue;
         }
-        match have.next() {
+        match provided.next() {
             Some(o)
-                if is_same(&o.key, &want.key)
-                    && o.descending == want.descending
-                    && (o.not_null || o.nulls_first == want.nulls_first) => {}
+                if is_same_sort_key(&o.key, &required_key.key)
+                    && o.descending == required_key.descending
+                    && (o.not_null || o.nulls_first == required_key.nulls_first) => {}
             _ => return false,
         }
     }
     true
 }
 
-/// Predicates that all hold, each by itself.
+/// Flattens nested ANDs into a list of conjuncts.
 pub fn conjuncts(predicates: Vec<Scalar>) -> Vec<Scalar> {
-    let each = |predicate| match predicate {
+    let flatten = |predicate| match predicate {
         Scalar::And(items) => conjuncts(items),
         one => vec![one],
     };
-    predicates.into_iter().flat_map(each).collect()
+    predicates.into_iter().flat_map(flatten).collect()
 }
 
-/// One expression for several conjuncts.
+/// Combines conjuncts with AND. Returns `None` if there are none.
 pub fn conjunction(mut predicates: Vec<Scalar>) -> Option<Scalar> {
     match predicates.len() {
         0 => None,

@@ -1,18 +1,24 @@
-//! EXPLAIN: a plan as lines, in PostgreSQL's style.
+//! EXPLAIN output in PostgreSQL's text format.
 
-use super::estimate::width;
+use super::estimate::row_width;
 use crate::expr::Scalar;
-use crate::expr::deparse::{deparse, list_of};
+use crate::expr::deparse::{deparse, format_in_list};
 use crate::plan::OutputColumn;
 use crate::plan::physical::{
-    Access, ApplyKind, JoinKind, KeyCondition, Node, Op, Pattern, RowSource, SortKey,
+    AccessPath, ApplyKind, JoinKind, KeyCondition, Node, Op, Pattern, RowSource, SortKey,
 };
-use crate::storage::inverted::Search;
+use crate::storage::inverted::SearchStrategy;
 
-/// The plan's lines. `costs`: with estimates; `verbose`: with output columns. `measured` tells what
-/// to add to the line of an operator; they are numbered in the order of the lines.
-pub fn explain(node: &Node, costs: bool, verbose: bool, measured: &dyn Fn(usize) -> String) -> Vec<String> {
-    let mut printer = Printer { lines: Vec::new(), costs, verbose, measured, number: 0 };
+/// Formats a plan as lines of text. `costs` adds the estimates and `verbose` the output columns.
+/// `analyze_suffix` returns the EXPLAIN ANALYZE suffix for a node; nodes are numbered in output
+/// order.
+pub fn explain(
+    node: &Node,
+    costs: bool,
+    verbose: bool,
+    analyze_suffix: &dyn Fn(usize) -> String,
+) -> Vec<String> {
+    let mut printer = Printer { lines: Vec::new(), costs, verbose, measured: analyze_suffix, number: 0 };
     printer.node(node, 0, true, "");
     printer.lines
 }
@@ -28,22 +34,22 @@ struct Printer<'a> {
 impl Printer<'_> {
     fn node(&mut self, node: &Node, indent: usize, root: bool, prefix: &str) {
         let names = |i: usize| column_name(&node.schema, i);
-        let Described { title, children, details } = describe(node);
+        let NodeDescription { title, children, details } = describe(node);
         let arrow = if root { "" } else { "->  " };
         let costs = if self.costs {
             format!(
                 "  (cost={:.2}..{:.2} rows={:.0} width={})",
-                start_cost(node),
+                startup_cost(node),
                 node.cost,
                 node.rows.max(if node.rows > 0.0 { 1.0 } else { 0.0 }),
-                width(&node.schema)
+                row_width(&node.schema)
             )
         } else {
             String::new()
         };
-        let measured = (self.measured)(self.number);
+        let analyze_suffix = (self.measured)(self.number);
         self.number += 1;
-        self.lines.push(format!("{}{arrow}{prefix}{title}{costs}{measured}", " ".repeat(indent)));
+        self.lines.push(format!("{}{arrow}{prefix}{title}{costs}{analyze_suffix}", " ".repeat(indent)));
         let inner = indent + if root { 2 } else { 6 };
         if self.verbose {
             let list: Vec<String> = (0..node.schema.len()).map(names).collect();
@@ -52,7 +58,7 @@ impl Printer<'_> {
             }
         }
         for detail in details {
-            let Detail { label, items, .. } = detail;
+            let NodeDetail { label, items, .. } = detail;
             self.lines.push(format!("{}{label}: {}", " ".repeat(inner), items.join(", ")));
         }
         for (label, child) in children {
@@ -71,12 +77,12 @@ pub fn column_name(schema: &[OutputColumn], index: usize) -> String {
     }
 }
 
-/// What is paid before the first row.
-pub fn start_cost(node: &Node) -> f64 {
+/// Returns the cost incurred before the first row is returned.
+pub fn startup_cost(node: &Node) -> f64 {
     match &node.op {
         Op::Sort { input, .. } => input.cost + (node.cost - input.cost) * 0.9,
         Op::Aggregate { input, is_sorted: false, .. } => input.cost,
-        Op::HashJoin { left, right, .. } => start_cost(left) + right.cost,
+        Op::HashJoin { left, right, .. } => startup_cost(left) + right.cost,
         Op::TableScan { access, .. } if access.is_keyed() => 0.3_f64.min(node.cost),
         Op::Project { input, .. }
         | Op::Filter { input, .. }
@@ -85,55 +91,52 @@ pub fn start_cost(node: &Node) -> f64 {
         | Op::Window { input, .. }
         | Op::With { input, .. }
         | Op::Conditional { input, .. }
-        | Op::Apply { input, .. } => start_cost(input).min(node.cost),
-        Op::LookupJoin { left, .. } | Op::NestedLoopJoin { left, .. } => start_cost(left).min(node.cost),
+        | Op::Apply { input, .. } => startup_cost(input).min(node.cost),
+        Op::LookupJoin { left, .. } | Op::NestedLoopJoin { left, .. } => startup_cost(left).min(node.cost),
         _ => 0.0,
     }
 }
 
-/// An operator in words.
-pub struct Described<'n> {
-    /// What it is.
+/// The description of a plan node, independent of the output format.
+pub struct NodeDescription<'n> {
+    /// The node's heading, such as `Seq Scan on t`.
     pub title: String,
-    /// What is below it, each with a label.
+    /// The inputs and subplans, each with a label.
     pub children: Vec<(&'static str, &'n Node)>,
-    /// Conditions and the like.
-    pub details: Vec<Detail>,
+    /// Properties such as filters and sort keys.
+    pub details: Vec<NodeDetail>,
 }
 
-/// A line below an operator.
-pub struct Detail {
-    /// What it tells.
+/// A property of a node, printed on its own line.
+pub struct NodeDetail {
     pub label: &'static str,
-    /// The text, or several.
     pub items: Vec<String>,
-    /// There may be several.
+    /// Whether the structured formats show `items` as a list.
     pub is_list: bool,
 }
 
-impl Detail {
-    fn one(label: &'static str, item: String) -> Detail {
-        Detail { label, items: vec![item], is_list: false }
+impl NodeDetail {
+    fn one(label: &'static str, item: String) -> NodeDetail {
+        NodeDetail { label, items: vec![item], is_list: false }
     }
 
-    fn list(label: &'static str, items: Vec<String>) -> Detail {
-        Detail { label, items, is_list: true }
+    fn list(label: &'static str, items: Vec<String>) -> NodeDetail {
+        NodeDetail { label, items, is_list: true }
     }
 }
 
-/// Describes an operator.
-pub fn describe(node: &Node) -> Described<'_> {
-    let (title, children, details) = parts(node);
-    Described { title, children, details }
+pub fn describe(node: &Node) -> NodeDescription<'_> {
+    let (title, children, details) = describe_parts(node);
+    NodeDescription { title, children, details }
 }
 
-fn parts(node: &Node) -> (String, Vec<(&'static str, &Node)>, Vec<Detail>) {
-    let over = |schema: &[OutputColumn], s: &Scalar| {
+fn describe_parts(node: &Node) -> (String, Vec<(&'static str, &Node)>, Vec<NodeDetail>) {
+    let deparse_over = |schema: &[OutputColumn], s: &Scalar| {
         let schema = schema.to_vec();
         deparse(s, &move |i| column_name(&schema, i))
     };
-    let filter = |label: &'static str, schema: &[OutputColumn], f: &Option<Scalar>| -> Vec<Detail> {
-        f.iter().map(|f| Detail::one(label, over(schema, f))).collect()
+    let filter = |label: &'static str, schema: &[OutputColumn], f: &Option<Scalar>| -> Vec<NodeDetail> {
+        f.iter().map(|f| NodeDetail::one(label, deparse_over(schema, f))).collect()
     };
     let both =
         |l: &Node, r: &[OutputColumn]| -> Vec<OutputColumn> { l.schema.iter().chain(r).cloned().collect() };
@@ -159,7 +162,7 @@ fn parts(node: &Node) -> (String, Vec<(&'static str, &Node)>, Vec<Detail>) {
             };
             let mut details = Vec::new();
             if let Some(condition) = index_condition(access, table, &[]) {
-                details.push(Detail::one("Index Cond", condition));
+                details.push(NodeDetail::one("Index Cond", condition));
             }
             details.extend(filter("Filter", &node.schema, f));
             (name, Vec::new(), details)
@@ -171,7 +174,7 @@ fn parts(node: &Node) -> (String, Vec<(&'static str, &Node)>, Vec<Detail>) {
             let names = sources.iter().map(|source| match source {
                 RowSource::Call { function, .. } => function.name,
                 RowSource::Routine { called, .. } => called.desc.name(),
-                RowSource::Value(Scalar::Call { function, .. }) | RowSource::Waits { function, .. } => {
+                RowSource::Value(Scalar::Call { function, .. }) | RowSource::Blocking { function, .. } => {
                     function.name
                 }
                 RowSource::Value(_) => "value",
@@ -182,11 +185,11 @@ fn parts(node: &Node) -> (String, Vec<(&'static str, &Node)>, Vec<Detail>) {
         Op::Filter { input, predicate } => (
             "Filter".to_owned(),
             vec![("", &**input)],
-            vec![Detail::one("Filter", over(&input.schema, predicate))],
+            vec![NodeDetail::one("Filter", deparse_over(&input.schema, predicate))],
         ),
         Op::Project { input, exprs } => {
-            let list: Vec<String> = exprs.iter().map(|e| over(&input.schema, e)).collect();
-            ("Project".to_owned(), vec![("", &**input)], vec![Detail::list("Expressions", list)])
+            let list: Vec<String> = exprs.iter().map(|e| deparse_over(&input.schema, e)).collect();
+            ("Project".to_owned(), vec![("", &**input)], vec![NodeDetail::list("Expressions", list)])
         }
         Op::NestedLoopJoin { kind, left, right, on } => (
             format!("Nested Loop{}", join_word(*kind)),
@@ -197,9 +200,11 @@ fn parts(node: &Node) -> (String, Vec<(&'static str, &Node)>, Vec<Detail>) {
             let pairs: Vec<String> = left_keys
                 .iter()
                 .zip(right_keys)
-                .map(|(l, r)| format!("({} = {})", over(&left.schema, l), over(&right.schema, r)))
+                .map(|(l, r)| {
+                    format!("({} = {})", deparse_over(&left.schema, l), deparse_over(&right.schema, r))
+                })
                 .collect();
-            let mut details = vec![Detail::one("Hash Cond", joined_by_and(pairs))];
+            let mut details = vec![NodeDetail::one("Hash Cond", joined_by_and(pairs))];
             details.extend(filter("Join Filter", &both(left, &right.schema), residual));
             (format!("Hash{} Join", join_word(*kind)), vec![("", &**left), ("", &**right)], details)
         }
@@ -207,7 +212,7 @@ fn parts(node: &Node) -> (String, Vec<(&'static str, &Node)>, Vec<Detail>) {
             let index = &table.indexes[access.index];
             let mut details = Vec::new();
             if let Some(condition) = index_condition(access, table, &left.schema) {
-                details.push(Detail::one("Index Cond", condition));
+                details.push(NodeDetail::one("Index Cond", condition));
             }
             let right: Vec<OutputColumn> = columns
                 .iter()
@@ -222,20 +227,20 @@ fn parts(node: &Node) -> (String, Vec<(&'static str, &Node)>, Vec<Detail>) {
             (title, vec![("", &**left)], details)
         }
         Op::Apply { input, subplan, kind, .. } => {
-            let what = match kind {
+            let kind_name = match kind {
                 ApplyKind::Scalar => "scalar",
                 ApplyKind::Exists => "exists",
                 ApplyKind::Quantified { all: false, .. } => "any",
                 ApplyKind::Quantified { all: true, .. } => "all",
                 ApplyKind::Array => "array",
             };
-            (format!("Apply ({what})"), vec![("", &**input), ("SubPlan: ", &**subplan)], Vec::new())
+            (format!("Apply ({kind_name})"), vec![("", &**input), ("SubPlan: ", &**subplan)], Vec::new())
         }
         Op::Conditional { input, subqueries, value } => {
-            let mut below = vec![("", &**input)];
-            below.extend(subqueries.iter().map(|b| ("SubPlan: ", &b.subplan)));
-            let expression = Detail::one("Expression", over(&input.schema, value));
-            ("Conditional".to_owned(), below, vec![expression])
+            let mut children = vec![("", &**input)];
+            children.extend(subqueries.iter().map(|b| ("SubPlan: ", &b.subplan)));
+            let expression = NodeDetail::one("Expression", deparse_over(&input.schema, value));
+            ("Conditional".to_owned(), children, vec![expression])
         }
         Op::LateralJoin { kind, left, right, on, .. } => (
             format!("Nested Loop{} (lateral)", join_word(*kind)),
@@ -248,14 +253,16 @@ fn parts(node: &Node) -> (String, Vec<(&'static str, &Node)>, Vec<Detail>) {
                 false if keys.is_empty() => "Aggregate",
                 false => "HashAggregate",
             };
-            let list: Vec<String> = keys.iter().map(|k| over(&input.schema, k)).collect();
-            let details = if keys.is_empty() { Vec::new() } else { vec![Detail::list("Group Key", list)] };
+            let list: Vec<String> = keys.iter().map(|k| deparse_over(&input.schema, k)).collect();
+            let details =
+                if keys.is_empty() { Vec::new() } else { vec![NodeDetail::list("Group Key", list)] };
             (title.to_owned(), vec![("", &**input)], details)
         }
         Op::Sort { input, keys, limit } => {
-            let list: Vec<String> = keys.iter().map(|k| sort_key(k, &over(&input.schema, &k.expr))).collect();
+            let list: Vec<String> =
+                keys.iter().map(|k| sort_key(k, &deparse_over(&input.schema, &k.expr))).collect();
             let title = if limit.is_some() { "Top-N Sort" } else { "Sort" };
-            (title.to_owned(), vec![("", &**input)], vec![Detail::list("Sort Key", list)])
+            (title.to_owned(), vec![("", &**input)], vec![NodeDetail::list("Sort Key", list)])
         }
         Op::Limit { input, .. } => ("Limit".to_owned(), vec![("", &**input)], Vec::new()),
         Op::Distinct { input, on } => {
@@ -277,11 +284,12 @@ fn parts(node: &Node) -> (String, Vec<(&'static str, &Node)>, Vec<Detail>) {
         }
         Op::With { tables, input } => {
             let names: Vec<&str> = tables.iter().map(|table| &*table.name).collect();
-            let mut below: Vec<(&str, &Node)> = tables.iter().map(|table| ("CTE: ", &table.plan)).collect();
-            below.push(("", input));
-            (format!("With {}", names.join(", ")), below, Vec::new())
+            let mut children: Vec<(&str, &Node)> =
+                tables.iter().map(|table| ("CTE: ", &table.plan)).collect();
+            children.push(("", input));
+            (format!("With {}", names.join(", ")), children, Vec::new())
         }
-        Op::TableOfWith { name, .. } => (format!("CTE Scan on {name}"), Vec::new(), Vec::new()),
+        Op::CteScan { name, .. } => (format!("CTE Scan on {name}"), Vec::new(), Vec::new()),
         Op::Insert { table, input, .. } => {
             (format!("Insert on {}", table.name), vec![("", &**input)], Vec::new())
         }
@@ -327,7 +335,7 @@ fn joined_by_and(parts: Vec<String>) -> String {
 }
 
 fn index_condition(
-    access: &Access,
+    access: &AccessPath,
     table: &crate::catalog::TableDesc,
     outer: &[OutputColumn],
 ) -> Option<String> {
@@ -335,7 +343,9 @@ fn index_condition(
     let text = |s: &Scalar| deparse(s, &|i| column_name(outer, i));
     let name = |n: usize| match index.columns[n].column() {
         Some(position) => table.columns[position].name.clone(),
-        None => index.columns[n].expression().map_or_else(String::new, |expression| expression.shown(table)),
+        None => {
+            index.columns[n].expression().map_or_else(String::new, |expression| expression.deparse(table))
+        }
     };
     let equal = access.prefix.iter().enumerate().map(|(n, s)| format!("({} = {})", name(n), text(s)));
     let parts: Vec<String> =
@@ -357,7 +367,7 @@ fn key_condition(
             format!("({} {} {})", name(*column), comparison.symbol(), text(value))
         }
         KeyCondition::OneOf { column, values } => {
-            format!("({} = ANY ({}))", name(*column), list_of(values, text))
+            format!("({} = ANY ({}))", name(*column), format_in_list(values, text))
         }
         KeyCondition::OneOfArray { column, array } => format!("({} = ANY ({}))", name(*column), text(array)),
         KeyCondition::Null { column, negated } => {
@@ -371,7 +381,7 @@ fn key_condition(
             };
             format!("({} {symbol} {})", name(*column), text(value))
         }
-        KeyCondition::Terms { column, value, search: Search::Element } => {
+        KeyCondition::Terms { column, value, search: SearchStrategy::Element } => {
             format!("({} = ANY ({}))", text(value), name(*column))
         }
         KeyCondition::Terms { column, value, search } => {

@@ -1,21 +1,22 @@
-//! EXPLAIN in JSON, YAML and XML: a plan as the document that tools read, with PostgreSQL's keys.
+//! EXPLAIN output in JSON, YAML and XML. It uses PostgreSQL's keys, so that existing tools can
+//! parse it.
 
 use std::fmt::Write as _;
 
-use super::estimate::width;
-use super::explain::{Described, column_name, describe, start_cost};
-use crate::ast::DocumentFormat;
+use super::estimate::row_width;
+use super::explain::{NodeDescription, column_name, describe, startup_cost};
+use crate::ast::ExplainFormat;
 use crate::catalog::TableDesc;
 use crate::expr::deparse::deparse;
 use crate::plan::physical::{JoinKind, Node, Op};
 use crate::types::keyword::quote_identifier;
 
-/// What was measured of an operator, by PostgreSQL's keys.
-pub type Measured = Vec<(&'static str, String)>;
+/// EXPLAIN ANALYZE measurements, as pairs of a PostgreSQL key and a formatted number.
+pub type Measurements = Vec<(&'static str, String)>;
 
-type Fields = Vec<(&'static str, Value)>;
+type Fields = Vec<(&'static str, DocumentValue)>;
 
-enum Value {
+enum DocumentValue {
     Number(String),
     Text(String),
     Texts(Vec<String>),
@@ -23,83 +24,87 @@ enum Value {
     Plans(Vec<Fields>),
 }
 
-/// The document. Operators are numbered as in [`super::explain()`]; `last`: what follows the plan.
+/// Formats a plan as a document. Nodes are numbered as in [`super::explain()`]. `summary` holds the
+/// fields that follow the plan.
 pub fn explain_document(
     node: &Node,
-    format: DocumentFormat,
+    format: ExplainFormat,
     costs: bool,
     verbose: bool,
-    measured: &dyn Fn(usize) -> Measured,
-    last: Measured,
+    measured: &dyn Fn(usize) -> Measurements,
+    summary: Measurements,
 ) -> String {
     let mut scans = Vec::new();
     find_scans(node, &mut scans);
-    let plan = Describer { costs, verbose, measured, number: 0, scans }.node(node, "");
-    let query: Fields = [("Plan", Value::Plan(plan))].into_iter().chain(numbers(last)).collect();
+    let plan = DocumentBuilder { costs, verbose, measured, number: 0, scans }.node(node, "");
+    let query: Fields = [("Plan", DocumentValue::Plan(plan))].into_iter().chain(numbers(summary)).collect();
     match format {
-        DocumentFormat::Json => format!("[\n  {}\n]", json(&query, 2)),
-        DocumentFormat::Yaml => format!("- {}", yaml(&query, 2)),
-        DocumentFormat::Xml => {
+        ExplainFormat::Json => format!("[\n  {}\n]", json(&query, 2)),
+        ExplainFormat::Yaml => format!("- {}", yaml(&query, 2)),
+        ExplainFormat::Xml => {
             let query = element("Query", &xml(&query, 4), 2);
             format!("<explain xmlns=\"http://www.postgresql.org/2009/explain\">\n{query}</explain>")
         }
     }
 }
 
-fn numbers(measured: Measured) -> impl Iterator<Item = (&'static str, Value)> {
-    measured.into_iter().map(|(key, number)| (key, Value::Number(number)))
+fn numbers(measured: Measurements) -> impl Iterator<Item = (&'static str, DocumentValue)> {
+    measured.into_iter().map(|(key, number)| (key, DocumentValue::Number(number)))
 }
 
-struct Describer<'a> {
+struct DocumentBuilder<'a> {
     costs: bool,
     verbose: bool,
-    measured: &'a dyn Fn(usize) -> Measured,
+    measured: &'a dyn Fn(usize) -> Measurements,
     number: usize,
-    scans: Vec<Scan<'a>>,
+    scans: Vec<ScannedTable<'a>>,
 }
 
 /// A node that reads a table.
-type Scan<'a> = (&'a Node, &'a TableDesc);
+type ScannedTable<'a> = (&'a Node, &'a TableDesc);
 
-impl Describer<'_> {
+impl DocumentBuilder<'_> {
     fn node(&mut self, mut node: &Node, relationship: &str) -> Fields {
-        // PostgreSQL's nodes compute what they hand on: clients look right at the top for joins, and for what may be NULL
-        // behind them.
+        // Fold Project nodes into their input, because PostgreSQL's nodes compute their own output.
+        // Clients inspect the top node for joins, to determine which columns can be NULL.
         let (schema, output) =
             (&node.schema, if self.verbose { outputs(node, &self.scans) } else { Vec::new() });
         while let Op::Project { input, .. } = &node.op {
             self.number += 1;
             node = input;
         }
-        let Described { title, children, details } = describe(node);
+        let NodeDescription { title, children, details } = describe(node);
         let (kind, name) = title.split_once(" on ").unwrap_or((&title, ""));
         let (kind, index) = kind.split_once(" using ").unwrap_or((kind, ""));
-        let text = |value: &str| Value::Text(value.to_owned());
-        let said = [
+        let text = |value: &str| DocumentValue::Text(value.to_owned());
+        let properties = [
             ("Node Type", kind),
             ("Parent Relationship", relationship),
             ("Join Type", join_type(&node.op).unwrap_or("")),
             ("Index Name", index),
             ("Relation Name", name),
         ];
-        let said = said.into_iter().filter(|(_, value)| !value.is_empty());
-        let mut fields: Fields = said.map(|(key, value)| (key, text(value))).collect();
+        let properties = properties.into_iter().filter(|(_, value)| !value.is_empty());
+        let mut fields: Fields = properties.map(|(key, value)| (key, text(value))).collect();
         if self.costs {
             fields.extend(numbers(vec![
-                ("Startup Cost", format!("{:.2}", start_cost(node))),
+                ("Startup Cost", format!("{:.2}", startup_cost(node))),
                 ("Total Cost", format!("{:.2}", node.cost)),
                 ("Plan Rows", format!("{:.0}", node.rows)),
-                ("Plan Width", width(schema).to_string()),
+                ("Plan Width", row_width(schema).to_string()),
             ]));
         }
         fields.extend(numbers((self.measured)(self.number)));
         self.number += 1;
         if self.verbose {
-            fields.push(("Output", Value::Texts(output)));
+            fields.push(("Output", DocumentValue::Texts(output)));
         }
         for detail in details {
-            let value =
-                if detail.is_list { Value::Texts(detail.items) } else { text(&detail.items.join(", ")) };
+            let value = if detail.is_list {
+                DocumentValue::Texts(detail.items)
+            } else {
+                text(&detail.items.join(", "))
+            };
             fields.push((detail.label, value));
         }
         let mut plans = Vec::new();
@@ -115,46 +120,47 @@ impl Describer<'_> {
         if let Op::LookupJoin { left, .. } = &node.op
             && self.verbose
         {
-            // What is looked up has a node of its own there.
-            let found = outputs(node, &self.scans).into_iter().skip(left.schema.len()).collect();
+            // PostgreSQL shows the inner side of such a join as a separate node.
+            let inner_output = outputs(node, &self.scans).into_iter().skip(left.schema.len()).collect();
             plans.push(vec![
                 ("Node Type", text("Index Scan")),
                 ("Parent Relationship", text("Inner")),
-                ("Output", Value::Texts(found)),
+                ("Output", DocumentValue::Texts(inner_output)),
             ]);
         }
         if !plans.is_empty() {
-            fields.push(("Plans", Value::Plans(plans)));
+            fields.push(("Plans", DocumentValue::Plans(plans)));
         }
         fields
     }
 }
 
-fn find_scans<'a>(node: &'a Node, scans: &mut Vec<Scan<'a>>) {
+fn find_scans<'a>(node: &'a Node, scans: &mut Vec<ScannedTable<'a>>) {
     crate::plan::physical::children(node).into_iter().for_each(|child| find_scans(child, scans));
     if let Op::TableScan { table, .. } | Op::LookupJoin { table, .. } = &node.op {
         scans.push((node, &**table));
     }
 }
 
-/// What a node hands on, columns with their tables. One that is read again has a number then: clients tell by these names which
-/// side of a join a column is of.
-fn outputs(node: &Node, scans: &[Scan<'_>]) -> Vec<String> {
+/// Returns a node's output expressions, with columns qualified by table name. Repeated scans of a
+/// table get a numeric suffix, because clients use these names to tell which side of a join a
+/// column comes from.
+fn outputs(node: &Node, scans: &[ScannedTable<'_>]) -> Vec<String> {
     let outputs = |node: &Node| outputs(node, scans);
-    let own: Vec<String> = (0..node.schema.len()).map(|i| column_name(&node.schema, i)).collect();
-    let of_table = |table: &TableDesc| {
+    let names: Vec<String> = (0..node.schema.len()).map(|i| column_name(&node.schema, i)).collect();
+    let qualified = |table: &TableDesc| {
         let before = scans.iter().take_while(|(other, _)| !std::ptr::eq(*other, node));
         let table = match before.filter(|(_, other)| other.name == table.name).count() {
             0 => quote_identifier(&table.name),
             number => quote_identifier(&format!("{}_{number}", table.name)),
         };
-        own.iter().map(|name| format!("{table}.{name}")).collect::<Vec<_>>()
+        names.iter().map(|name| format!("{table}.{name}")).collect::<Vec<_>>()
     };
     match &node.op {
-        Op::TableScan { table, .. } => of_table(table),
+        Op::TableScan { table, .. } => qualified(table),
         Op::Project { input, exprs } => {
-            let below = outputs(input);
-            let name = |i: usize| below.get(i).cloned().unwrap_or_default();
+            let input_names = outputs(input);
+            let name = |i: usize| input_names.get(i).cloned().unwrap_or_default();
             exprs.iter().map(|expr| deparse(expr, &name)).collect()
         }
         Op::Filter { input, .. } | Op::Sort { input, .. } | Op::Limit { input, .. } => outputs(input),
@@ -165,10 +171,10 @@ fn outputs(node: &Node, scans: &[Scan<'_>]) -> Vec<String> {
             both.take(node.schema.len()).collect()
         }
         Op::LookupJoin { left, table, .. } => {
-            let found = of_table(table).into_iter().skip(left.schema.len());
-            outputs(left).into_iter().chain(found).collect()
+            let inner_output = qualified(table).into_iter().skip(left.schema.len());
+            outputs(left).into_iter().chain(inner_output).collect()
         }
-        _ => own,
+        _ => names,
     }
 }
 
@@ -190,18 +196,18 @@ fn join_type(op: &Op) -> Option<&'static str> {
     })
 }
 
-/// An object whose braces stand so far in.
+/// Formats a JSON object whose braces are indented by `indent`.
 fn json(fields: &Fields, indent: usize) -> String {
     let inner = " ".repeat(indent + 2);
-    let field = |(key, value): &(&str, Value)| {
+    let field = |(key, value): &(&str, DocumentValue)| {
         let value = match value {
-            Value::Number(number) => number.clone(),
-            Value::Text(text) => quote(text),
-            Value::Texts(items) => {
+            DocumentValue::Number(number) => number.clone(),
+            DocumentValue::Text(text) => quote(text),
+            DocumentValue::Texts(items) => {
                 format!("[{}]", items.iter().map(|item| quote(item)).collect::<Vec<_>>().join(", "))
             }
-            Value::Plan(plan) => json(plan, indent + 2),
-            Value::Plans(plans) => {
+            DocumentValue::Plan(plan) => json(plan, indent + 2),
+            DocumentValue::Plans(plans) => {
                 let plans = plans.iter().map(|plan| format!("\n{inner}  {}", json(plan, indent + 4)));
                 format!("[{}\n{inner}]", plans.collect::<Vec<_>>().join(","))
             }
@@ -211,18 +217,18 @@ fn json(fields: &Fields, indent: usize) -> String {
     format!("{{\n{}\n{}}}", fields.iter().map(field).collect::<Vec<_>>().join(",\n"), " ".repeat(indent))
 }
 
-/// A mapping whose keys stand so far in, from its first key on.
+/// Formats a YAML mapping whose keys are indented by `indent`. The first key is not indented.
 fn yaml(fields: &Fields, indent: usize) -> String {
     let line = format!("\n{}", " ".repeat(indent));
-    let field = |(key, value): &(&str, Value)| {
+    let field = |(key, value): &(&str, DocumentValue)| {
         let value = match value {
-            Value::Number(number) => number.clone(),
-            Value::Text(text) => quote(text),
-            Value::Texts(items) => {
+            DocumentValue::Number(number) => number.clone(),
+            DocumentValue::Text(text) => quote(text),
+            DocumentValue::Texts(items) => {
                 items.iter().map(|item| format!("{line}  - {}", quote(item))).collect::<Vec<_>>().concat()
             }
-            Value::Plan(plan) => format!("{line}  {}", yaml(plan, indent + 2)),
-            Value::Plans(plans) => plans
+            DocumentValue::Plan(plan) => format!("{line}  {}", yaml(plan, indent + 2)),
+            DocumentValue::Plans(plans) => plans
                 .iter()
                 .map(|plan| format!("{line}  - {}", yaml(plan, indent + 4)))
                 .collect::<Vec<_>>()
@@ -233,24 +239,24 @@ fn yaml(fields: &Fields, indent: usize) -> String {
     fields.iter().map(field).collect::<Vec<_>>().join(&line)
 }
 
-/// Lines with elements that stand so far in.
+/// Formats XML elements, one per line, indented by `indent`.
 fn xml(fields: &Fields, indent: usize) -> String {
     let leaf = |tag: &str, text: &str, indent: usize| {
         let text =
             text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('\r', "&#x0d;");
         format!("{}<{tag}>{text}</{tag}>\n", " ".repeat(indent))
     };
-    let field = |(key, value): &(&str, Value)| {
+    let field = |(key, value): &(&str, DocumentValue)| {
         let tag = key.replace(|c: char| !c.is_ascii_alphanumeric(), "-");
-        let within: String = match value {
-            Value::Number(text) | Value::Text(text) => return leaf(&tag, text, indent),
-            Value::Texts(items) => items.iter().map(|item| leaf("Item", item, indent + 2)).collect(),
-            Value::Plan(plan) => xml(plan, indent + 2),
-            Value::Plans(plans) => {
+        let content: String = match value {
+            DocumentValue::Number(text) | DocumentValue::Text(text) => return leaf(&tag, text, indent),
+            DocumentValue::Texts(items) => items.iter().map(|item| leaf("Item", item, indent + 2)).collect(),
+            DocumentValue::Plan(plan) => xml(plan, indent + 2),
+            DocumentValue::Plans(plans) => {
                 plans.iter().map(|plan| element("Plan", &xml(plan, indent + 4), indent + 2)).collect()
             }
         };
-        element(&tag, &within, indent)
+        element(&tag, &content, indent)
     };
     fields.iter().map(field).collect()
 }

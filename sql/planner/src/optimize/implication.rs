@@ -1,79 +1,84 @@
-//! Rule: whether conditions that hold for a row say that another one does. A partial index has all rows that a query wants
-//! where the query's conditions imply its predicate.
+//! Proves that some conditions imply another (PostgreSQL's `predtest.c`). A query can use a partial
+//! index if its conditions imply the index predicate.
 //!
-//! "Holds" means that it is true, neither false nor NULL. What is not found here is only an index that is not used.
+//! A condition "holds" if it is true, that is, neither false nor NULL. The prover is incomplete,
+//! which is safe: a missed proof only means that an index is not used.
 
-use super::access::is_same;
+use super::access::is_same_sort_key;
 use crate::expr::{EvalContext, Scalar};
 use crate::func::Comparison;
 use crate::types::{Datum, TypeKind, compare};
 
-/// Whether `wanted` holds wherever all of `conditions` do. Parameters count as unknown.
-pub fn implies(conditions: &[Scalar], wanted: &Scalar) -> bool {
-    Known { values: None }.implies(conditions, wanted)
+/// Returns true if `goal` holds whenever all `conditions` hold. Parameter values are treated as
+/// unknown.
+pub fn implies(conditions: &[Scalar], goal: &Scalar) -> bool {
+    ImplicationProver { values: None }.implies(conditions, goal)
 }
 
-/// The same with known values of parameters: then the answer is good for these alone.
-pub fn implies_with(values: Option<&EvalContext>, conditions: &[Scalar], wanted: &Scalar) -> bool {
-    Known { values }.implies(conditions, wanted)
+/// Like [`implies`], with known parameter values. The result is valid only for those values.
+pub fn implies_with(values: Option<&EvalContext>, conditions: &[Scalar], goal: &Scalar) -> bool {
+    ImplicationProver { values }.implies(conditions, goal)
 }
 
-struct Known<'a> {
+struct ImplicationProver<'a> {
     values: Option<&'a EvalContext>,
 }
 
-/// An expression compared with a constant.
-struct Compared<'s> {
+/// A comparison between an expression and a constant.
+struct ConstComparison<'s> {
     left: &'s Scalar,
     comparison: Comparison,
     value: Datum,
     kind: TypeKind,
 }
 
-impl Known<'_> {
-    fn implies(&self, conditions: &[Scalar], wanted: &Scalar) -> bool {
-        match wanted {
+impl ImplicationProver<'_> {
+    fn implies(&self, conditions: &[Scalar], goal: &Scalar) -> bool {
+        match goal {
             Scalar::Const { value: Datum::Bool(true), .. } => true,
             Scalar::And(items) => items.iter().all(|item| self.implies(conditions, item)),
             Scalar::Or(items) if items.iter().any(|item| self.implies(conditions, item)) => true,
-            _ => conditions.iter().any(|condition| self.one_implies(condition, wanted)),
+            _ => conditions.iter().any(|condition| self.one_implies(condition, goal)),
         }
     }
 
-    fn one_implies(&self, condition: &Scalar, wanted: &Scalar) -> bool {
-        match (condition, wanted) {
+    fn one_implies(&self, condition: &Scalar, goal: &Scalar) -> bool {
+        match (condition, goal) {
             (_, Scalar::And(items)) => items.iter().all(|item| self.one_implies(condition, item)),
-            (Scalar::Or(items), _) => items.iter().all(|item| self.one_implies(item, wanted)),
-            (Scalar::And(items), _) => items.iter().any(|item| self.one_implies(item, wanted)),
+            (Scalar::Or(items), _) => items.iter().all(|item| self.one_implies(item, goal)),
+            (Scalar::And(items), _) => items.iter().any(|item| self.one_implies(item, goal)),
             (_, Scalar::Or(items)) => items.iter().any(|item| self.one_implies(condition, item)),
-            _ => condition.same(wanted) || self.simple_implies(condition, wanted),
+            _ => condition.is_same(goal) || self.simple_implies(condition, goal),
         }
     }
 
-    fn simple_implies(&self, condition: &Scalar, wanted: &Scalar) -> bool {
-        if let Scalar::Not(inner) = wanted
+    fn simple_implies(&self, condition: &Scalar, goal: &Scalar) -> bool {
+        if let Scalar::Not(inner) = goal
             && let Scalar::IsNull(value) = &**inner
         {
-            return has_value(condition, value);
+            return implies_not_null(condition, value);
         }
-        if let (Some((known, is_true)), Some((asked, should_be))) = (truth(condition), truth(wanted)) {
-            return is_true == should_be && known.same(asked);
+        if let (Some((premise, is_true)), Some((goal_expr, should_be))) =
+            (boolean_test(condition), boolean_test(goal))
+        {
+            return is_true == should_be && premise.is_same(goal_expr);
         }
-        let Some(wanted) = self.compared(wanted) else { return false };
-        // Each of a list's values has to do.
-        let one = |value: Datum, kind| wanted.holds_for(Comparison::Eq, &value, kind);
+        let Some(goal) = self.as_comparison(goal) else { return false };
+        // Every value of the list must satisfy the goal.
+        let one = |value: Datum, kind| goal.is_implied_by(Comparison::Eq, &value, kind);
         match condition {
-            Scalar::InList { left, items, .. } if left.same(wanted.left) => items.iter().all(|item| {
+            Scalar::InList { left, items, .. } if left.is_same(goal.left) => items.iter().all(|item| {
                 self.value(item).is_some_and(|value| value.is_null() || one(value, item.ty().kind))
             }),
             Scalar::AnyArray { left, operator, array, all: false }
-                if operator.comparison() == Some(Comparison::Eq) && left.same(wanted.left) =>
+                if operator.comparison() == Some(Comparison::Eq) && left.is_same(goal.left) =>
             {
                 let Some(Datum::Array(array)) = self.value(array) else { return false };
                 array.items.iter().all(|item| item.is_null() || one(item.clone(), array.element))
             }
-            condition => self.compared(condition).is_some_and(|known| {
-                known.left.same(wanted.left) && wanted.holds_for(known.comparison, &known.value, known.kind)
+            condition => self.as_comparison(condition).is_some_and(|premise| {
+                premise.left.is_same(goal.left)
+                    && goal.is_implied_by(premise.comparison, &premise.value, premise.kind)
             }),
         }
     }
@@ -86,12 +91,12 @@ impl Known<'_> {
         }
     }
 
-    fn compared<'s>(&self, scalar: &'s Scalar) -> Option<Compared<'s>> {
+    fn as_comparison<'s>(&self, scalar: &'s Scalar) -> Option<ConstComparison<'s>> {
         match scalar {
-            // Operators are strict: one is false where its negation is true.
+            // Comparison operators are strict, so NOT can be replaced with the negated operator.
             Scalar::Not(inner) => {
-                let compared = self.compared(inner)?;
-                Some(Compared { comparison: compared.comparison.negated(), ..compared })
+                let compared = self.as_comparison(inner)?;
+                Some(ConstComparison { comparison: compared.comparison.negated(), ..compared })
             }
             Scalar::Call { function, args, .. } => {
                 let (comparison, [a, b]) = (function.comparison()?, args.as_slice()) else { return None };
@@ -101,24 +106,24 @@ impl Known<'_> {
                     _ => return None,
                 };
                 let (value, of) = value;
-                (!value.is_null()).then(|| Compared { left, comparison, value, kind: of.ty().kind })
+                (!value.is_null()).then(|| ConstComparison { left, comparison, value, kind: of.ty().kind })
             }
             _ => None,
         }
     }
 }
 
-impl Compared<'_> {
-    /// Whether this holds for every value of the left side that compares so with another constant.
-    fn holds_for(&self, known: Comparison, value: &Datum, kind: TypeKind) -> bool {
+impl ConstComparison<'_> {
+    /// Returns true if `left premise value` implies this comparison.
+    fn is_implied_by(&self, premise: Comparison, value: &Datum, kind: TypeKind) -> bool {
         use Comparison::{Eq, Ge, Gt, Le, Lt, Ne};
         let order = match (value.as_i64(), self.value.as_i64()) {
             (Some(a), Some(b)) => a.cmp(&b),
             _ if kind == self.kind => compare(value, &self.value, kind),
             _ => return false,
         };
-        match (known, self.comparison) {
-            (Eq, wanted) => wanted.holds(order),
+        match (premise, self.comparison) {
+            (Eq, goal) => goal.holds(order),
             (Ne, Ne) => order.is_eq(),
             (Lt, Lt | Le | Ne) | (Le, Le) => order.is_le(),
             (Le, Lt | Ne) => order.is_lt(),
@@ -129,28 +134,29 @@ impl Compared<'_> {
     }
 }
 
-/// What a condition says of a truth value.
-fn truth(scalar: &Scalar) -> Option<(&Scalar, bool)> {
+/// If a condition tests a boolean expression, returns that expression and the value that it must
+/// have.
+fn boolean_test(scalar: &Scalar) -> Option<(&Scalar, bool)> {
     match scalar {
-        // IS TRUE. Its negation says nothing: that holds for NULL, too.
+        // This is IS TRUE. It must not appear under NOT, because its negation also holds for NULL.
         Scalar::Coalesce { args, .. } => match args.as_slice() {
-            [value, Scalar::Const { value: Datum::Bool(false), .. }] => truth(value),
+            [value, Scalar::Const { value: Datum::Bool(false), .. }] => boolean_test(value),
             _ => None,
         },
-        other => plain_truth(other),
+        other => strict_boolean_test(other),
     }
 }
 
-/// The same for what is NULL where the truth value is.
-fn plain_truth(scalar: &Scalar) -> Option<(&Scalar, bool)> {
+/// Like [`boolean_test`], for conditions that are NULL whenever the boolean expression is NULL.
+fn strict_boolean_test(scalar: &Scalar) -> Option<(&Scalar, bool)> {
     match scalar {
         Scalar::Column { .. } => Some((scalar, true)),
-        Scalar::Not(inner) => plain_truth(inner).map(|(value, is_true)| (value, !is_true)),
+        Scalar::Not(inner) => strict_boolean_test(inner).map(|(value, is_true)| (value, !is_true)),
         Scalar::Call { function, args, .. } if function.comparison() == Some(Comparison::Eq) => {
             match args.as_slice() {
                 [value, Scalar::Const { value: Datum::Bool(is_true), .. }]
                 | [Scalar::Const { value: Datum::Bool(is_true), .. }, value] => {
-                    plain_truth(value).map(|(value, same)| (value, same == *is_true))
+                    strict_boolean_test(value).map(|(value, same)| (value, same == *is_true))
                 }
                 _ => None,
             }
@@ -159,25 +165,25 @@ fn plain_truth(scalar: &Scalar) -> Option<(&Scalar, bool)> {
     }
 }
 
-/// Whether a condition does not hold where `value` is NULL.
-fn has_value(condition: &Scalar, value: &Scalar) -> bool {
+/// Returns true if a condition cannot hold when `value` is NULL.
+fn implies_not_null(condition: &Scalar, value: &Scalar) -> bool {
     match condition {
         Scalar::Not(inner) => match &**inner {
-            Scalar::IsNull(operand) => needs(operand, value),
-            other => needs(other, value),
+            Scalar::IsNull(operand) => is_strict_in(operand, value),
+            other => is_strict_in(other, value),
         },
-        Scalar::InList { left, .. } | Scalar::AnyArray { left, all: false, .. } => needs(left, value),
-        other => needs(other, value),
+        Scalar::InList { left, .. } | Scalar::AnyArray { left, all: false, .. } => is_strict_in(left, value),
+        other => is_strict_in(other, value),
     }
 }
 
-/// Whether an expression is NULL where `value` is.
-fn needs(scalar: &Scalar, value: &Scalar) -> bool {
+/// Returns true if an expression is NULL whenever `value` is NULL.
+fn is_strict_in(scalar: &Scalar, value: &Scalar) -> bool {
     match scalar {
         Scalar::Call { function, args, .. } if function.strict => {
-            args.iter().any(|arg| needs(arg, value)) || scalar.same(value)
+            args.iter().any(|arg| is_strict_in(arg, value)) || scalar.is_same(value)
         }
-        other => is_same(other, value),
+        other => is_same_sort_key(other, value),
     }
 }
 
@@ -197,26 +203,27 @@ mod tests {
         Scalar::Call { function, args, ty: TypeKind::Bool.into(), position: 0 }
     }
 
-    /// Every pair of comparisons with small constants: what is said to follow does for all small values, and what follows
-    /// for all of them is found.
+    /// For every pair of comparisons with small constants, the prover must agree with a brute-force
+    /// check.
     #[test]
-    fn comparisons_imply_what_follows_from_them() {
+    fn comparison_implication_is_exact() {
         use Comparison::{Eq, Ge, Gt, Le, Lt, Ne};
         let all = [Eq, Ne, Lt, Le, Gt, Ge];
-        for (known, wanted) in all.iter().flat_map(|a| all.iter().map(move |b| (*a, *b))) {
+        for (premise, goal) in all.iter().flat_map(|a| all.iter().map(move |b| (*a, *b))) {
             for (a, b) in (0..4).flat_map(|a| (0..4).map(move |b| (a, b))) {
-                // Beyond the constants, and between them: integers count as dense.
+                // Include values between the constants, because the prover does not assume that
+                // integers are discrete.
                 let values = (-4..=20).map(|v| f64::from(v) / 4.0);
                 let holds = |c: Comparison, v: f64, limit: i32| c.holds(v.total_cmp(&f64::from(limit)));
-                let follows = values.filter(|v| holds(known, *v, a)).all(|v| holds(wanted, v, b));
-                let found = implies(&[compared(known, a)], &compared(wanted, b));
-                assert_eq!(found, follows, "x {} {a} implies x {} {b}", known.symbol(), wanted.symbol());
+                let follows = values.filter(|v| holds(premise, *v, a)).all(|v| holds(goal, v, b));
+                let found = implies(&[compared(premise, a)], &compared(goal, b));
+                assert_eq!(found, follows, "x {} {a} implies x {} {b}", premise.symbol(), goal.symbol());
             }
         }
     }
 
     #[test]
-    fn lists_and_truth_values_imply_too() {
+    fn in_lists_and_boolean_tests_imply() {
         let equals = comparison_operator(Comparison::Eq, TypeKind::Int4).unwrap();
         let items = [2, 3].map(|v| Scalar::constant(Datum::Int4(v), TypeKind::Int4)).to_vec();
         let list = Scalar::InList { left: Box::new(column(TypeKind::Int4)), items, equals };
@@ -245,7 +252,7 @@ mod tests {
         assert!(implies(&[is_true(flag.clone())], &flag));
         assert!(implies(&[is_true(not(flag.clone()))], &not(flag.clone())));
         assert!(!implies(&[not(is_true(flag.clone()))], &not(flag.clone())), "IS NOT TRUE may be NULL");
-        assert!(!implies(&[not(is_true(not(flag.clone())))], &flag), "so may IS NOT FALSE");
+        assert!(!implies(&[not(is_true(not(flag.clone())))], &flag), "IS NOT FALSE may be NULL");
         assert!(implies(&[Scalar::Or(vec![is(true), flag.clone()])], &flag));
         assert!(implies(&[Scalar::And(vec![compared(Comparison::Eq, 1), flag.clone()])], &is(true)));
     }

@@ -1,159 +1,169 @@
-//! Rule: the order of inner joins, greedily by estimated rows.
+//! Join ordering. Each tree of inner joins is flattened and rebuilt as a left-deep tree, choosing
+//! the next input greedily by the estimated size of the result. Outer joins are not reordered.
 
 use std::collections::BTreeSet;
 
-use super::keys::{self, Keys};
+use super::join_cardinality::{self, KeyCardinality};
 use super::physical::estimated_rows;
-use super::walk::for_each_reference;
+use super::walk::for_each_cte_scan;
 use crate::expr::Scalar;
 use crate::func::Comparison;
-use crate::plan::logical::{CommonTable, Op, Plan};
+use crate::plan::logical::{LogicalCte, Op, Plan};
 use crate::plan::physical::JoinKind;
 
-/// Reorders the inner joins of a plan; its output stays.
+/// Reorders the inner joins of a plan. The output columns keep their order.
 pub fn reorder(plan: Plan) -> Plan {
     let Plan { op, schema } = plan;
     let op = match op {
         Op::Join { kind: JoinKind::Inner, left, right, on } => {
-            return inner(Plan { op: Op::Join { kind: JoinKind::Inner, left, right, on }, schema });
+            return reorder_inner_joins(Plan {
+                op: Op::Join { kind: JoinKind::Inner, left, right, on },
+                schema,
+            });
         }
-        Op::Join { kind, left, right, on } => Op::Join { kind, left: below(left), right: below(right), on },
+        Op::Join { kind, left, right, on } => {
+            Op::Join { kind, left: reorder_boxed(left), right: reorder_boxed(right), on }
+        }
         Op::Barrier { input } => return reorder(*input),
-        Op::Filter { input, predicates } => Op::Filter { input: below(input), predicates },
-        Op::Project { input, exprs } => Op::Project { input: below(input), exprs },
+        Op::Filter { input, predicates } => Op::Filter { input: reorder_boxed(input), predicates },
+        Op::Project { input, exprs } => Op::Project { input: reorder_boxed(input), exprs },
         Op::LateralJoin { kind, left, right, slots, on } => {
-            Op::LateralJoin { kind, left: below(left), right: below(right), slots, on }
+            Op::LateralJoin { kind, left: reorder_boxed(left), right: reorder_boxed(right), slots, on }
         }
         Op::Apply { input, subplan, slots, kind } => {
-            Op::Apply { input: below(input), subplan: below(subplan), slots, kind }
+            Op::Apply { input: reorder_boxed(input), subplan: reorder_boxed(subplan), slots, kind }
         }
         Op::Conditional { input, mut subqueries, value } => {
             for branch in &mut subqueries {
                 branch.subplan = reorder(std::mem::replace(&mut branch.subplan, Plan::single_row()));
             }
-            Op::Conditional { input: below(input), subqueries, value }
+            Op::Conditional { input: reorder_boxed(input), subqueries, value }
         }
-        Op::Aggregate { input, keys, calls, totals } => {
-            Op::Aggregate { input: below(input), keys, calls, totals }
+        Op::Aggregate { input, keys, calls, empty_sets } => {
+            Op::Aggregate { input: reorder_boxed(input), keys, calls, empty_sets }
         }
-        Op::Sort { input, keys } => Op::Sort { input: below(input), keys },
-        Op::Limit { input, limit, offset, ties } => Op::Limit { input: below(input), limit, offset, ties },
-        Op::Distinct { input, on } => Op::Distinct { input: below(input), on },
+        Op::Sort { input, keys } => Op::Sort { input: reorder_boxed(input), keys },
+        Op::Limit { input, limit, offset, ties } => {
+            Op::Limit { input: reorder_boxed(input), limit, offset, ties }
+        }
+        Op::Distinct { input, on } => Op::Distinct { input: reorder_boxed(input), on },
         Op::Append { inputs } => Op::Append { inputs: inputs.into_iter().map(reorder).collect() },
         Op::SetOp { left, right, except, all } => {
-            Op::SetOp { left: below(left), right: below(right), except, all }
+            Op::SetOp { left: reorder_boxed(left), right: reorder_boxed(right), except, all }
         }
         Op::Window { input, partition, order, calls } => {
-            Op::Window { input: below(input), partition, order, calls }
+            Op::Window { input: reorder_boxed(input), partition, order, calls }
         }
         Op::Recursive { number, first, mut next, distinct } => {
             let estimate = estimated_rows(&first);
-            set_rows(&mut next, number, estimate);
-            Op::Recursive { number, first: below(first), next: below(next), distinct }
+            set_cte_rows(&mut next, number, estimate);
+            Op::Recursive { number, first: reorder_boxed(first), next: reorder_boxed(next), distinct }
         }
         Op::Insert { table, input, values, on_conflict, returning, view_checks } => {
             let on_conflict = on_conflict.map(|conflict| conflict.map_plans(reorder));
-            Op::Insert { table, input: below(input), values, on_conflict, returning, view_checks }
+            Op::Insert { table, input: reorder_boxed(input), values, on_conflict, returning, view_checks }
         }
         Op::Update { table, input, assignments, returning, view_checks } => {
-            Op::Update { table, input: below(input), assignments, returning, view_checks }
+            Op::Update { table, input: reorder_boxed(input), assignments, returning, view_checks }
         }
-        Op::Delete { table, input, returning } => Op::Delete { table, input: below(input), returning },
-        Op::Merge { table, input, clauses } => Op::Merge { table, input: below(input), clauses },
+        Op::Delete { table, input, returning } => {
+            Op::Delete { table, input: reorder_boxed(input), returning }
+        }
+        Op::Merge { table, input, clauses } => Op::Merge { table, input: reorder_boxed(input), clauses },
         Op::LockRows { input, table, key_column, strength, wait } => {
-            Op::LockRows { input: below(input), table, key_column, strength, wait }
+            Op::LockRows { input: reorder_boxed(input), table, key_column, strength, wait }
         }
-        Op::With { tables, input } => with(tables, *input),
+        Op::With { tables, input } => reorder_with(tables, *input),
         leaf @ (Op::Values { .. }
         | Op::Scan { .. }
-        | Op::Family { .. }
+        | Op::TreeScan { .. }
         | Op::SystemScan { .. }
         | Op::FunctionScan { .. }
-        | Op::TableOfWith { .. }) => leaf,
+        | Op::CteScan { .. }) => leaf,
     };
     Plan { op, schema }
 }
 
-fn below(plan: Box<Plan>) -> Box<Plan> {
+fn reorder_boxed(plan: Box<Plan>) -> Box<Plan> {
     Box::new(reorder(*plan))
 }
 
-/// Tells what reads table `number` how many rows it has.
-fn set_rows(reader: &mut Plan, number: usize, estimate: f64) {
-    for_each_reference(reader, number, &mut |reference| {
-        if let Op::TableOfWith { rows, .. } = &mut reference.op {
+/// Sets the row estimate of every scan of CTE `number`.
+fn set_cte_rows(reader: &mut Plan, number: usize, estimate: f64) {
+    for_each_cte_scan(reader, number, &mut |reference| {
+        if let Op::CteScan { rows, .. } = &mut reference.op {
             *rows = estimate;
         }
     });
 }
 
-fn with(mut tables: Vec<CommonTable>, mut input: Plan) -> Op {
+fn reorder_with(mut tables: Vec<LogicalCte>, mut input: Plan) -> Op {
     for n in 0..tables.len() {
-        let (table, later) = tables[n..].split_first_mut().expect("n is below the length");
+        let (table, later) = tables[n..].split_first_mut().expect("n is in bounds");
         table.plan = reorder(std::mem::replace(&mut table.plan, Plan::single_row()));
         let estimate = estimated_rows(&table.plan);
         for reader in later.iter_mut().map(|later| &mut later.plan).chain([&mut input]) {
-            set_rows(reader, table.number, estimate);
+            set_cte_rows(reader, table.number, estimate);
         }
     }
     Op::With { tables, input: Box::new(reorder(input)) }
 }
 
-/// A tree of inner joins taken apart: its inputs with their first columns, and all conditions over
-/// the whole row.
+/// A flattened tree of inner joins: each input with the position of its first column, and all join
+/// conditions over the combined row.
 #[derive(Default)]
-struct Parts {
+struct FlatJoin {
     leaves: Vec<(Plan, usize)>,
     conditions: Vec<Scalar>,
 }
 
-fn collect(plan: Plan, offset: usize, parts: &mut Parts) {
+fn flatten(plan: Plan, offset: usize, flat: &mut FlatJoin) {
     match plan.op {
         Op::Join { kind: JoinKind::Inner, left, right, on } => {
             let width = left.schema.len();
-            parts.conditions.extend(on.into_iter().map(|p| p.shifted(offset)));
-            collect(*left, offset, parts);
-            collect(*right, offset + width, parts);
+            flat.conditions.extend(on.into_iter().map(|p| p.shifted(offset)));
+            flatten(*left, offset, flat);
+            flatten(*right, offset + width, flat);
         }
-        op => parts.leaves.push((reorder(Plan { op, schema: plan.schema }), offset)),
+        op => flat.leaves.push((reorder(Plan { op, schema: plan.schema }), offset)),
     }
 }
 
-fn inner(plan: Plan) -> Plan {
+fn reorder_inner_joins(plan: Plan) -> Plan {
     let schema = plan.schema.clone();
-    let mut parts = Parts::default();
-    collect(plan, 0, &mut parts);
-    let Parts { leaves, mut conditions } = parts;
-    let owner = |column: usize| {
+    let mut flat = FlatJoin::default();
+    flatten(plan, 0, &mut flat);
+    let FlatJoin { leaves, mut conditions } = flat;
+    let input_of = |column: usize| {
         leaves
             .iter()
             .position(|(leaf, offset)| (*offset..offset + leaf.schema.len()).contains(&column))
             .expect("a column belongs to an input")
     };
-    let uses = |p: &Scalar| {
+    let inputs_of = |p: &Scalar| {
         let mut set = BTreeSet::new();
         p.for_each_column(&mut |c| {
-            set.insert(owner(c));
+            set.insert(input_of(c));
         });
         set
     };
     let rows: Vec<f64> = leaves.iter().map(|(leaf, _)| estimated_rows(leaf)).collect();
-    // The input that has all columns of an expression, and the keys that it is there.
+    // The key cardinality of an expression whose columns all belong to one input.
     let keys_of = |side: &Scalar| {
-        let (leaf, offset) = &leaves[*uses(side).first()?];
+        let (leaf, offset) = &leaves[*inputs_of(side).first()?];
         let mut side = side.clone();
         side.map_columns(&mut |c| c - offset);
-        Keys::of(leaf, &[side])
+        KeyCardinality::of(leaf, &[side])
     };
-    let link = |predicate: &Scalar| {
-        let sides = equal_sides(predicate);
-        let is_key = sides.is_some_and(|sides| sides.iter().all(|side| uses(side).len() == 1));
-        let keys = sides.filter(|_| is_key).and_then(|[a, b]| Keys::of_either(keys_of(a), keys_of(b)));
-        Link { inputs: uses(predicate), is_equality: sides.is_some(), keys }
+    let edge = |predicate: &Scalar| {
+        let sides = equality_operands(predicate);
+        let is_key = sides.is_some_and(|sides| sides.iter().all(|side| inputs_of(side).len() == 1));
+        let keys = sides.filter(|_| is_key).and_then(|[a, b]| KeyCardinality::larger(keys_of(a), keys_of(b)));
+        JoinEdge { inputs: inputs_of(predicate), is_equality: sides.is_some(), keys }
     };
-    let links: Vec<Link> = conditions.iter().map(link).collect();
-    let order = greedy(&rows, &links);
-    // Build left-deep in that order.
+    let edges: Vec<JoinEdge> = conditions.iter().map(edge).collect();
+    let order = greedy_order(&rows, &edges);
+    // Build a left-deep tree in that order.
     let mut widths = Vec::new();
     let mut leaves: Vec<Option<(Plan, usize)>> = leaves.into_iter().map(Some).collect();
     for leaf in leaves.iter().flatten() {
@@ -161,7 +171,7 @@ fn inner(plan: Plan) -> Plan {
     }
     let mut position = vec![usize::MAX; schema.len()];
     let mut joined: Option<Plan> = None;
-    let mut done = BTreeSet::new();
+    let mut joined_inputs = BTreeSet::new();
     let mut used = vec![false; conditions.len()];
     for n in order {
         let (leaf, offset) = leaves[n].take().expect("each input is joined once");
@@ -169,10 +179,10 @@ fn inner(plan: Plan) -> Plan {
         for i in 0..leaf.schema.len() {
             position[offset + i] = start + i;
         }
-        done.insert(n);
+        joined_inputs.insert(n);
         let mut on = Vec::new();
-        for (i, link) in links.iter().enumerate() {
-            if !used[i] && link.inputs.is_subset(&done) && joined.is_some() {
+        for (i, edge) in edges.iter().enumerate() {
+            if !used[i] && edge.inputs.is_subset(&joined_inputs) && joined.is_some() {
                 used[i] = true;
                 let mut p = std::mem::replace(&mut conditions[i], Scalar::And(Vec::new()));
                 p.map_columns(&mut |c| position[c]);
@@ -201,36 +211,36 @@ fn inner(plan: Plan) -> Plan {
     Plan { op: Op::Project { input: Box::new(joined), exprs }, schema }
 }
 
-/// A condition of a join.
-struct Link {
-    /// The inputs that it is over.
+/// A join condition, as an edge of the join graph.
+struct JoinEdge {
+    /// The inputs that it references.
     inputs: BTreeSet<usize>,
     is_equality: bool,
-    /// The keys that it compares, where they are known.
-    keys: Option<Keys>,
+    /// The cardinality of the compared keys, if known.
+    keys: Option<KeyCardinality>,
 }
 
-/// The order: the smallest input first, then always the one that keeps the result smallest, linked
-/// ones before others.
-fn greedy(rows: &[f64], links: &[Link]) -> Vec<usize> {
+/// Returns the join order. It starts with the smallest input and repeatedly adds the one that gives
+/// the smallest result, preferring inputs that an equality connects.
+fn greedy_order(rows: &[f64], edges: &[JoinEdge]) -> Vec<usize> {
     let mut left: BTreeSet<usize> = (0..rows.len()).collect();
     let first = (0..rows.len()).min_by(|a, b| rows[*a].total_cmp(&rows[*b])).expect("a join has inputs");
     let mut order = vec![first];
     left.remove(&first);
     let mut current = rows[first];
     while !left.is_empty() {
-        let done: BTreeSet<usize> = order.iter().copied().collect();
+        let joined_inputs: BTreeSet<usize> = order.iter().copied().collect();
         let result = |n: usize| {
-            let mut with = done.clone();
+            let mut with = joined_inputs.clone();
             with.insert(n);
-            let mut equal = links.iter().filter(|link| {
-                let inputs = &link.inputs;
-                link.is_equality && inputs.contains(&n) && inputs.len() > 1 && inputs.is_subset(&with)
+            let mut equal = edges.iter().filter(|edge| {
+                let inputs = &edge.inputs;
+                edge.is_equality && inputs.contains(&n) && inputs.len() > 1 && inputs.is_subset(&with)
             });
             match equal.next() {
                 Some(first) => {
-                    let keys = equal.fold(first.keys, |keys, link| Some(keys?.and(link.keys?)));
-                    (false, keys::pairs(current, rows[n], keys).max(1.0))
+                    let keys = equal.fold(first.keys, |keys, edge| Some(keys?.and(edge.keys?)));
+                    (false, join_cardinality::equi_join_rows(current, rows[n], keys).max(1.0))
                 }
                 None => (true, current * rows[n]),
             }
@@ -242,7 +252,7 @@ fn greedy(rows: &[f64], links: &[Link]) -> Vec<usize> {
                 let (a, b) = (result(*a), result(*b));
                 a.0.cmp(&b.0).then(a.1.total_cmp(&b.1))
             })
-            .expect("inputs are left");
+            .expect("at least one input remains");
         current = result(next).1;
         left.remove(&next);
         order.push(next);
@@ -250,8 +260,8 @@ fn greedy(rows: &[f64], links: &[Link]) -> Vec<usize> {
     order
 }
 
-/// Both sides of an equality.
-fn equal_sides(predicate: &Scalar) -> Option<&[Scalar; 2]> {
+/// Returns the operands of an equality.
+fn equality_operands(predicate: &Scalar) -> Option<&[Scalar; 2]> {
     match predicate {
         Scalar::Call { function, args, .. } if function.comparison() == Some(Comparison::Eq) => {
             args.as_slice().try_into().ok()

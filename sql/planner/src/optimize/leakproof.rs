@@ -1,33 +1,34 @@
-//! Which conditions tell nothing of the rows that they are asked about, but whether these are wanted.
+//! Decides whether a predicate is leakproof (PostgreSQL's LEAKPROOF): it reveals nothing about a
+//! row except through its result.
 //!
-//! Others may be asked only of rows that somebody may see: by an error or a message they would tell of what is in the others
-//! (PostgreSQL's LEAKPROOF).
+//! Other predicates could disclose values through an error or a message. They may therefore be
+//! evaluated only on rows that have passed row security policies and security barrier views.
 
-use super::conditions::compared;
+use super::index_conditions::comparison_column;
 use crate::expr::Scalar;
 use crate::types::TypeKind;
 
-/// Whether a condition may be looked at below a [`crate::plan::logical::Op::Barrier`].
+/// Returns true if a predicate may be pushed below a [`crate::plan::logical::Op::Barrier`].
 pub fn is_leakproof(predicate: &Scalar) -> bool {
-    !predicate.is_volatile() && tells_nothing(predicate)
+    !predicate.is_volatile() && cannot_leak(predicate)
 }
 
-fn tells_nothing(scalar: &Scalar) -> bool {
+fn cannot_leak(scalar: &Scalar) -> bool {
     if scalar.is_row_independent() {
         return true;
     }
-    let all = |items: &[Scalar]| items.iter().all(tells_nothing);
+    let all = |items: &[Scalar]| items.iter().all(cannot_leak);
     match scalar {
         Scalar::Column { .. } => true,
         Scalar::And(items) | Scalar::Or(items) => all(items),
-        Scalar::Not(inner) | Scalar::IsNull(inner) => tells_nothing(inner),
-        Scalar::InList { left, items, .. } => tells_nothing(left) && all(items),
+        Scalar::Not(inner) | Scalar::IsNull(inner) => cannot_leak(inner),
+        Scalar::InList { left, items, .. } => cannot_leak(left) && all(items),
         Scalar::AnyArray { left, operator, array, .. } => {
-            operator.comparison().is_some() && tells_nothing(left) && tells_nothing(array)
+            operator.comparison().is_some() && cannot_leak(left) && cannot_leak(array)
         }
         Scalar::Call { function, args, .. } if function.comparison().is_some() => all(args),
-        // A moment may be too far away for the other type.
-        _ => compared(scalar)
+        // A cast from `date` or `timestamp` can fail with an out-of-range error.
+        _ => comparison_column(scalar)
             .is_some_and(|column| !matches!(column.ty().kind, TypeKind::Date | TypeKind::Timestamp)),
     }
 }

@@ -1,37 +1,43 @@
-//! From logical to physical plans: rules that rewrite, then a choice by cost.
+//! The query optimizer, which turns a logical plan into a physical plan.
 //!
-//! In order: [`pushdown`] (with [`simplify`] and [`semijoin`]), [`prune`], [`join_order`], then [`physical`], which
-//! chooses accesses ([`access`]) and methods of joining by the estimates of [`estimate`] and [`keys`]. Constants
-//! are folded when expressions are bound.
+//! It first applies rewrite rules and then makes cost-based choices. The passes, in order:
+//!
+//! 1. Predicate pushdown ([`pushdown`], which also uses [`simplify`] and [`semijoin`]).
+//! 2. Column pruning ([`prune`]).
+//! 3. Join ordering ([`join_order`]).
+//! 4. Physical planning ([`physical`]), which chooses access paths ([`access`]) and join methods
+//!    from the estimates in [`estimate`] and [`join_cardinality`].
+//!
+//! Constants have already been folded by the binder.
 
 mod access;
-mod conditions;
-mod direct;
 mod estimate;
 mod explain;
 mod explain_document;
-mod extremes;
-mod family;
-mod groups;
 mod implication;
+mod index_conditions;
+mod index_union;
+mod inheritance;
+mod init_plan;
+mod join_cardinality;
 mod join_order;
-mod keys;
 mod late_columns;
 mod leakproof;
-mod once;
+mod min_max;
 mod physical;
+mod point;
 mod prune;
 mod pushdown;
 mod semijoin;
 mod simplify;
-mod union;
+mod sorted_grouping;
 pub(crate) mod walk;
 
-pub use direct::direct;
-pub use estimate::{has_outgrown, measure_table, table_rows};
+pub use estimate::{has_outgrown, refresh_table_estimate, table_rows};
 pub use explain::explain;
-pub use explain_document::{Measured, explain_document};
+pub use explain_document::{Measurements, explain_document};
 pub use implication::implies;
+pub use point::classify_point_plan;
 pub use walk::height;
 
 use std::cell::Cell;
@@ -41,27 +47,30 @@ use crate::plan::PlanSettings;
 use crate::plan::logical::Plan;
 use crate::plan::physical::{Node, Op};
 
-/// How many slots of the execution context a plan uses.
-pub fn slots(node: &Node) -> usize {
-    let own = match &node.op {
+/// Returns the number of correlation slots that a plan needs in the execution context.
+pub fn slot_count(node: &Node) -> usize {
+    let own_slots = match &node.op {
         Op::LateralJoin { slots, .. } => slots.iter().map(|(slot, _)| slot + 1).max(),
         _ => None,
     };
-    crate::plan::physical::children(node).into_iter().map(slots).chain(own).max().unwrap_or(0)
+    crate::plan::physical::children(node).into_iter().map(slot_count).chain(own_slots).max().unwrap_or(0)
 }
 
-/// Optimizes a plan. `first`: from which slot of the execution context on nobody else uses them.
-pub fn optimize(plan: Plan, settings: &PlanSettings, first: usize) -> Node {
+/// Optimizes a logical plan. `first_free_slot` is the lowest correlation slot that is not in use
+/// outside this plan.
+pub fn optimize(plan: Plan, settings: &PlanSettings, first_free_slot: usize) -> Node {
     let schema = plan.schema.clone();
     if let Some(source) = settings.values.as_ref().and_then(|values| values.session.catalog()) {
-        estimate::measure(&plan, &*source);
+        estimate::refresh_estimates(&plan, &*source);
     }
-    let plan = pushdown::push(plan, Vec::new());
+    let plan = pushdown::push_down(plan, Vec::new());
     let all = (0..schema.len()).collect();
-    let (plan, _) = prune::exactly(plan, &all);
+    let (plan, _) = prune::prune_exactly(plan, &all);
     let plan = join_order::reorder(plan);
-    let slots = Cell::new(walk::slots(&plan).max(first));
-    let mut node = physical::Builder { settings, slots }.build(plan, &access::Wish::default()).node;
+    let next_slot = Cell::new(walk::first_free_slot(&plan).max(first_free_slot));
+    let mut node = physical::PhysicalPlanner { settings, next_slot }
+        .build(plan, &access::RequiredProperties::default())
+        .node;
     node.schema = schema;
     node
 }

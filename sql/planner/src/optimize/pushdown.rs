@@ -1,169 +1,176 @@
-//! Rule: predicates move as close to their tables as they can.
+//! Predicate pushdown: moves each predicate as close to the table scans as it can go without
+//! changing the result.
+//!
+//! This pass also converts subqueries to semi-joins and InitPlans, and reduces a left join to an
+//! inner join if a predicate rejects NULLs.
 
 use crate::expr::Scalar;
 use crate::plan::logical::{Op, Plan};
 use crate::plan::physical::JoinKind;
 
 use super::leakproof::is_leakproof;
-use super::{once, semijoin, simplify};
+use super::{init_plan, semijoin, simplify};
 
-/// Pushes `predicates` (and all filters within) into the plan.
-pub fn push(plan: Plan, predicates: Vec<Scalar>) -> Plan {
+/// Pushes `predicates`, and every filter inside the plan, down into the plan.
+pub fn push_down(plan: Plan, predicates: Vec<Scalar>) -> Plan {
     let Plan { op, schema } = plan;
-    let with = |op: Op, rest: Vec<Scalar>| Plan { op, schema: schema.clone() }.filter(rest);
+    let filtered = |op: Op, rest: Vec<Scalar>| Plan { op, schema: schema.clone() }.filter(rest);
     match op {
         Op::Filter { input, predicates: own } => {
-            let all = simplify::conditions(own).chain(predicates).collect();
-            push(*input, all)
+            let all = simplify::normalize_conjuncts(own).chain(predicates).collect();
+            push_down(*input, all)
         }
         Op::Project { input, exprs } => {
-            // What reads a volatile column stays above it.
-            let fixed: Vec<bool> = exprs.iter().map(Scalar::is_volatile).collect();
+            // A predicate that reads a volatile column stays above the projection.
+            let is_volatile: Vec<bool> = exprs.iter().map(Scalar::is_volatile).collect();
             let (mut below, above): (Vec<Scalar>, Vec<Scalar>) = predicates.into_iter().partition(|p| {
-                let mut free = !p.is_volatile();
-                p.for_each_column(&mut |i| free &= !fixed[i]);
-                free
+                let mut can_push = !p.is_volatile();
+                p.for_each_column(&mut |i| can_push &= !is_volatile[i]);
+                can_push
             });
             below.iter_mut().for_each(|p| p.substitute(&exprs));
-            let input = Box::new(push(*input, below));
-            with(Op::Project { input, exprs }, above)
+            let input = Box::new(push_down(*input, below));
+            filtered(Op::Project { input, exprs }, above)
         }
         Op::Barrier { input } => {
             let (below, above) = predicates.into_iter().partition(is_leakproof);
-            // Conditions are looked at in their order: these come behind what is below.
-            push(*input, below).filter(above)
+            // Predicates are evaluated in order, so the non-leakproof ones run after those inside
+            // the barrier.
+            push_down(*input, below).filter(above)
         }
-        Op::Join { kind, left, right, on } => join(kind, *left, *right, on, predicates, schema),
+        Op::Join { kind, left, right, on } => push_into_join(kind, *left, *right, on, predicates, schema),
         Op::LateralJoin { kind, left, right, slots, on } => {
             let width = left.schema.len();
             let (below, above) =
-                predicates.into_iter().partition(|p| within(p, 0, width) && !p.is_volatile());
-            let left = Box::new(push(*left, below));
-            let right = Box::new(push(*right, Vec::new()));
-            with(Op::LateralJoin { kind, left, right, slots, on }, above)
+                predicates.into_iter().partition(|p| within_columns(p, 0, width) && !p.is_volatile());
+            let left = Box::new(push_down(*left, below));
+            let right = Box::new(push_down(*right, Vec::new()));
+            filtered(Op::LateralJoin { kind, left, right, slots, on }, above)
         }
         Op::Apply { input, subplan, slots, kind } => {
             let width = input.schema.len();
             let (below, above): (Vec<Scalar>, Vec<Scalar>) =
-                predicates.into_iter().partition(|p| within(p, 0, width) && !p.is_volatile());
+                predicates.into_iter().partition(|p| within_columns(p, 0, width) && !p.is_volatile());
             match semijoin::convert(*input, *subplan, slots, kind, above, &schema) {
                 Ok((plan, above)) => {
-                    // The new join takes what went below the Apply, too.
+                    // Push all remaining predicates into the new join, including those that would
+                    // have gone below the Apply.
                     let all = below.into_iter().chain(above).collect();
-                    push(plan, all)
+                    push_down(plan, all)
                 }
                 Err(parts) => {
                     let (input, subplan, slots, kind, above) = *parts;
-                    if once::finds_rows(&kind, &slots, &above, width) {
+                    if init_plan::is_init_plan_candidate(&kind, &slots, &above, width) {
                         let all = below.into_iter().chain(above).collect();
-                        return push(once::before(input, subplan, kind, schema), all);
+                        return push_down(init_plan::join_with_init_plan(input, subplan, kind, schema), all);
                     }
-                    let input = Box::new(push(input, below));
-                    let subplan = Box::new(push(subplan, Vec::new()));
-                    with(Op::Apply { input, subplan, slots, kind }, above)
+                    let input = Box::new(push_down(input, below));
+                    let subplan = Box::new(push_down(subplan, Vec::new()));
+                    filtered(Op::Apply { input, subplan, slots, kind }, above)
                 }
             }
         }
         Op::Conditional { input, mut subqueries, value } => {
             let width = input.schema.len();
             let (below, above) =
-                predicates.into_iter().partition(|p| within(p, 0, width) && !p.is_volatile());
-            let input = Box::new(push(*input, below));
+                predicates.into_iter().partition(|p| within_columns(p, 0, width) && !p.is_volatile());
+            let input = Box::new(push_down(*input, below));
             for branch in &mut subqueries {
                 let subplan = std::mem::replace(&mut branch.subplan, Plan::single_row());
-                branch.subplan = push(subplan, Vec::new());
+                branch.subplan = push_down(subplan, Vec::new());
             }
-            with(Op::Conditional { input, subqueries, value }, above)
+            filtered(Op::Conditional { input, subqueries, value }, above)
         }
-        Op::Aggregate { input, keys, calls, totals } => {
-            // Groups that are there without rows must be left out above.
-            let is_of_rows = !keys.is_empty() && totals.is_empty();
+        Op::Aggregate { input, keys, calls, empty_sets } => {
+            // A group that exists without input rows can only be filtered above the aggregation.
+            let groups_need_rows = !keys.is_empty() && empty_sets.is_empty();
             let (mut below, above): (Vec<Scalar>, Vec<Scalar>) = predicates
                 .into_iter()
-                .partition(|p| is_of_rows && within(p, 0, keys.len()) && !p.is_volatile());
+                .partition(|p| groups_need_rows && within_columns(p, 0, keys.len()) && !p.is_volatile());
             below.iter_mut().for_each(|p| p.substitute(&keys));
-            let input = Box::new(push(*input, below));
-            with(Op::Aggregate { input, keys, calls, totals }, above)
+            let input = Box::new(push_down(*input, below));
+            filtered(Op::Aggregate { input, keys, calls, empty_sets }, above)
         }
         Op::Sort { input, keys } => {
-            let input = Box::new(push(*input, predicates));
+            let input = Box::new(push_down(*input, predicates));
             Plan { op: Op::Sort { input, keys }, schema }
         }
         Op::Distinct { input, on } if on.is_empty() => {
-            let input = Box::new(push(*input, predicates));
+            let input = Box::new(push_down(*input, predicates));
             Plan { op: Op::Distinct { input, on }, schema }
         }
         Op::Distinct { input, on } => {
-            let input = Box::new(push(*input, Vec::new()));
-            with(Op::Distinct { input, on }, predicates)
+            let input = Box::new(push_down(*input, Vec::new()));
+            filtered(Op::Distinct { input, on }, predicates)
         }
         Op::Limit { input, limit, offset, ties } => {
-            let input = Box::new(push(*input, Vec::new()));
-            with(Op::Limit { input, limit, offset, ties }, predicates)
+            let input = Box::new(push_down(*input, Vec::new()));
+            filtered(Op::Limit { input, limit, offset, ties }, predicates)
         }
         Op::Append { inputs } => {
-            let inputs = inputs.into_iter().map(|input| push(input, predicates.clone())).collect();
+            let inputs = inputs.into_iter().map(|input| push_down(input, predicates.clone())).collect();
             Plan { op: Op::Append { inputs }, schema }
         }
         Op::SetOp { left, right, except, all } => {
-            let left = Box::new(push(*left, Vec::new()));
-            let right = Box::new(push(*right, Vec::new()));
-            with(Op::SetOp { left, right, except, all }, predicates)
+            let left = Box::new(push_down(*left, Vec::new()));
+            let right = Box::new(push_down(*right, Vec::new()));
+            filtered(Op::SetOp { left, right, except, all }, predicates)
         }
         Op::Window { input, partition, order, calls } => {
-            // A partition goes as a whole or not at all.
+            // Push only predicates on PARTITION BY columns, which keep or remove whole partitions.
             let (below, above) = predicates
                 .into_iter()
-                .partition(|p| !p.is_volatile() && is_over(p, &partition) && !p.is_row_independent());
-            let input = Box::new(push(*input, below));
-            with(Op::Window { input, partition, order, calls }, above)
+                .partition(|p| !p.is_volatile() && uses_only(p, &partition) && !p.is_row_independent());
+            let input = Box::new(push_down(*input, below));
+            filtered(Op::Window { input, partition, order, calls }, above)
         }
         Op::Recursive { number, first, next, distinct } => {
-            let first = Box::new(push(*first, Vec::new()));
-            let next = Box::new(push(*next, Vec::new()));
-            with(Op::Recursive { number, first, next, distinct }, predicates)
+            let first = Box::new(push_down(*first, Vec::new()));
+            let next = Box::new(push_down(*next, Vec::new()));
+            filtered(Op::Recursive { number, first, next, distinct }, predicates)
         }
         Op::Insert { table, input, values, on_conflict, returning, view_checks } => {
-            let input = Box::new(push(*input, Vec::new()));
-            let on_conflict = on_conflict.map(|conflict| conflict.map_plans(|plan| push(plan, Vec::new())));
+            let input = Box::new(push_down(*input, Vec::new()));
+            let on_conflict =
+                on_conflict.map(|conflict| conflict.map_plans(|plan| push_down(plan, Vec::new())));
             Plan { op: Op::Insert { table, input, values, on_conflict, returning, view_checks }, schema }
         }
         Op::Update { table, input, assignments, returning, view_checks } => {
-            let input = Box::new(push(*input, Vec::new()));
+            let input = Box::new(push_down(*input, Vec::new()));
             Plan { op: Op::Update { table, input, assignments, returning, view_checks }, schema }
         }
         Op::Delete { table, input, returning } => {
-            let input = Box::new(push(*input, Vec::new()));
+            let input = Box::new(push_down(*input, Vec::new()));
             Plan { op: Op::Delete { table, input, returning }, schema }
         }
         Op::Merge { table, input, clauses } => {
-            let input = Box::new(push(*input, Vec::new()));
+            let input = Box::new(push_down(*input, Vec::new()));
             Plan { op: Op::Merge { table, input, clauses }, schema }
         }
         Op::LockRows { input, table, key_column, strength, wait } => {
-            // A subquery's rows that the query around it does not want are not locked.
+            // Rows of a locking subquery that the outer query rejects are not locked.
             let (below, above) = predicates.into_iter().partition(|p| !p.is_volatile());
-            let input = Box::new(push(*input, below));
-            with(Op::LockRows { input, table, key_column, strength, wait }, above)
+            let input = Box::new(push_down(*input, below));
+            filtered(Op::LockRows { input, table, key_column, strength, wait }, above)
         }
         Op::With { mut tables, input } => {
-            // What one reader leaves out, another may want.
+            // Push nothing into a CTE, because another scan of it may need the rejected rows.
             for table in &mut tables {
-                table.plan = push(std::mem::replace(&mut table.plan, Plan::single_row()), Vec::new());
+                table.plan = push_down(std::mem::replace(&mut table.plan, Plan::single_row()), Vec::new());
             }
-            let input = Box::new(push(*input, predicates));
+            let input = Box::new(push_down(*input, predicates));
             Plan { op: Op::With { tables, input }, schema }
         }
         leaf @ (Op::Values { .. }
         | Op::Scan { .. }
-        | Op::Family { .. }
+        | Op::TreeScan { .. }
         | Op::SystemScan { .. }
         | Op::FunctionScan { .. }
-        | Op::TableOfWith { .. }) => with(leaf, predicates),
+        | Op::CteScan { .. }) => filtered(leaf, predicates),
     }
 }
 
-fn join(
+fn push_into_join(
     mut kind: JoinKind,
     left: Plan,
     right: Plan,
@@ -172,7 +179,7 @@ fn join(
     schema: Vec<crate::plan::OutputColumn>,
 ) -> Plan {
     let (width, end) = (left.schema.len(), left.schema.len() + right.schema.len());
-    // A predicate that NULLs of the right side fail turns an outer join into an inner one.
+    // A predicate that rejects NULLs on the right side turns a left join into an inner join.
     if kind == JoinKind::Left && predicates.iter().any(|p| rejects_nulls(p, width, end)) {
         kind = JoinKind::Inner;
     }
@@ -181,35 +188,37 @@ fn join(
     let inner = kind == JoinKind::Inner;
     let semi = matches!(kind, JoinKind::Semi | JoinKind::Anti);
     for p in predicates {
-        let left_only = within(&p, 0, width);
+        let left_only = within_columns(&p, 0, width);
         match () {
             () if p.is_volatile() => above.push(p),
             () if left_only && (inner || semi || kind == JoinKind::Left) => below_left.push(p),
-            () if inner && within(&p, width, end) => below_right.push(p),
+            () if inner && within_columns(&p, width, end) => below_right.push(p),
             () if inner => both.push(p),
             () => above.push(p),
         }
     }
-    for p in simplify::conditions(on) {
+    for p in simplify::normalize_conjuncts(on) {
         match () {
             () if p.is_volatile() => both.push(p),
-            () if within(&p, 0, width) && (inner || matches!(kind, JoinKind::Semi | JoinKind::Right)) => {
+            () if within_columns(&p, 0, width)
+                && (inner || matches!(kind, JoinKind::Semi | JoinKind::Right)) =>
+            {
                 below_left.push(p);
             }
-            () if within(&p, width, end) && !matches!(kind, JoinKind::Right | JoinKind::Full) => {
+            () if within_columns(&p, width, end) && !matches!(kind, JoinKind::Right | JoinKind::Full) => {
                 below_right.push(p)
             }
             () => both.push(p),
         }
     }
     below_right.iter_mut().for_each(|p| p.map_columns(&mut |i| i - width));
-    let left = Box::new(push(left, below_left));
-    let right = Box::new(push(right, below_right));
+    let left = Box::new(push_down(left, below_left));
+    let right = Box::new(push_down(right, below_right));
     Plan { op: Op::Join { kind, left, right, on: both }, schema }.filter(above)
 }
 
-/// Whether an expression reads nothing but some columns.
-fn is_over(scalar: &Scalar, columns: &[Scalar]) -> bool {
+/// Returns true if an expression reads only the given columns.
+fn uses_only(scalar: &Scalar, columns: &[Scalar]) -> bool {
     let mut inside = true;
     scalar.for_each_column(&mut |i| {
         inside &= columns.iter().any(|c| matches!(c, Scalar::Column { index, .. } if *index == i));
@@ -217,9 +226,9 @@ fn is_over(scalar: &Scalar, columns: &[Scalar]) -> bool {
     inside
 }
 
-/// Whether an expression reads columns of a span only (and at least one of it, unless the span
-/// begins the row).
-pub fn within(scalar: &Scalar, start: usize, end: usize) -> bool {
+/// Returns true if an expression reads only columns in `start..end`. Unless `start` is 0, it must
+/// read at least one.
+pub fn within_columns(scalar: &Scalar, start: usize, end: usize) -> bool {
     let mut inside = true;
     let mut count = 0;
     scalar.for_each_column(&mut |i| {
@@ -229,7 +238,7 @@ pub fn within(scalar: &Scalar, start: usize, end: usize) -> bool {
     inside && (count > 0 || start == 0)
 }
 
-/// Whether a predicate cannot be true when all columns of a span are NULL.
+/// Returns true if a predicate cannot be true when all columns in `start..end` are NULL.
 fn rejects_nulls(predicate: &Scalar, start: usize, end: usize) -> bool {
     match predicate {
         Scalar::Call { .. } | Scalar::Column { .. } => strict_in(predicate, start, end),
@@ -244,7 +253,7 @@ fn rejects_nulls(predicate: &Scalar, start: usize, end: usize) -> bool {
     }
 }
 
-/// Whether an expression is NULL when all columns of a span are.
+/// Returns true if an expression is NULL when all columns in `start..end` are NULL.
 fn strict_in(scalar: &Scalar, start: usize, end: usize) -> bool {
     match scalar {
         Scalar::Column { index, .. } => (start..end).contains(index),

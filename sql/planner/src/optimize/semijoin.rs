@@ -1,6 +1,7 @@
-//! Rule: EXISTS and IN as whole predicates become semi-joins, NOT EXISTS an anti-join.
+//! Converts top-level EXISTS and IN predicates into semi-joins, and NOT EXISTS into anti-joins.
 //!
-//! NOT IN stays an `Apply`: a NULL among the subquery's rows makes it NULL, which no join does.
+//! NOT IN remains an `Apply`. A NULL among the subquery's rows makes its result NULL, which no join
+//! type expresses.
 
 use crate::expr::Scalar;
 use crate::func::{Comparison, ROWS_EQUAL, comparison_operator};
@@ -10,10 +11,11 @@ use crate::plan::physical::JoinKind;
 use crate::types::{Datum, Type, TypeKind};
 
 type Slots = Vec<(usize, Scalar)>;
-type Parts = (Plan, Plan, Slots, Subquery, Vec<Scalar>);
+type ApplyParts = (Plan, Plan, Slots, Subquery, Vec<Scalar>);
 
-/// Makes a join of an `Apply` of which `predicates` use the result; gives everything back when that
-/// is not possible. `schema` is the Apply's; the new plan has it, too.
+/// Converts an `Apply` into a join if one of `predicates` is its result or the negation of it.
+/// Returns the new plan, which has the Apply's `schema`, and the remaining predicates. If the
+/// conversion is not possible, returns the arguments unchanged as the error.
 pub fn convert(
     input: Plan,
     subplan: Plan,
@@ -21,12 +23,12 @@ pub fn convert(
     kind: Subquery,
     mut predicates: Vec<Scalar>,
     schema: &[OutputColumn],
-) -> Result<(Plan, Vec<Scalar>), Box<Parts>> {
+) -> Result<(Plan, Vec<Scalar>), Box<ApplyParts>> {
     let result = input.schema.len();
-    let is = |s: &Scalar| matches!(s, Scalar::Column { index, .. } if *index == result);
+    let is_result = |s: &Scalar| matches!(s, Scalar::Column { index, .. } if *index == result);
     let found = predicates.iter().position(|p| match p {
-        Scalar::Not(inner) => is(inner),
-        p => is(p),
+        Scalar::Not(inner) => is_result(inner),
+        p => is_result(p),
     });
     let Some(n) = found else { return Err(Box::new((input, subplan, slots, kind, predicates))) };
     let negated = matches!(predicates[n], Scalar::Not(_));
@@ -39,18 +41,18 @@ pub fn convert(
         return Err(Box::new((input, subplan, slots, kind, predicates)));
     };
     predicates.remove(n);
-    let below = input.schema.clone();
+    let input_schema = input.schema.clone();
     let mut exprs: Vec<Scalar> =
-        below.iter().enumerate().map(|(index, c)| Scalar::Column { index, ty: c.ty }).collect();
+        input_schema.iter().enumerate().map(|(index, c)| Scalar::Column { index, ty: c.ty }).collect();
     exprs.push(Scalar::constant(Datum::Bool(!negated), TypeKind::Bool));
     let op = Op::Join { kind: join, left: Box::new(input), right: Box::new(right), on };
-    let joined = Plan { op, schema: below };
+    let joined = Plan { op, schema: input_schema };
     let plan = Plan { op: Op::Project { input: Box::new(joined), exprs }, schema: schema.to_vec() };
     Ok((plan, predicates))
 }
 
-/// The subplan without its references to the outer row, which become a join's condition over outer
-/// row ++ subplan's row.
+/// Removes the outer references from a subplan. Returns the uncorrelated plan and the join
+/// conditions, which are evaluated on the outer row followed by the subplan's row.
 fn decorrelate(subplan: &Plan, slots: &Slots, kind: &Subquery, width: usize) -> Option<(Plan, Vec<Scalar>)> {
     let (mut plan, value) = match &subplan.op {
         Op::Project { input, exprs } => (&**input, exprs.first().cloned()),
@@ -64,20 +66,21 @@ fn decorrelate(subplan: &Plan, slots: &Slots, kind: &Subquery, width: usize) -> 
         Op::Filter { input, predicates } => (&**input, predicates.clone()),
         _ => (plan, Vec::new()),
     };
-    let mine = |s: &Scalar| {
+    let is_correlated = |s: &Scalar| {
         s.any(&mut |s| matches!(s, Scalar::Outer { slot, .. } if slots.iter().any(|(n, _)| n == slot)))
     };
     let volatile = |s: &Scalar| s.is_volatile();
     if uses_slots(source, slots) || predicates.iter().any(volatile) || value.as_ref().is_some_and(volatile) {
         return None;
     }
-    let (correlated, plain): (Vec<Scalar>, Vec<Scalar>) = predicates.into_iter().partition(|p| mine(p));
-    let over_both = |mut s: Scalar| {
+    let (correlated, plain): (Vec<Scalar>, Vec<Scalar>) =
+        predicates.into_iter().partition(|p| is_correlated(p));
+    let to_join_expr = |mut s: Scalar| {
         s.map_columns(&mut |i| i + width);
         replace_slots(&mut s, slots);
         s
     };
-    let mut on: Vec<Scalar> = correlated.into_iter().map(over_both).collect();
+    let mut on: Vec<Scalar> = correlated.into_iter().map(to_join_expr).collect();
     if let Subquery::Quantified { left, operator, .. } = kind {
         let compared = |function, left: &Scalar, right: Scalar| Scalar::Call {
             function,
@@ -85,7 +88,7 @@ fn decorrelate(subplan: &Plan, slots: &Slots, kind: &Subquery, width: usize) -> 
             ty: Type::new(TypeKind::Bool),
             position: usize::MAX,
         };
-        match (left, over_both(value?)) {
+        match (left, to_join_expr(value?)) {
             (Scalar::Call { args: left, .. }, Scalar::Call { args: right, .. })
                 if std::ptr::eq(*operator, &ROWS_EQUAL) =>
             {
@@ -111,7 +114,7 @@ fn replace_slots(scalar: &mut Scalar, slots: &Slots) {
     }
 }
 
-/// Whether a plan reads any of the slots.
+/// Returns true if a plan reads any of the slots.
 pub fn uses_slots(plan: &Plan, slots: &[(usize, Scalar)]) -> bool {
     let mut found = false;
     super::walk::for_each_scalar(plan, &mut |s| {

@@ -1,23 +1,25 @@
-//! Rule: conditions as indexes answer them, without negations and tests around what may as well stand by itself.
+//! Normalizes predicates so that they can be matched to indexes: pushes NOT inward, and removes IS
+//! TRUE and IS FALSE wrappers.
 
 use super::access::conjuncts;
 use crate::expr::Scalar;
 use crate::types::Datum;
 
-/// Conditions that all hold, each by itself.
-pub fn conditions(all: Vec<Scalar>) -> impl Iterator<Item = Scalar> {
-    conjuncts(all.into_iter().map(condition).collect()).into_iter()
+/// Normalizes predicates and splits them into conjuncts.
+pub fn normalize_conjuncts(all: Vec<Scalar>) -> impl Iterator<Item = Scalar> {
+    conjuncts(all.into_iter().map(normalize).collect()).into_iter()
 }
 
-/// A condition that is true for the same rows. For others it may be NULL where it was false.
-fn condition(scalar: Scalar) -> Scalar {
+/// Returns a predicate that is true for the same rows. For other rows it may be NULL where the
+/// original was false.
+fn normalize(scalar: Scalar) -> Scalar {
     match scalar {
-        Scalar::And(items) => Scalar::And(items.into_iter().map(condition).collect()),
-        Scalar::Or(items) => Scalar::Or(items.into_iter().map(condition).collect()),
-        Scalar::Not(inner) => negated(*inner),
+        Scalar::And(items) => Scalar::And(items.into_iter().map(normalize).collect()),
+        Scalar::Or(items) => Scalar::Or(items.into_iter().map(normalize).collect()),
+        Scalar::Not(inner) => negate(*inner),
         Scalar::Coalesce { args, ty } => match <[Scalar; 2]>::try_from(args) {
             // IS TRUE, IS FALSE
-            Ok([test, Scalar::Const { value: Datum::Bool(false), .. }]) => condition(test),
+            Ok([test, Scalar::Const { value: Datum::Bool(false), .. }]) => normalize(test),
             Ok(args) => Scalar::Coalesce { args: args.into(), ty },
             Err(args) => Scalar::Coalesce { args, ty },
         },
@@ -25,11 +27,11 @@ fn condition(scalar: Scalar) -> Scalar {
     }
 }
 
-/// The negation of an expression; NULL stays NULL.
-fn negated(scalar: Scalar) -> Scalar {
+/// Returns the negation of an expression under three-valued logic.
+fn negate(scalar: Scalar) -> Scalar {
     match scalar {
-        Scalar::And(items) => Scalar::Or(items.into_iter().map(negated).collect()),
-        Scalar::Or(items) => Scalar::And(items.into_iter().map(negated).collect()),
+        Scalar::And(items) => Scalar::Or(items.into_iter().map(negate).collect()),
+        Scalar::Or(items) => Scalar::And(items.into_iter().map(negate).collect()),
         Scalar::Not(inner) => *inner,
         Scalar::Call { function, args, ty, position } => match function.negator() {
             Some(function) => Scalar::Call { function, args, ty, position },

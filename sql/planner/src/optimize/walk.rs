@@ -1,10 +1,10 @@
-//! Walking over plans.
+//! Traversal and analysis of logical plans.
 
 use crate::expr::{Scalar, SequenceRef, collect_sequences};
 use crate::func::Volatility;
 use crate::plan::aggregate::AggregateFunction;
-use crate::plan::logical::{CommonTable, Op, Plan, Subquery};
-use crate::plan::physical::{OverWindow, RowSource};
+use crate::plan::logical::{LogicalCte, Op, Plan, Subquery};
+use crate::plan::physical::{RowSource, WindowCallee};
 
 macro_rules! inputs {
     ($(#[$doc:meta])* $name:ident $($mut:tt)?) => {
@@ -13,10 +13,10 @@ macro_rules! inputs {
             match & $($mut)? plan.op {
                 Op::Values { .. }
                 | Op::Scan { .. }
-                | Op::Family { .. }
+                | Op::TreeScan { .. }
                 | Op::SystemScan { .. }
                 | Op::FunctionScan { .. }
-                | Op::TableOfWith { .. } => Vec::new(),
+                | Op::CteScan { .. } => Vec::new(),
                 Op::Filter { input, .. }
                 | Op::Project { input, .. }
                 | Op::Barrier { input }
@@ -47,7 +47,7 @@ macro_rules! inputs {
                     all
                 }
                 Op::With { tables, input } => {
-                    let mut all: Vec<_> = tables.into_iter().map(|CommonTable { plan, .. }| plan).collect();
+                    let mut all: Vec<_> = tables.into_iter().map(|LogicalCte { plan, .. }| plan).collect();
                     all.push(input);
                     all
                 }
@@ -57,26 +57,26 @@ macro_rules! inputs {
 }
 
 inputs! {
-    /// The plans directly below.
+    /// Returns the inputs and subplans of an operator.
     inputs
 }
 
 inputs! {
-    /// The plans directly below, to change them.
+    /// Like [`inputs`], with mutable references.
     inputs_mut mut
 }
 
-/// Calls `visit` for each place of the plan that reads table `number` of a WITH.
-pub fn for_each_reference(plan: &mut Plan, number: usize, visit: &mut dyn FnMut(&mut Plan)) {
-    if matches!(&plan.op, Op::TableOfWith { number: n, .. } if *n == number) {
+/// Calls `visit` for every scan of CTE `number` in the plan.
+pub fn for_each_cte_scan(plan: &mut Plan, number: usize, visit: &mut dyn FnMut(&mut Plan)) {
+    if matches!(&plan.op, Op::CteScan { number: n, .. } if *n == number) {
         return visit(plan);
     }
     for input in inputs_mut(plan) {
-        for_each_reference(input, number, visit);
+        for_each_cte_scan(input, number, visit);
     }
 }
 
-/// Operators of a plan.
+/// Returns the number of operators in a plan.
 pub fn count(plan: &Plan) -> usize {
     1 + inputs(plan).into_iter().map(count).sum::<usize>()
 }
@@ -86,11 +86,12 @@ pub fn height(plan: &Plan) -> usize {
     1 + inputs(plan).into_iter().map(height).max().unwrap_or(0)
 }
 
-/// Whether it matters how often a plan runs: it calls volatile functions, waits, locks rows or changes them.
+/// Returns true if the number of times a plan runs is observable: it calls volatile or blocking
+/// functions, locks rows, or modifies them.
 pub fn has_effects(plan: &Plan) -> bool {
     let mut volatile = false;
     for_each_scalar(plan, &mut |s| volatile |= s.is_volatile());
-    volatile || acts(plan)
+    volatile || has_operator_effects(plan)
 }
 
 /// Returns whether a plan reads tables and calls functions whose effects may survive a failure of
@@ -101,14 +102,14 @@ pub fn reads_with_side_effects(plan: &Plan) -> bool {
     }
     let mut has_effects = any(plan, |op| match op {
         Op::FunctionScan { sources, .. } => {
-            sources.iter().any(|source| matches!(source, RowSource::Waits { .. }))
+            sources.iter().any(|source| matches!(source, RowSource::Blocking { .. }))
         }
         _ => false,
     });
     for_each_scalar(plan, &mut |scalar| has_effects |= scalar.is_volatile());
     has_effects
         && any(plan, |op| {
-            matches!(op, Op::Scan { .. } | Op::Family { .. } | Op::Insert { on_conflict: Some(_), .. })
+            matches!(op, Op::Scan { .. } | Op::TreeScan { .. } | Op::Insert { on_conflict: Some(_), .. })
         })
 }
 
@@ -130,40 +131,43 @@ pub fn needs_fresh_privileges(plan: &Plan) -> bool {
     found
 }
 
-fn acts(plan: &Plan) -> bool {
+fn has_operator_effects(plan: &Plan) -> bool {
     let waits = |source: &RowSource| match source {
-        RowSource::Waits { .. } => true,
+        RowSource::Blocking { .. } => true,
         RowSource::Routine { called, .. } => called.volatility() == Volatility::Volatile,
         _ => false,
     };
     let own = match &plan.op {
         Op::LockRows { .. } => true,
-        op if changes(op) => true,
+        op if modifies_rows(op) => true,
         Op::FunctionScan { sources, .. } => sources.iter().any(waits),
         _ => false,
     };
-    own || inputs(plan).into_iter().any(acts)
+    own || inputs(plan).into_iter().any(has_operator_effects)
 }
 
-/// Whether a plan has aggregates of users. As in PostgreSQL they are planned as if their functions had no effects, which these may have.
+/// Returns true if a plan uses user-defined aggregates. As in PostgreSQL, they are planned as if
+/// their functions had no side effects, although they may.
 pub fn has_defined_aggregates(plan: &Plan) -> bool {
     let own = match &plan.op {
         Op::Aggregate { calls, .. } => {
-            calls.iter().any(|call| matches!(call.function, AggregateFunction::Defined(_)))
+            calls.iter().any(|call| matches!(call.function, AggregateFunction::UserDefined(_)))
         }
-        Op::Window { calls, .. } => calls.iter().any(|call| matches!(call.function, OverWindow::Defined(_))),
+        Op::Window { calls, .. } => {
+            calls.iter().any(|call| matches!(call.function, WindowCallee::UserAggregate(_)))
+        }
         _ => false,
     };
     own || inputs(plan).into_iter().any(has_defined_aggregates)
 }
 
-/// Whether an operator changes rows.
-pub fn changes(op: &Op) -> bool {
+/// Returns true if an operator modifies rows.
+pub fn modifies_rows(op: &Op) -> bool {
     matches!(op, Op::Insert { .. } | Op::Update { .. } | Op::Delete { .. } | Op::Merge { .. })
 }
 
-/// The first slot of the execution context that a plan does not use.
-pub fn slots(plan: &Plan) -> usize {
+/// Returns the first correlation slot that a plan does not use.
+pub fn first_free_slot(plan: &Plan) -> usize {
     let mut free = 0;
     for_each_scalar(plan, &mut |scalar| {
         scalar.any(&mut |part| {
@@ -176,7 +180,7 @@ pub fn slots(plan: &Plan) -> usize {
     free
 }
 
-/// Calls `visit` for each expression of the plan and all below.
+/// Calls `visit` for each expression of the plan and its inputs.
 pub fn for_each_scalar(plan: &Plan, visit: &mut impl FnMut(&Scalar)) {
     match &plan.op {
         Op::Values { rows } => rows.iter().flatten().for_each(&mut *visit),
@@ -225,14 +229,14 @@ pub fn for_each_scalar(plan: &Plan, visit: &mut impl FnMut(&Scalar)) {
         Op::Delete { returning, .. } => returning.iter().flatten().for_each(&mut *visit),
         Op::Merge { clauses, .. } => clauses.iter().flat_map(|c| c.scalars()).for_each(&mut *visit),
         Op::Scan { .. }
-        | Op::Family { .. }
+        | Op::TreeScan { .. }
         | Op::SystemScan { .. }
         | Op::Barrier { .. }
         | Op::Append { .. }
         | Op::SetOp { .. }
         | Op::Recursive { .. }
         | Op::With { .. }
-        | Op::TableOfWith { .. }
+        | Op::CteScan { .. }
         | Op::LockRows { .. } => {}
     }
     for input in inputs(plan) {

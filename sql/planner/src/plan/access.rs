@@ -1,86 +1,93 @@
-//! From an access path to keys: which spans of an index a scan visits.
+//! Computes the key spans that an index scan must read.
+//!
+//! The optimizer chooses an access path: an index, equality values for a prefix of its columns, and
+//! conditions on the remaining columns. The values may depend on parameters or on an outer row, so
+//! they are evaluated at execution time and then encoded as index keys.
 
 use bytes::Bytes;
 use cairn_kv::encoding;
 
-use super::spans::{self, Condition, Values};
+use super::spans::{self, KeyRanges, RangeCondition};
 use crate::Result;
 use crate::expr::{EvalContext, Program};
 use crate::func::{Comparison, like_prefix};
 use crate::interrupt;
-use crate::plan::physical::{Access, KeyCondition, Pattern};
-use crate::storage::entry::{TableLayout, put_term};
-use crate::storage::inverted::{Search, wanted};
+use crate::plan::physical::{AccessPath, KeyCondition, Pattern};
+use crate::storage::inverted::{SearchStrategy, extract_query_terms};
 use crate::storage::key;
+use crate::storage::layout::{TableLayout, put_term};
 use crate::storage::row::KeyColumn;
-use crate::types::neighbors::{Neighbors, is_own, local_times, neighbors};
-use crate::types::regexp::posix::regex_prefix;
+use crate::types::neighbors::{Neighbors, is_key_compatible, local_time_bounds, neighbors};
+use crate::types::regexp::regex_engine::regex_prefix;
 use crate::types::{Datum, TypeKind, is_equal};
 
-/// Spans up to which keys are told apart, where a filter looks at them again.
-const MOST_SPANS: usize = 100_000;
+/// Limit on the number of spans if a filter rechecks the rows. Beyond it, fewer and wider spans are
+/// used.
+const MAX_SPANS: usize = 100_000;
 
 /// A compiled access path.
 #[derive(Debug)]
 pub struct AccessPlan {
-    /// Position in the table's indexes.
+    /// Position of the index in the table's index list.
     pub index: usize,
     prefix: Vec<Program>,
-    /// On the columns behind the prefix; all of them hold.
-    conditions: Vec<Compiled>,
+    /// Conditions on the index columns after the prefix, combined with AND.
+    conditions: Vec<CompiledKeyCondition>,
+    /// Whether the spans may include non-matching keys, because a filter rechecks each row.
     may_widen: bool,
-    /// Descending.
+    /// Whether to scan backward.
     pub reverse: bool,
-    /// At most one row.
+    /// Whether at most one row can match.
     pub unique: bool,
 }
 
 /// A compiled [`KeyCondition`].
 #[derive(Debug)]
-enum Compiled {
+enum CompiledKeyCondition {
     Compare(usize, Comparison, Program),
     OneOf(usize, Vec<Program>),
     OneOfArray(usize, Program),
     Null(usize, bool),
     Matches(usize, Program, Pattern),
-    Terms(usize, Program, Search),
-    All(Vec<Compiled>),
-    Any(Vec<Compiled>),
+    Terms(usize, Program, SearchStrategy),
+    All(Vec<CompiledKeyCondition>),
+    Any(Vec<CompiledKeyCondition>),
 }
 
-/// The keys `[start, end)` of an index.
+/// The key range `[start, end)` of an index.
 #[derive(Clone, Debug)]
 pub struct Span {
-    /// First key.
+    /// Inclusive.
     pub start: Bytes,
-    /// First key behind it.
+    /// Exclusive.
     pub end: Bytes,
 }
 
 impl AccessPlan {
-    /// Compiles an access path.
-    pub fn new(access: &Access) -> Result<AccessPlan> {
+    pub fn new(access: &AccessPath) -> Result<AccessPlan> {
         Ok(AccessPlan {
             index: access.index,
             prefix: Program::compile_all(&access.prefix)?,
-            conditions: access.conditions.iter().map(Compiled::new).collect::<Result<_>>()?,
+            conditions: access.conditions.iter().map(CompiledKeyCondition::new).collect::<Result<_>>()?,
             may_widen: access.may_widen,
             reverse: access.reverse,
             unique: access.unique,
         })
     }
 
-    /// What an inverted index is searched for: then each span has the entries of one term, by primary key.
-    pub fn search(&self) -> Option<Search> {
+    /// Returns the search mode if this is an inverted index scan. Each span then contains the
+    /// entries of one term, ordered by primary key.
+    pub fn search(&self) -> Option<SearchStrategy> {
         match self.conditions.as_slice() {
-            [Compiled::Terms(_, _, search)] => Some(*search),
+            [CompiledKeyCondition::Terms(_, _, search)] => Some(*search),
             _ => None,
         }
     }
 
-    /// The key that equality on all columns of a unique index fixes: the whole key of the one entry
-    /// without NULLs. False: a value is NULL or none of the column's, so nothing matches.
-    pub fn point(
+    /// Appends to `out` the complete key of the single entry selected by equality on all columns of
+    /// a unique index. Returns false if nothing can match, because a value is NULL or is not
+    /// representable in the column's type.
+    pub fn encode_point_key(
         &self,
         layout: &TableLayout,
         eval: &EvalContext,
@@ -89,11 +96,12 @@ impl AccessPlan {
     ) -> Result<bool> {
         let index = &layout.indexes[self.index];
         out.extend_from_slice(&index.prefix);
-        self.put_prefix(&index.columns, eval, row, out)
+        self.encode_prefix(&index.columns, eval, row, out)
     }
 
-    /// The values that equality on all columns of an index fixes, as ones of these columns, likewise; `None`: nothing matches.
-    pub fn values(
+    /// Returns the equality values for all columns of an index, converted to the column types.
+    /// Returns `None` if nothing can match, as for [`AccessPlan::encode_point_key`].
+    pub fn key_values(
         &self,
         columns: &[KeyColumn],
         eval: &EvalContext,
@@ -105,7 +113,7 @@ impl AccessPlan {
             if value.is_null() {
                 return Ok(None);
             }
-            values.push(match is_own(&value, column.kind) {
+            values.push(match is_key_compatible(&value, column.kind) {
                 true => value,
                 false => match neighbors(&value, column.kind) {
                     Neighbors { floor: Some(floor), ceil: Some(ceil) }
@@ -120,7 +128,7 @@ impl AccessPlan {
         Ok(Some(values))
     }
 
-    fn put_prefix(
+    fn encode_prefix(
         &self,
         columns: &[KeyColumn],
         eval: &EvalContext,
@@ -132,12 +140,13 @@ impl AccessPlan {
             if value.is_null() {
                 return Ok(false);
             }
-            if is_own(&value, c.kind) {
-                let kind = compared_as(c.kind, program.ty().kind);
+            if is_key_compatible(&value, c.kind) {
+                let kind = comparison_type(c.kind, program.ty().kind);
                 key::put_datum(out, &value, kind, c.descending, c.nulls_first);
                 continue;
             }
-            // 5.5 is no integer, and 3000000000 none of four bytes.
+            // The value must be exactly representable: 5.5 matches no integer, and 3000000000
+            // matches no `int4`.
             match neighbors(&value, c.kind) {
                 Neighbors { floor: Some(floor), ceil: Some(ceil) } if is_equal(&floor, &ceil, c.kind) => {
                     key::put_datum(out, &ceil, c.kind, c.descending, c.nulls_first);
@@ -148,95 +157,102 @@ impl AccessPlan {
         Ok(true)
     }
 
-    /// The spans of keys for one set of values: in order, disjoint. None: nothing can match.
+    /// Evaluates the conditions and returns sorted, disjoint spans. An empty result means that
+    /// nothing can match.
     pub fn spans(&self, layout: &TableLayout, eval: &EvalContext, row: &[Datum]) -> Result<Vec<Span>> {
         let index = &layout.indexes[self.index];
-        let found = self.spans_behind(&index.prefix, &index.columns, eval, row)?;
-        Ok(found.into_iter().map(|(start, end)| Span { start: start.into(), end: end.into() }).collect())
+        let ranges = self.spans_with_prefix(&index.prefix, &index.columns, eval, row)?;
+        Ok(ranges.into_iter().map(|(start, end)| Span { start: start.into(), end: end.into() }).collect())
     }
 
-    /// The same of keys that are made of some columns and begin with `prefix`.
-    pub fn spans_behind(
+    /// Like [`AccessPlan::spans`], for keys that consist of `prefix` followed by `columns`.
+    pub fn spans_with_prefix(
         &self,
         prefix: &[u8],
         columns: &[KeyColumn],
         eval: &EvalContext,
         row: &[Datum],
-    ) -> Result<Values> {
+    ) -> Result<KeyRanges> {
         let mut base = prefix.to_vec();
-        if !self.put_prefix(columns, eval, row, &mut base)? {
-            return Ok(Values::new());
+        if !self.encode_prefix(columns, eval, row, &mut base)? {
+            return Ok(KeyRanges::new());
         }
         if self.conditions.is_empty() {
             let end = encoding::prefix_end(&base);
             return Ok(vec![(base, end)]);
         }
         let conditions =
-            self.conditions.iter().map(|c| c.values(columns, eval, row)).collect::<Result<Vec<_>>>()?;
-        let mut out = Values::new();
-        let most = if self.may_widen { MOST_SPANS } else { usize::MAX };
-        spans::spans(&Condition::all(conditions), self.prefix.len(), &base, most, &mut out);
+            self.conditions.iter().map(|c| c.evaluate(columns, eval, row)).collect::<Result<Vec<_>>>()?;
+        let mut out = KeyRanges::new();
+        let max = if self.may_widen { MAX_SPANS } else { usize::MAX };
+        spans::build_spans(&RangeCondition::all(conditions), self.prefix.len(), &base, max, &mut out);
         Ok(out)
     }
 }
 
-impl Compiled {
-    fn new(condition: &KeyCondition) -> Result<Compiled> {
-        let all = |items: &[KeyCondition]| items.iter().map(Compiled::new).collect::<Result<Vec<_>>>();
+impl CompiledKeyCondition {
+    fn new(condition: &KeyCondition) -> Result<CompiledKeyCondition> {
+        let all =
+            |items: &[KeyCondition]| items.iter().map(CompiledKeyCondition::new).collect::<Result<Vec<_>>>();
         Ok(match condition {
             KeyCondition::Compare { column, comparison, value } => {
-                Compiled::Compare(*column, *comparison, Program::compile(value)?)
+                CompiledKeyCondition::Compare(*column, *comparison, Program::compile(value)?)
             }
-            KeyCondition::OneOf { column, values } => Compiled::OneOf(*column, Program::compile_all(values)?),
+            KeyCondition::OneOf { column, values } => {
+                CompiledKeyCondition::OneOf(*column, Program::compile_all(values)?)
+            }
             KeyCondition::OneOfArray { column, array } => {
-                Compiled::OneOfArray(*column, Program::compile(array)?)
+                CompiledKeyCondition::OneOfArray(*column, Program::compile(array)?)
             }
-            KeyCondition::Null { column, negated } => Compiled::Null(*column, *negated),
+            KeyCondition::Null { column, negated } => CompiledKeyCondition::Null(*column, *negated),
             KeyCondition::Matches { column, value, pattern } => {
-                Compiled::Matches(*column, Program::compile(value)?, *pattern)
+                CompiledKeyCondition::Matches(*column, Program::compile(value)?, *pattern)
             }
             KeyCondition::Terms { column, value, search } => {
-                Compiled::Terms(*column, Program::compile(value)?, *search)
+                CompiledKeyCondition::Terms(*column, Program::compile(value)?, *search)
             }
-            KeyCondition::All(items) => Compiled::All(all(items)?),
-            KeyCondition::Any(items) => Compiled::Any(all(items)?),
+            KeyCondition::All(items) => CompiledKeyCondition::All(all(items)?),
+            KeyCondition::Any(items) => CompiledKeyCondition::Any(all(items)?),
         })
     }
 
-    /// The condition with its values.
-    fn values(&self, columns: &[KeyColumn], eval: &EvalContext, row: &[Datum]) -> Result<Condition> {
-        let all = |items: &[Compiled]| {
-            items.iter().map(|item| item.values(columns, eval, row)).collect::<Result<Vec<_>>>()
+    /// Evaluates the operands and returns the condition as ranges of encoded values.
+    fn evaluate(&self, columns: &[KeyColumn], eval: &EvalContext, row: &[Datum]) -> Result<RangeCondition> {
+        let all = |items: &[CompiledKeyCondition]| {
+            items.iter().map(|item| item.evaluate(columns, eval, row)).collect::<Result<Vec<_>>>()
         };
         let (column, values) = match self {
-            Compiled::All(items) => return Ok(Condition::all(all(items)?)),
-            Compiled::Any(items) => return Ok(Condition::any(all(items)?)),
-            Compiled::Compare(n, comparison, program) => {
+            CompiledKeyCondition::All(items) => return Ok(RangeCondition::all(all(items)?)),
+            CompiledKeyCondition::Any(items) => return Ok(RangeCondition::any(all(items)?)),
+            CompiledKeyCondition::Compare(n, comparison, program) => {
                 let value = program.eval_row_ref(eval, row)?;
-                (*n, compared(&columns[*n], *comparison, &value, program.ty().kind, eval))
+                (*n, comparison_ranges(&columns[*n], *comparison, &value, program.ty().kind, eval))
             }
-            Compiled::OneOf(n, programs) => {
-                let mut values = Values::with_capacity(programs.len());
+            CompiledKeyCondition::OneOf(n, programs) => {
+                let mut values = KeyRanges::with_capacity(programs.len());
                 for program in programs {
                     let value = program.eval_row_ref(eval, row)?;
                     let column = &columns[*n];
-                    values.extend(compared(column, Comparison::Eq, &value, program.ty().kind, eval));
+                    values.extend(comparison_ranges(column, Comparison::Eq, &value, program.ty().kind, eval));
                 }
                 (*n, spans::union(values))
             }
-            Compiled::OneOfArray(n, program) => match &*program.eval_row_ref(eval, row)? {
+            CompiledKeyCondition::OneOfArray(n, program) => match &*program.eval_row_ref(eval, row)? {
                 Datum::Array(array) => {
-                    let one = |v| compared(&columns[*n], Comparison::Eq, v, array.element, eval);
+                    let one = |v| comparison_ranges(&columns[*n], Comparison::Eq, v, array.element, eval);
                     (*n, spans::union(array.items.iter().flat_map(one).collect()))
                 }
-                _ => (*n, Values::new()),
+                _ => (*n, KeyRanges::new()),
             },
-            Compiled::Null(n, negated) => (*n, nulls(&columns[*n], *negated)),
-            Compiled::Matches(n, program, pattern) => {
+            CompiledKeyCondition::Null(n, negated) => (*n, null_test_ranges(&columns[*n], *negated)),
+            CompiledKeyCondition::Matches(n, program, pattern) => {
                 let value = program.eval_row_ref(eval, row)?;
-                (*n, value.as_str().map_or_else(Values::new, |p| matching(&columns[*n], p, *pattern)))
+                (
+                    *n,
+                    value.as_str().map_or_else(KeyRanges::new, |p| pattern_ranges(&columns[*n], p, *pattern)),
+                )
             }
-            Compiled::Terms(n, program, search) => {
+            CompiledKeyCondition::Terms(n, program, search) => {
                 let value = program.eval_row_ref(eval, row)?;
                 let span = |term: Vec<u8>| {
                     let mut key = Vec::with_capacity(term.len() + 4);
@@ -244,62 +260,66 @@ impl Compiled {
                     let end = encoding::prefix_end(&key);
                     (key, end)
                 };
-                // Whatever part of the key they are of, terms are its first element.
-                let terms = interrupt::catch(|| Ok(wanted(&value, program.ty().kind, *search)))?;
+                // The term is always the first element of the key, whichever index column it comes
+                // from.
+                let terms = interrupt::catch(|| Ok(extract_query_terms(&value, program.ty().kind, *search)))?;
                 (0, terms.into_iter().map(span).collect())
             }
         };
-        Ok(Condition::Column(column, values))
+        Ok(RangeCondition::Column(column, values))
     }
 }
 
-/// As what a column's values are compared: blanks at the end of char(n) count for no other string.
-fn compared_as(column: TypeKind, value: TypeKind) -> TypeKind {
+/// Returns the type in which to compare a column with a value. For a `char(n)` column this is the
+/// value's type: trailing spaces are insignificant only if the value is also `char(n)`.
+fn comparison_type(column: TypeKind, value: TypeKind) -> TypeKind {
     if column == TypeKind::Bpchar { value } else { column }
 }
 
-fn element(column: &KeyColumn, value: &Datum, kind: TypeKind) -> Vec<u8> {
+fn encode_element(column: &KeyColumn, value: &Datum, kind: TypeKind) -> Vec<u8> {
     let mut out = Vec::with_capacity(16);
     key::put_datum(&mut out, value, kind, column.descending, column.nulls_first);
     out
 }
 
-/// NULL, or all else.
-fn nulls(column: &KeyColumn, negated: bool) -> Values {
-    let null = element(column, &Datum::Null, column.kind);
+/// Returns the encoded range for `IS NULL`, or for `IS NOT NULL` if `negated`.
+fn null_test_ranges(column: &KeyColumn, negated: bool) -> KeyRanges {
+    let null = encode_element(column, &Datum::Null, column.kind);
     let end = encoding::prefix_end(&null);
     match (negated, column.nulls_first) {
         (false, _) => vec![(null, end)],
-        (true, true) => vec![(end, vec![spans::END])],
+        (true, true) => vec![(end, vec![spans::ELEMENT_UPPER_BOUND])],
         (true, false) => vec![(Vec::new(), null)],
     }
 }
 
-/// The values of a column for which `column comparison value` holds.
-fn compared(
+/// Returns the encoded ranges of column values that satisfy `column comparison value`.
+fn comparison_ranges(
     column: &KeyColumn,
     comparison: Comparison,
     value: &Datum,
     kind: TypeKind,
     eval: &EvalContext,
-) -> Values {
+) -> KeyRanges {
     if value.is_null() {
-        return Values::new();
+        return KeyRanges::new();
     }
     let (Neighbors { floor, ceil }, comparison) = match value {
-        // A moment compared with local times: what may be equal to it is among the values.
+        // A `timestamptz` compared with a `timestamp` or `date` column can correspond to several
+        // local times. Widen the bounds to include all of them.
         Datum::Timestamp(micros)
             if kind == TypeKind::TimestampTz
                 && matches!(column.kind, TypeKind::Timestamp | TypeKind::Date) =>
         {
-            let (early, late) = local_times(*micros, &eval.text.time_zone);
+            let (early, late) = local_time_bounds(*micros, &eval.text.time_zone);
             let floor = neighbors(&Datum::Timestamp(late), column.kind).floor;
             let ceil = neighbors(&Datum::Timestamp(early), column.kind).ceil;
             (Neighbors { floor, ceil }, comparison.or_equal())
         }
         value => (neighbors(value, column.kind), comparison),
     };
-    // Where they begin and end, in the column's order, and whether with this value or beside it.
+    // Lower and upper bound in value order, each with a flag that is true if the bound is
+    // inclusive.
     let (lower, upper) = match comparison {
         Comparison::Eq => (Some((ceil, true)), Some((floor, true))),
         Comparison::Lt => (None, Some((ceil, false))),
@@ -307,51 +327,52 @@ fn compared(
         Comparison::Gt => (Some((floor, false)), None),
         Comparison::Ge => (Some((ceil, true)), None),
         Comparison::Ne => {
-            let mut both = compared(column, Comparison::Lt, value, kind, eval);
-            both.append(&mut compared(column, Comparison::Gt, value, kind, eval));
+            let mut both = comparison_ranges(column, Comparison::Lt, value, kind, eval);
+            both.append(&mut comparison_ranges(column, Comparison::Gt, value, kind, eval));
             return spans::union(both);
         }
     };
     if matches!(lower, Some((None, true))) || matches!(upper, Some((None, true))) {
-        return Values::new();
+        return KeyRanges::new();
     }
-    let kind = compared_as(column.kind, kind);
+    let kind = comparison_type(column.kind, kind);
     let edge = |edge: Option<(Option<Datum>, bool)>| {
-        edge.and_then(|(value, with)| Some((element(column, &value?, kind), with)))
+        edge.and_then(|(value, inclusive)| Some((encode_element(column, &value?, kind), inclusive)))
     };
-    // In the order of the keys: descending columns have them exchanged.
+    // Convert to key order: a descending column swaps the bounds.
     let (first, last) =
         if column.descending { (edge(upper), edge(lower)) } else { (edge(lower), edge(upper)) };
-    // A comparison is never true for NULL, so an open end stops there.
-    let (least, most) = nulls(column, true).remove(0);
+    // A comparison is never true for NULL, so an unbounded end excludes NULLs.
+    let (min, max) = null_test_ranges(column, true).remove(0);
     let start = match first {
         Some((key, true)) => key,
         Some((key, false)) => encoding::prefix_end(&key),
-        None => least,
+        None => min,
     };
     let end = match last {
         Some((key, true)) => encoding::prefix_end(&key),
         Some((key, false)) => key,
-        None => most,
+        None => max,
     };
-    if start < end { vec![(start, end)] } else { Values::new() }
+    if start < end { vec![(start, end)] } else { KeyRanges::new() }
 }
 
-/// The values of a column among which are all that match a pattern.
-fn matching(column: &KeyColumn, value: &str, pattern: Pattern) -> Values {
+/// Returns an encoded range that contains every value matching the pattern, based on the pattern's
+/// fixed prefix.
+fn pattern_ranges(column: &KeyColumn, value: &str, pattern: Pattern) -> KeyRanges {
     let prefix = match pattern {
         Pattern::Like => like_prefix(value),
         Pattern::Regex => regex_prefix(value),
         Pattern::Prefix => value.to_owned(),
     };
-    // Keys of char(n) lack the blanks at its end.
+    // `char(n)` keys are stored without trailing spaces.
     let prefix = if column.kind == TypeKind::Bpchar { prefix.trim_end_matches(' ') } else { &prefix };
     if prefix.is_empty() {
-        return nulls(column, true);
+        return null_test_ranges(column, true);
     }
-    let mut start = element(column, &Datum::text(prefix), TypeKind::Text);
-    // Without what ends the text.
-    start.truncate(start.len() - encoding::BYTES_END);
+    let mut start = encode_element(column, &Datum::text(prefix), TypeKind::Text);
+    // Remove the string terminator.
+    start.truncate(start.len() - encoding::BYTES_TERMINATOR_LEN);
     let end = encoding::prefix_end(&start);
     vec![(start, end)]
 }

@@ -1,4 +1,5 @@
-//! Aggregates in plans: built-in ones, and users' with the expressions that compute them.
+//! Aggregate functions as plans refer to them: built-in ones, and user-defined ones with the bound
+//! expressions for their support functions.
 
 use std::sync::Arc;
 
@@ -7,110 +8,112 @@ use crate::expr::Scalar;
 use crate::func::Aggregate;
 use crate::types::{Datum, Type};
 
-/// Which aggregate is called.
+/// A built-in or user-defined aggregate.
 #[derive(Clone, Debug)]
 pub enum AggregateFunction {
-    /// A built-in one.
     BuiltIn(&'static Aggregate),
-    /// A user's.
-    Defined(Arc<DefinedAggregate>),
+    UserDefined(Arc<UserAggregate>),
 }
 
-/// A user's aggregate for arguments of certain types.
+/// A user-defined aggregate, bound for specific argument types.
 #[derive(Debug)]
-pub struct DefinedAggregate {
-    /// Its descriptor.
+pub struct UserAggregate {
     pub desc: Arc<TableDesc>,
-    /// Of one with WITHIN GROUP: how many arguments stand before that.
+    /// For an ordered-set aggregate: the number of direct arguments.
     pub direct: Option<usize>,
-    /// How it is computed.
-    pub course: Course,
-    /// How it is computed where rows leave, too.
-    pub moving: Option<Course>,
+    /// The plain implementation.
+    pub steps: AggregateSteps,
+    /// The moving-aggregate implementation, for window frames that rows also leave.
+    pub moving: Option<AggregateSteps>,
 }
 
-/// What leads from the first state to the value. States come first in the rows of the expressions.
+/// The expressions that compute a user-defined aggregate. The state is column 0 of each
+/// expression's input row.
 #[derive(Debug)]
-pub struct Course {
-    /// The state before the first row.
-    pub first: Datum,
-    /// Type of the states.
-    pub state: Type,
-    /// The next state, over a state and what a row has behind WITHIN GROUP.
-    pub next: Scalar,
-    /// Rows with a NULL are passed over. Where there is no first state, it is the first value.
+pub struct AggregateSteps {
+    /// The initial state.
+    pub initial_state: Datum,
+    pub state_type: Type,
+    /// The transition function, over the state and the aggregated arguments.
+    pub transition: Scalar,
+    /// True if the transition function is strict: rows with a NULL argument are skipped, and
+    /// without an initial state the first value becomes the state.
     pub skips_nulls: bool,
-    /// The state without a row, likewise; NULL: it cannot be told.
-    pub back: Option<Scalar>,
-    /// The value, over a state and what stands before WITHIN GROUP; `None`: it is the state.
-    pub value: Option<Scalar>,
+    /// The inverse transition function, over the same input. It returns NULL if it cannot remove
+    /// the row.
+    pub inverse: Option<Scalar>,
+    /// The final function, over the state and the direct arguments. `None` if the result is the
+    /// state.
+    pub finalize: Option<Scalar>,
 }
 
 impl AggregateFunction {
-    /// Its name.
     pub fn name(&self) -> &str {
         match self {
             AggregateFunction::BuiltIn(function) => function.name,
-            AggregateFunction::Defined(function) => &function.desc.name,
+            AggregateFunction::UserDefined(function) => &function.desc.name,
         }
     }
 
-    /// Whether its value depends on the order of the rows.
+    /// Returns true if the result may depend on the order of the input rows.
     pub fn is_ordered(&self) -> bool {
         match self {
-            AggregateFunction::BuiltIn(function) => function.is_ordered(),
-            AggregateFunction::Defined(_) => true,
+            AggregateFunction::BuiltIn(function) => function.is_order_sensitive(),
+            AggregateFunction::UserDefined(_) => true,
         }
     }
 
-    /// Whether it compares what is given with the rows, of whatever types both are.
+    /// Returns true for a hypothetical-set aggregate, which accepts arguments of any type.
     pub fn is_hypothetical(&self) -> bool {
         matches!(self, AggregateFunction::BuiltIn(function) if function.is_hypothetical())
     }
 
-    /// Of one that takes its rows in an order, WITHIN GROUP: how many arguments stand before that.
+    /// Returns the number of direct arguments of an ordered-set aggregate, or `None` for other
+    /// aggregates.
     pub fn direct(&self) -> Option<usize> {
         match self {
             AggregateFunction::BuiltIn(function) => function.direct,
-            AggregateFunction::Defined(function) => function.direct,
+            AggregateFunction::UserDefined(function) => function.direct,
         }
     }
 
-    /// Whether both are one, if their arguments are the same.
+    /// Returns true if both are the same function. Arguments are not compared.
     pub fn same(&self, other: &AggregateFunction) -> bool {
         match (self, other) {
             (AggregateFunction::BuiltIn(one), AggregateFunction::BuiltIn(other)) => {
                 std::ptr::eq(*one, *other)
             }
-            (AggregateFunction::Defined(one), AggregateFunction::Defined(other)) => {
+            (AggregateFunction::UserDefined(one), AggregateFunction::UserDefined(other)) => {
                 one.desc.id == other.desc.id
             }
             _ => false,
         }
     }
 
-    /// Whether it calls users' routines.
+    /// Returns true if computing the aggregate calls user-defined routines.
     pub fn calls_routines(&self) -> bool {
-        matches!(self, AggregateFunction::Defined(function) if function.calls_routines())
+        matches!(self, AggregateFunction::UserDefined(function) if function.calls_routines())
     }
 }
 
-impl DefinedAggregate {
+impl UserAggregate {
     fn scalars(&self) -> impl Iterator<Item = &Scalar> {
-        let courses = std::iter::once(&self.course).chain(&self.moving);
-        courses.flat_map(|course| std::iter::once(&course.next).chain(&course.back).chain(&course.value))
+        let implementations = std::iter::once(&self.steps).chain(&self.moving);
+        implementations
+            .flat_map(|steps| std::iter::once(&steps.transition).chain(&steps.inverse).chain(&steps.finalize))
     }
 
-    /// Whether a state cannot be led on once its value was computed; `moves`: for frames whose beginning moves.
-    pub fn spoils_state(&self, moves: bool) -> bool {
+    /// Returns true if the final function may modify the state, so that no more rows can be added
+    /// afterwards. `moves` is true for a frame whose start moves.
+    pub fn final_modifies_state(&self, moves: bool) -> bool {
         let aggregate = self.desc.routine.as_ref().and_then(|routine| routine.aggregate.as_ref());
         aggregate.is_some_and(|aggregate| match &aggregate.moving {
-            Some((moving, _)) if moves => moving.modify != b'r',
-            _ => aggregate.course.modify != b'r',
+            Some((moving, _)) if moves => moving.final_modify != b'r',
+            _ => aggregate.transition.final_modify != b'r',
         })
     }
 
-    /// Whether it calls users' routines.
+    /// Returns true if any step calls a user-defined routine.
     pub fn calls_routines(&self) -> bool {
         self.scalars().any(Scalar::calls_routines)
     }

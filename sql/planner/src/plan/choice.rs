@@ -3,73 +3,88 @@
 use std::sync::Arc;
 
 use super::access::AccessPlan;
-use super::physical::{Access, Choice};
+use super::physical::{AccessPath, RuntimePruning};
 use crate::Result;
-use crate::catalog::family::{Family, Part, Partitions};
+use crate::catalog::inheritance_tree::{InheritanceTree, PartitionNode, Partitions};
 use crate::expr::EvalContext;
 
-/// A compiled [`Choice`].
-pub struct ChoicePlan {
-    family: Arc<Family>,
+/// A compiled [`RuntimePruning`], which prunes the inputs of an Append at execution time.
+pub struct PruningPlan {
+    tree: Arc<InheritanceTree>,
     accesses: Vec<Option<AccessPlan>>,
     members: Vec<usize>,
 }
 
-impl ChoicePlan {
-    /// Compiles a choice.
-    pub fn new(choice: &Choice) -> Result<ChoicePlan> {
-        let Choice { family, accesses, members } = choice;
-        Ok(ChoicePlan { family: family.clone(), accesses: compiled(accesses)?, members: members.clone() })
+impl PruningPlan {
+    pub fn new(choice: &RuntimePruning) -> Result<PruningPlan> {
+        let RuntimePruning { tree, accesses, members } = choice;
+        Ok(PruningPlan {
+            tree: tree.clone(),
+            accesses: compile_accesses(accesses)?,
+            members: members.clone(),
+        })
     }
 
-    /// The inputs that have to be read.
-    pub fn inputs(&self, eval: &EvalContext) -> Result<Vec<usize>> {
-        let left = members_left(&self.family, &self.accesses, eval)?;
-        let is_left = |input: &usize| left.contains(&self.members[*input]);
-        Ok((0..self.members.len()).filter(is_left).collect())
+    /// Returns the positions of the inputs that survive pruning.
+    pub fn surviving_inputs(&self, eval: &EvalContext) -> Result<Vec<usize>> {
+        let surviving = surviving_members(&self.tree, &self.accesses, eval)?;
+        let survives = |input: &usize| surviving.contains(&self.members[*input]);
+        Ok((0..self.members.len()).filter(survives).collect())
     }
 }
 
-fn compiled(accesses: &[Option<Access>]) -> Result<Vec<Option<AccessPlan>>> {
+fn compile_accesses(accesses: &[Option<AccessPath>]) -> Result<Vec<Option<AccessPlan>>> {
     accesses.iter().map(|access| access.as_ref().map(AccessPlan::new).transpose()).collect()
 }
 
-/// The members of a partitioned table among which all rows are that fulfil what is asked of the keys.
-pub fn chosen(family: &Family, accesses: &[Option<Access>], eval: &EvalContext) -> Result<Vec<usize>> {
-    members_left(family, &compiled(accesses)?, eval)
+/// Returns the members of a partitioned table that may contain rows satisfying the conditions on
+/// the partition keys.
+pub fn prune_partitions(
+    tree: &InheritanceTree,
+    accesses: &[Option<AccessPath>],
+    eval: &EvalContext,
+) -> Result<Vec<usize>> {
+    surviving_members(tree, &compile_accesses(accesses)?, eval)
 }
 
-fn members_left(family: &Family, accesses: &[Option<AccessPlan>], eval: &EvalContext) -> Result<Vec<usize>> {
-    let mut found = Vec::new();
-    if let Some(partitions) = &family.partitions {
-        choose(partitions, &mut accesses.iter(), true, eval, &mut found)?;
+fn surviving_members(
+    tree: &InheritanceTree,
+    accesses: &[Option<AccessPlan>],
+    eval: &EvalContext,
+) -> Result<Vec<usize>> {
+    let mut members = Vec::new();
+    if let Some(partitions) = &tree.partitions {
+        prune_level(partitions, &mut accesses.iter(), true, eval, &mut members)?;
     }
-    found.sort_unstable();
-    Ok(found)
+    members.sort_unstable();
+    Ok(members)
 }
 
-/// Goes through partitions and those below in the order of `accesses`; `is_wanted`: those around them are.
-fn choose<'p>(
+/// Visits a partitioning level and its subpartitions in preorder, consuming one element of
+/// `accesses` per level. `is_selected` is false if an ancestor has been pruned.
+fn prune_level<'p>(
     partitions: &Partitions,
     accesses: &mut impl Iterator<Item = &'p Option<AccessPlan>>,
-    is_wanted: bool,
+    is_selected: bool,
     eval: &EvalContext,
     out: &mut Vec<usize>,
 ) -> Result<()> {
     let access = accesses.next().and_then(Option::as_ref);
-    let touched = match access.filter(|_| is_wanted) {
+    let touched = match access.filter(|_| is_selected) {
         Some(access) => {
-            let spans = access.spans_behind(&[], partitions.encoded(), eval, &[])?;
-            Some(partitions.touched(&spans)?)
+            let spans = access.spans_with_prefix(&[], partitions.encoded(), eval, &[])?;
+            Some(partitions.overlapping(&spans)?)
         }
         None => None,
     };
-    for (place, part) in partitions.parts.iter().enumerate() {
-        let is_wanted =
-            is_wanted && touched.as_ref().is_none_or(|touched| touched.binary_search(&place).is_ok());
+    for (partition, part) in partitions.parts.iter().enumerate() {
+        let is_selected =
+            is_selected && touched.as_ref().is_none_or(|touched| touched.binary_search(&partition).is_ok());
         match part {
-            Part::Member(member) => out.extend(is_wanted.then_some(*member)),
-            Part::Partitions(below) => choose(below, accesses, is_wanted, eval, out)?,
+            PartitionNode::Member(member) => out.extend(is_selected.then_some(*member)),
+            PartitionNode::Partitions(subpartitions) => {
+                prune_level(subpartitions, accesses, is_selected, eval, out)?
+            }
         }
     }
     Ok(())

@@ -1,18 +1,18 @@
-//! Logical plans: what the binder produces and the optimizer's rules rewrite.
+//! Logical plans: the binder's output, which the optimizer rewrites.
 //!
-//! Columns are positions in the input's row. A scan of a table yields all its columns and then the
-//! row's key and `xmin`; the optimizer removes what is not needed.
+//! Expressions refer to columns by position in the input row. A table scan returns all columns,
+//! then the row's key and `xmin`. The optimizer removes unused columns.
 
 use std::sync::Arc;
 
 use super::OutputColumn;
 use super::physical::{
-    AggregateCall, ApplyKind, Assignment, Branch, JoinKind, MergeClause, OnConflict, RowSource, SortKey,
-    Turn, WindowCall,
+    AggregateCall, ApplyKind, Assignment, CteTiming, JoinKind, LazySubquery, MergeClause, OnConflict,
+    RowSource, SortKey, WindowCall,
 };
 use crate::ast::{LockWait, RowLock};
 use crate::catalog::TableDesc;
-use crate::catalog::family::Family;
+use crate::catalog::inheritance_tree::InheritanceTree;
 use crate::catalog::system::SystemView;
 use crate::expr::Scalar;
 use crate::func::Builtin;
@@ -20,9 +20,7 @@ use crate::func::Builtin;
 /// A logical operator with its output columns.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// What it does.
     pub op: Op,
-    /// Output columns.
     pub schema: Vec<OutputColumn>,
 }
 
@@ -35,11 +33,11 @@ pub enum Subquery {
     Exists,
     /// Appends `left operator ANY|ALL (subplan)`.
     Quantified {
-        /// Left side over the input row.
+        /// The left operand, over the input row.
         left: Scalar,
-        /// Comparison.
+        /// The comparison operator.
         operator: &'static Builtin,
-        /// ALL.
+        /// True for ALL, false for ANY.
         all: bool,
     },
     /// Appends an array of the values.
@@ -57,20 +55,17 @@ impl From<Subquery> for ApplyKind {
     }
 }
 
-/// A table of WITH that is computed once, whoever reads it how often.
+/// A materialized CTE, which is computed once for all references.
 #[derive(Clone, Debug)]
-pub struct CommonTable {
-    /// Number within the statement: what refers to it names it.
+pub struct LogicalCte {
+    /// Id within the statement, by which scans refer to it.
     pub number: usize,
-    /// Name.
     pub name: Arc<str>,
-    /// Its rows.
     pub plan: Plan,
-    /// When it is computed.
-    pub turn: Turn,
+    pub timing: CteTiming,
 }
 
-/// Logical operators. They mean what their physical namesakes do.
+/// Logical operators. See the physical operators of the same names for their semantics.
 #[derive(Clone, Debug)]
 #[allow(missing_docs)]
 pub enum Op {
@@ -81,10 +76,10 @@ pub enum Op {
         table: Arc<TableDesc>,
         columns: Vec<usize>,
     },
-    /// The rows of several tables. Behind the columns of the named one come a row's key, which tells its table, that one's OID,
-    /// and `xmin`.
-    Family {
-        family: Arc<Family>,
+    /// Scans an inheritance tree. Returns the root's columns, then the row's key (which also
+    /// identifies its table), the table's OID and `xmin`.
+    TreeScan {
+        tree: Arc<InheritanceTree>,
         columns: Vec<usize>,
     },
     SystemScan {
@@ -103,8 +98,8 @@ pub enum Op {
         input: Box<Plan>,
         exprs: Vec<Scalar>,
     },
-    /// What is asked from above that may tell of its rows is asked only of those that come out. Gone when conditions have their
-    /// places.
+    /// A security barrier: conditions that could leak row contents are not pushed below it. It is
+    /// removed after predicate pushdown.
     Barrier {
         input: Box<Plan>,
     },
@@ -129,14 +124,14 @@ pub enum Op {
     },
     Conditional {
         input: Box<Plan>,
-        subqueries: Vec<Branch<Plan>>,
+        subqueries: Vec<LazySubquery<Plan>>,
         value: Scalar,
     },
     Aggregate {
         input: Box<Plan>,
         keys: Vec<Scalar>,
         calls: Vec<AggregateCall>,
-        totals: Vec<i32>,
+        empty_sets: Vec<i32>,
     },
     Sort {
         input: Box<Plan>,
@@ -168,7 +163,8 @@ pub enum Op {
         order: Vec<SortKey>,
         calls: Vec<WindowCall>,
     },
-    /// WITH RECURSIVE: `next` reads what it returned the last time, at first what `first` did, as table `number`.
+    /// WITH RECURSIVE. `next` reads the rows of the previous iteration, initially those of `first`,
+    /// as the CTE `number`.
     Recursive {
         number: usize,
         first: Box<Plan>,
@@ -176,14 +172,14 @@ pub enum Op {
         distinct: bool,
     },
     With {
-        tables: Vec<CommonTable>,
+        tables: Vec<LogicalCte>,
         input: Box<Plan>,
     },
-    TableOfWith {
+    CteScan {
         number: usize,
         name: Arc<str>,
         columns: Vec<usize>,
-        /// Estimated rows, once the table's plan is known.
+        /// Estimated row count, set once the CTE has been planned.
         rows: f64,
     },
     Insert {
@@ -221,18 +217,18 @@ pub enum Op {
 }
 
 impl Plan {
-    /// One row without columns.
+    /// Returns a plan that produces one row with no columns.
     pub fn single_row() -> Plan {
         Plan { op: Op::Values { rows: vec![Vec::new()] }, schema: Vec::new() }
     }
 
-    /// The plan below an [`Op::Barrier`].
+    /// Adds an [`Op::Barrier`] on top of the plan.
     pub fn behind_barrier(self) -> Plan {
         let schema = self.schema.clone();
         Plan { op: Op::Barrier { input: Box::new(self) }, schema }
     }
 
-    /// The plan below a filter; no predicates: the plan itself.
+    /// Adds a filter on top of the plan, unless `predicates` is empty.
     pub fn filter(self, predicates: Vec<Scalar>) -> Plan {
         if predicates.is_empty() {
             return self;

@@ -1,19 +1,19 @@
-//! Plans: what a statement becomes before it runs.
+//! Query plans and the entry point of the planner.
 //!
-//! [`plan`] binds a parsed statement and optimizes it. The result is immutable: what varies per
-//! execution (parameter values, timestamps, slots of correlated subqueries) lies in the execution
-//! context, so that a plan can be cached and shared under the key (text or fingerprint, parameter
-//! types, search path, settings that the planner reads, [`CatalogReader::version`]).
+//! [`plan`] binds a parsed statement and optimizes it. The result is immutable. Everything that
+//! varies per execution (parameter values, timestamps, slots of correlated subqueries) is in the
+//! execution context. A plan can therefore be cached and shared, keyed by its text or fingerprint,
+//! the parameter types, the search path, the planner settings and [`CatalogReader::version`].
 
 pub mod access;
 pub mod aggregate;
+pub mod catalog_independent;
 pub mod choice;
+mod constraints;
 pub mod logical;
-pub mod needs;
 pub mod physical;
-pub mod plain;
 pub mod print;
-mod rules;
+pub mod privileges;
 pub mod spans;
 mod utility;
 pub mod variables;
@@ -21,8 +21,10 @@ pub mod variables;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use needs::Needs;
-pub use rules::{Moment, PolicyCheck, Reference, Referrer, Rules, TableRules};
+pub use constraints::{
+    IncomingForeignKey, OutgoingForeignKey, PolicyCheck, PolicyEvent, TableConstraints, WriteConstraints,
+};
+use privileges::RequiredPrivileges;
 pub use utility::{
     BoundCopy, CopyTarget, ExplainOptions, NewCheck, NewColumn, NewRoutine, NewRule, NewTable, NewTrigger,
     NewView, Utility,
@@ -31,13 +33,13 @@ pub use variables::Variables;
 
 use crate::Result;
 use crate::ast::{Execute, Expr, Statement};
-use crate::bind::{Binder, Bound, Changes};
-use crate::catalog::family::{Family, TABLE_OID};
+use crate::bind::{Binder, BoundStatement, TableChanges};
+use crate::catalog::inheritance_tree::{InheritanceTree, TABLE_OID_ATTNUM};
 use crate::catalog::{CatalogReader, TableDesc};
 use crate::expr::{EvalContext, Scalar};
 use crate::expr::{SequenceRef, collect_sequences};
 use crate::interrupt;
-use crate::optimize::{direct, optimize, walk};
+use crate::optimize::{classify_point_plan, optimize, walk};
 use crate::plan::logical::{Op, Plan};
 use crate::plan::physical::{Assignment, MergeAction, Node};
 use crate::role::Roles;
@@ -48,61 +50,62 @@ use crate::types::{Oid, TextContext, Type};
 pub struct OutputColumn {
     /// Name shown to the client.
     pub name: String,
-    /// Type.
     pub ty: Type,
-    /// Table (OID) and column (attribute number) it comes from unchanged, for RowDescription; zeros
-    /// otherwise.
+    /// Table OID and attribute number if the column is a plain column reference, for
+    /// RowDescription. Otherwise zeros.
     pub source: (u32, i16),
 }
 
-/// What the planner reads of a session's settings.
+/// The session settings that planning depends on.
 #[derive(Clone, Debug)]
 pub struct PlanSettings {
-    /// How constants are read: time zone, order of dates, names of objects (where they are absent,
-    /// `'x'::regclass` is looked up when the plan runs).
+    /// Context for parsing constants: time zone, date order and object names. Without object names,
+    /// `'x'::regclass` is resolved when the plan runs.
     pub text: Arc<TextContext>,
-    /// `enable_seqscan` and so on: false makes a method expensive, as in PostgreSQL.
+    /// `enable_seqscan`. As in PostgreSQL, turning off one of the `enable_*` settings only makes
+    /// the method expensive.
     pub enable_seqscan: bool,
-    /// `enable_indexscan`
     pub enable_indexscan: bool,
-    /// `enable_hashjoin`
     pub enable_hashjoin: bool,
-    /// `enable_nestloop`
     pub enable_nestloop: bool,
-    /// In which parameters and stable expressions are evaluated for estimates, where their values are known. The plan
-    /// is right for other values, too.
+    /// Context for evaluating parameters and stable expressions in estimates, if their values are
+    /// known. The plan is also correct for other values.
     pub values: Option<Arc<EvalContext>>,
-    /// Of a statement in a routine: the variables around it.
+    /// For a statement in a routine: the variables in scope.
     pub variables: Option<Arc<Variables>>,
-    /// Who runs the statement, where policies matter.
+    /// The current role, for row-level security.
     pub role: Oid,
-    /// What policies do to it.
+    /// How row-level security policies are applied.
     pub row_security: RowSecurity,
-    /// What others have done is taken over (`session_replication_role`), with what their triggers and rules did.
+    /// True if `session_replication_role` is `replica`: the session applies changes from elsewhere,
+    /// which already include the effects of triggers and rules.
     pub is_replica: bool,
-    /// Partitions that are leaving, and are neither read nor filled by way of their parents any more.
+    /// Partitions that are being detached. They are no longer read or written through their
+    /// parents.
     pub detached: Vec<Oid>,
 }
 
-/// What becomes of rows that policies hold back.
+/// How row-level security policies affect a statement.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum RowSecurity {
-    /// They are not seen.
-    Hides,
-    /// Statements fail that would see less (`row_security = off`).
-    Refuses,
-    /// They are seen: by foreign keys, and by what only looks whether a text can be bound.
+    /// Policies filter the rows.
+    Enforced,
+    /// A statement fails if policies would apply to it (`row_security = off`).
+    ErrorIfApplicable,
+    /// Policies are ignored. Used for foreign key checks, and for binding that only validates a
+    /// text.
     #[default]
     Ignored,
 }
 
 impl PlanSettings {
-    /// For a statement of a routine, which has these variables around it.
-    pub fn inside(self, variables: Option<Arc<Variables>>) -> PlanSettings {
+    /// Returns the settings for a statement in a routine with these variables.
+    pub fn with_variables(self, variables: Option<Arc<Variables>>) -> PlanSettings {
         PlanSettings { variables, ..self }
     }
 
-    /// For what is not about to run, or sees all rows.
+    /// Returns settings that ignore policies, for a plan that will not run or that must see all
+    /// rows.
     pub fn without_policies(&self) -> PlanSettings {
         PlanSettings { row_security: RowSecurity::Ignored, ..self.clone() }
     }
@@ -128,14 +131,14 @@ impl Default for PlanSettings {
 
 /// A statement ready to run.
 #[derive(Clone, Debug)]
-pub enum Planned {
-    /// A query or a change of rows.
+pub enum PlannedStatement {
+    /// A query or a data-modifying statement.
     Query(Arc<QueryPlan>),
-    /// Anything else.
+    /// Any other statement.
     Utility(Box<Utility>),
 }
 
-/// What a planned query does, for its command tag.
+/// The kind of a planned query, which determines its command tag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum QueryKind {
@@ -146,105 +149,104 @@ pub enum QueryKind {
     Merge,
 }
 
-/// Plans of one row by its full primary key, which run without batch operators.
+/// Plan shapes for the point fast path, which accesses one row by its full primary key and runs
+/// without batch operators.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Direct {
-    /// `Limit?(Project?(TableScan))` whose access fixes all columns of the primary index by `prefix`.
+pub enum FastPathKind {
+    /// `Limit?(Project?(TableScan))` whose access fixes all columns of the primary index by
+    /// `prefix`.
     PointRead,
     /// `Update` over such a scan of all columns and the encoded key.
     UpdateByKey,
     /// `Delete` over such a scan.
     DeleteByKey,
-    /// `Insert` whose input is `Values` of one row without columns: the values are constants,
-    /// parameters and calls of them. No ON CONFLICT.
+    /// `Insert` whose input is `Values` with one row and no columns. The values consist of
+    /// constants, parameters and calls on them. There is no ON CONFLICT.
     InsertRow,
 }
 
-/// The primary key of a table's row, in a cursor's query.
+/// Describes the hidden columns of a cursor's query that hold the key of one table's row.
 #[derive(Clone, Copy, Debug)]
-pub struct Place {
-    /// The table.
+pub struct RowLocator {
     pub table: Oid,
-    /// The index that has the rows: by another one they have other keys. Zero: those of several tables.
+    /// OID of the primary index, which changes if the rows get new keys. 0 if the rows come from
+    /// several tables and are identified by their storage keys.
     pub index: Oid,
-    /// How many columns it has.
+    /// Number of key columns.
     pub columns: usize,
 }
 
-/// WHERE CURRENT OF.
+/// A WHERE CURRENT OF clause, which the session resolves before the statement runs.
 #[derive(Clone, Debug)]
-pub struct CurrentRow {
+pub struct CurrentOf {
     /// The cursor's name: a constant or a parameter.
     pub cursor: Scalar,
-    /// The table whose row it is.
+    /// The target table.
     pub table: Oid,
-    /// Its name.
     pub table_name: String,
-    /// As in [`Place`].
+    /// As in [`RowLocator`].
     pub index: Oid,
-    /// The first of the slots that take the row's primary key.
+    /// The first of the slots that receive the row's key.
     pub slot: usize,
 }
 
-/// A planned query or change of rows.
+/// The plan of a query or a data-modifying statement.
 #[derive(Clone, Debug)]
 pub struct QueryPlan {
-    /// What it does.
     pub kind: QueryKind,
-    /// Root operator.
     pub root: Node,
-    /// Output columns; empty for changes without RETURNING.
+    /// Output columns. Empty for a data-modifying statement without RETURNING.
     pub columns: Vec<OutputColumn>,
-    /// Whether rows go to the client (a query, or RETURNING).
+    /// True if rows are sent to the client (a query, or RETURNING).
     pub returns_rows: bool,
     /// Types of `$1`, ….
     pub parameter_types: Vec<Type>,
     /// Number of slots of the execution context that correlated subqueries use.
     pub slots: usize,
-    /// Whether it runs without batch operators.
-    pub direct: Option<Direct>,
-    /// AS OF SYSTEM TIME: an expression without columns; a text is an interval (`-10s`) or a
-    /// timestamp.
+    /// Set if the plan can run on the point fast path.
+    pub fast_path: Option<FastPathKind>,
+    /// AS OF SYSTEM TIME, as an expression without columns. A text value is an interval (`-10s`) or
+    /// a timestamp.
     pub as_of: Option<Scalar>,
     /// Whether rows are locked (FOR UPDATE, FOR SHARE).
     pub locks_rows: bool,
-    /// Whether rows are changed, by the statement itself or in its WITH.
+    /// True if the statement or one of its CTEs modifies rows.
     pub changes_rows: bool,
-    /// Whether it matters how often it runs.
+    /// True if the plan has side effects, so that the number of executions matters.
     pub has_effects: bool,
     /// See [`walk::reads_with_side_effects`].
     pub reads_with_side_effects: bool,
     /// See [`walk::needs_fresh_privileges`].
     pub needs_fresh_privileges: bool,
-    /// Whether its text and the types of its parameters are [`plain`].
-    pub is_plain: bool,
-    /// What the rows that it changes have to satisfy.
-    pub rules: Arc<Rules>,
-    /// Views whose queries are part of it, and tables whose policies are.
+    /// True if the statement and its parameter types do not depend on the catalog. See
+    /// [`catalog_independent`].
+    pub is_catalog_independent: bool,
+    /// The constraints and triggers that apply to the modified rows.
+    pub constraints: Arc<WriteConstraints>,
+    /// Views that were expanded into the plan, and tables whose policies were.
     pub views: Vec<Arc<TableDesc>>,
-    /// The roles as which it was bound, where it depends on policies.
+    /// The roles that the plan was bound for, if it depends on policies.
     pub roles: Option<Roles>,
-    /// Tables that it reads or changes with all that inherit from them. They alone are locked, and their versions tell whether
-    /// something of that has changed.
-    pub families: Vec<Arc<Family>>,
-    /// Sequences that it names to draw values from.
+    /// Inheritance trees that the plan reads or modifies. Only their root tables are locked, and a
+    /// root's version shows whether anything in its tree has changed.
+    pub inheritance_trees: Vec<Arc<InheritanceTree>>,
+    /// Sequences that the plan names and takes values from.
     pub sequences: Vec<Oid>,
-    /// Those of them that need a privilege, which identity defaults do not.
+    /// The subset of `sequences` that requires privileges. Identity defaults do not.
     pub checked_sequences: Vec<Oid>,
-    /// The rights that it takes.
-    pub needs: Needs,
-    /// What the rows of a cursor's query have behind `columns`.
-    pub places: Vec<Place>,
-    /// Rows that it finds where cursors stand.
-    pub current: Vec<CurrentRow>,
+    pub required_privileges: RequiredPrivileges,
+    /// For a cursor's query: the hidden columns that follow `columns`.
+    pub row_locators: Vec<RowLocator>,
+    /// The WHERE CURRENT OF clauses of the statement.
+    pub current_of: Vec<CurrentOf>,
 }
 
-impl Planned {
-    /// The query in it.
+impl PlannedStatement {
+    /// Returns the query plan that the statement is or contains.
     pub fn query(&self) -> Option<&Arc<QueryPlan>> {
         match self {
-            Planned::Query(plan) => Some(plan),
-            Planned::Utility(utility) => match &**utility {
+            PlannedStatement::Query(plan) => Some(plan),
+            PlannedStatement::Utility(utility) => match &**utility {
                 Utility::Explain { plan, .. } => plan.query(),
                 Utility::Declare { plan, .. }
                 | Utility::Copy(BoundCopy { target: CopyTarget::To(plan), .. }) => Some(plan),
@@ -257,11 +259,12 @@ impl Planned {
 
 /// Bytes of stack that suffice to plan and run the deepest statement that the binder accepts.
 /// Routines nest statements, so each level makes sure that this much is left.
-pub const STACK: usize = 4 << 20;
+pub const PLANNER_STACK_BYTES: usize = 4 << 20;
 
-/// Runs what recurses over a statement or a plan.
+/// Runs code that recurses over a statement or plan, growing the stack first if less than
+/// [`PLANNER_STACK_BYTES`] bytes are left.
 pub fn with_stack<T>(plan: impl FnOnce() -> T) -> T {
-    stacker::maybe_grow(STACK, 2 * STACK, plan)
+    stacker::maybe_grow(PLANNER_STACK_BYTES, 2 * PLANNER_STACK_BYTES, plan)
 }
 
 /// Runs planning code with enough stack ([`with_stack`]), and lets interrupts stop it.
@@ -269,60 +272,70 @@ pub fn with_limits<T>(plan: impl FnOnce() -> Result<T>) -> Result<T> {
     with_stack(|| interrupt::catch(plan))
 }
 
-/// Binds and optimizes `statement`. `parameter_types` holds the types a client gave (`None`: to be
-/// determined from the context); the plan tells what they became.
+/// Binds and optimizes `statement`. `parameter_types` holds the types that the client specified;
+/// `None` means that the type is inferred. The plan reports the final types.
 pub fn plan(
     statement: &Statement,
     catalog: &dyn CatalogReader,
     parameter_types: &[Option<Type>],
     settings: &PlanSettings,
-) -> Result<Planned> {
+) -> Result<PlannedStatement> {
     with_limits(|| {
         let mut binder = Binder::new(catalog, settings, parameter_types);
-        let (kind, plan) = match binder.statement(statement)? {
-            Bound::Query(kind, plan) => (kind, plan),
-            Bound::Utility(utility) => return Ok(Planned::Utility(Box::new(utility))),
+        let (kind, plan) = match binder.bind_statement(statement)? {
+            BoundStatement::Query(kind, plan) => (kind, plan),
+            BoundStatement::Utility(utility) => return Ok(PlannedStatement::Utility(Box::new(utility))),
         };
-        finish(binder, catalog, kind, plan, settings, plain::is_plain_query(statement))
+        finish_plan(
+            binder,
+            catalog,
+            kind,
+            plan,
+            settings,
+            catalog_independent::is_independent_query(statement),
+        )
     })
 }
 
-/// The query of a view or materialized view, ready to run.
+/// Plans the query of a view or materialized view.
 pub fn plan_view(
     view: &Arc<TableDesc>,
     catalog: &dyn CatalogReader,
     settings: &PlanSettings,
 ) -> Result<Arc<QueryPlan>> {
     let mut binder = Binder::new(catalog, settings, &[]);
-    let plan = with_limits(|| binder.view_alone(view))?;
-    match with_limits(|| finish(binder, catalog, QueryKind::Select, plan, settings, false))? {
-        Planned::Query(plan) => Ok(plan),
-        Planned::Utility(_) => unreachable!("it is a query"),
+    let plan = with_limits(|| binder.bind_view_query(view))?;
+    match with_limits(|| finish_plan(binder, catalog, QueryKind::Select, plan, settings, false))? {
+        PlannedStatement::Query(plan) => Ok(plan),
+        PlannedStatement::Utility(_) => unreachable!("a view always yields a query plan"),
     }
 }
 
-fn finish(
+fn finish_plan(
     mut binder: Binder<'_>,
     catalog: &dyn CatalogReader,
     kind: QueryKind,
     plan: logical::Plan,
     settings: &PlanSettings,
-    is_plain: bool,
-) -> Result<Planned> {
+    is_catalog_independent: bool,
+) -> Result<PlannedStatement> {
     binder.check_populated()?;
     let parameter_types = binder.finish_parameters()?;
-    let is_plain = is_plain && parameter_types.iter().all(|ty| plain::is_plain_type(ty.kind));
-    // What constraints look at is nobody's business, but not what they call.
-    let mut needs = std::mem::take(&mut binder.needs);
+    let is_catalog_independent = is_catalog_independent
+        && parameter_types.iter().all(|ty| catalog_independent::is_independent_type(ty.kind));
+    // Take the privileges now: the columns that constraints read require none. The functions that
+    // they call do, and are added below.
+    let mut required_privileges = std::mem::take(&mut binder.required_privileges);
     let mut changes = BTreeMap::new();
     collect_changes(&plan, &mut changes);
     let changes_rows = !changes.is_empty();
     let changed: Vec<Arc<TableDesc>> = changes.values().map(|(table, _)| Arc::clone(table)).collect();
-    let mut rules = binder.rules(changes.into_values())?;
-    rules.need_functions(&changed, &mut needs);
-    let (views, families) = (binder.views(), binder.families());
-    let (roles, policies) = (binder.heeded_roles(), std::mem::take(&mut binder.policy_checks));
-    let (places, current) = (std::mem::take(&mut binder.places), std::mem::take(&mut binder.current));
+    let mut constraints = binder.bind_write_constraints(changes.into_values())?;
+    constraints.require_function_privileges(&changed, &mut required_privileges);
+    let (views, inheritance_trees) = (binder.take_views(), binder.take_inheritance_trees());
+    let (roles, policies) = (binder.policy_roles(), std::mem::take(&mut binder.policy_checks));
+    let (row_locators, current_of) =
+        (std::mem::take(&mut binder.row_locators), std::mem::take(&mut binder.cursor_rows));
     let (slots, as_of, locks_rows) = binder.finish();
     let (has_effects, returns_rows) = (walk::has_effects(&plan), returns_rows(&plan.op));
     let reads_with_side_effects = walk::reads_with_side_effects(&plan);
@@ -337,51 +350,51 @@ fn finish(
     sequences.sort_unstable();
     sequences.dedup();
     let root = optimize(plan, settings, slots);
-    let mut slots = slots.max(crate::optimize::slots(&root));
-    rules.policies = Vec::with_capacity(policies.len());
+    let mut slots = slots.max(crate::optimize::slot_count(&root));
+    constraints.policies = Vec::with_capacity(policies.len());
     for check in policies {
-        rules.policies.push(check.map_plans(|plan| {
-            // They run while the statement does.
+        constraints.policies.push(check.map_plans(|plan| {
+            // These subqueries run during the statement, so they need slots of their own.
             let subplan = optimize(plan, settings, slots);
-            slots = slots.max(crate::optimize::slots(&subplan));
+            slots = slots.max(crate::optimize::slot_count(&subplan));
             subplan
         }));
     }
-    let direct = direct(&root).filter(|_| as_of.is_none());
-    let hidden: usize = places.iter().map(|place| place.columns).sum();
+    let fast_path = classify_point_plan(&root).filter(|_| as_of.is_none());
+    let hidden: usize = row_locators.iter().map(|locator| locator.columns).sum();
     let mut columns = root.schema[..root.schema.len() - hidden].to_vec();
     for OutputColumn { source: (table, attnum), .. } in &mut columns {
         // Drivers look up the numbers of RowDescription in pg_attribute.
         *attnum = catalog.relation(*table).map_or(*attnum, |table| table.client_attnum(*attnum));
     }
-    Ok(Planned::Query(Arc::new(QueryPlan {
+    Ok(PlannedStatement::Query(Arc::new(QueryPlan {
         kind,
         returns_rows: returns_rows && (kind == QueryKind::Select || !root.schema.is_empty()),
         columns,
         root,
         parameter_types,
         slots,
-        direct,
+        fast_path,
         as_of,
         locks_rows,
         changes_rows,
         has_effects,
         reads_with_side_effects,
         needs_fresh_privileges,
-        is_plain,
-        rules: Arc::new(rules),
+        is_catalog_independent,
+        constraints: Arc::new(constraints),
         views,
         roles,
-        families,
+        inheritance_trees,
         sequences,
         checked_sequences,
-        needs,
-        places,
-        current,
+        required_privileges,
+        row_locators,
+        current_of,
     })))
 }
 
-/// Whether a statement's rows go to the client.
+/// Returns true if a plan with this root operator produces rows for the client.
 pub fn returns_rows(op: &Op) -> bool {
     match op {
         Op::Insert { returning, .. } | Op::Update { returning, .. } | Op::Delete { returning, .. } => {
@@ -393,20 +406,20 @@ pub fn returns_rows(op: &Op) -> bool {
     }
 }
 
-/// What a statement does to the rows of which tables.
-fn collect_changes(plan: &Plan, changes: &mut BTreeMap<Oid, (Arc<TableDesc>, Changes)>) {
+/// Collects the modifications that a plan may make to each table.
+fn collect_changes(plan: &Plan, changes: &mut BTreeMap<Oid, (Arc<TableDesc>, TableChanges)>) {
     let assigned = |assignments: &[Assignment]| assignments.iter().map(|a| a.column).collect();
     let own = match &plan.op {
         Op::Insert { table, on_conflict, .. } => {
             let updates = on_conflict.as_ref().map_or(Vec::new(), |conflict| assigned(&conflict.assignments));
-            Some((table, Changes { inserts: true, updates, deletes: false }))
+            Some((table, TableChanges { inserts: true, updates, deletes: false }))
         }
         Op::Update { table, assignments, .. } => {
-            Some((table, Changes { updates: assigned(assignments), ..Changes::default() }))
+            Some((table, TableChanges { updates: assigned(assignments), ..TableChanges::default() }))
         }
-        Op::Delete { table, .. } => Some((table, Changes { deletes: true, ..Changes::default() })),
+        Op::Delete { table, .. } => Some((table, TableChanges { deletes: true, ..TableChanges::default() })),
         Op::Merge { table, clauses, .. } => {
-            let mut all = Changes::default();
+            let mut all = TableChanges::default();
             for clause in clauses {
                 match &clause.action {
                     MergeAction::Nothing => {}
@@ -422,34 +435,35 @@ fn collect_changes(plan: &Plan, changes: &mut BTreeMap<Oid, (Arc<TableDesc>, Cha
         _ => None,
     };
     if let Some((table, own)) = own {
-        changes.entry(table.id).or_insert_with(|| (table.clone(), Changes::default())).1.add(own);
+        changes.entry(table.id).or_insert_with(|| (table.clone(), TableChanges::default())).1.add(own);
     }
     walk::inputs(plan).into_iter().for_each(|input| collect_changes(input, changes));
 }
 
-/// The expression of AS OF SYSTEM TIME, and whether it depends on parameters.
+/// Binds the expression of AS OF SYSTEM TIME. Also returns whether it has parameters.
 pub fn bind_as_of(
     as_of: &Expr,
     catalog: &dyn CatalogReader,
     settings: &PlanSettings,
 ) -> Result<(Scalar, bool)> {
     let mut binder = Binder::new(catalog, settings, &[]);
-    let value = binder.point_in_time(as_of)?;
+    let value = binder.bind_as_of_expr(as_of)?;
     Ok((value, binder.has_parameters()))
 }
 
-/// The arguments of EXECUTE as expressions without columns, of the prepared statement's parameter
-/// types.
+/// Binds the arguments of EXECUTE as expressions without columns, cast to the prepared statement's
+/// parameter types.
 pub fn bind_arguments(
     execute: &Execute,
     types: &[Type],
     catalog: &dyn CatalogReader,
     settings: &PlanSettings,
 ) -> Result<Vec<Scalar>> {
-    Binder::new(catalog, settings, &[]).arguments(execute, types)
+    Binder::new(catalog, settings, &[]).bind_execute_args(execute, types)
 }
 
-/// Whether rows of a table that are to be changed come with the OIDs of their tables behind their keys: those of a family.
-pub fn tells_table(schema: &[OutputColumn], table: &TableDesc) -> bool {
-    schema.get(table.columns.len() + 1).is_some_and(|column| column.source == (table.id, TABLE_OID))
+/// Returns true if the input rows of a modification carry their table's OID after the key, as the
+/// rows of an inheritance tree do.
+pub fn has_table_oid_column(schema: &[OutputColumn], table: &TableDesc) -> bool {
+    schema.get(table.columns.len() + 1).is_some_and(|column| column.source == (table.id, TABLE_OID_ATTNUM))
 }

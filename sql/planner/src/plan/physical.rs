@@ -1,25 +1,25 @@
-//! Physical plans: the interface between optimizer and executor. Immutable once built, shared
-//! through the plan cache; everything that varies per execution (parameters, timestamps) lies in the
-//! execution context.
+//! Physical plans: the interface between the optimizer and the executor.
+//!
+//! A plan is immutable once built and is shared through the plan cache. Everything that varies per
+//! execution (parameters, timestamps) is in the execution context. In the comments, `a ++ b` is a
+//! row with the columns of `a` followed by those of `b`.
 
 use std::sync::Arc;
 
 use super::OutputColumn;
-use super::aggregate::{AggregateFunction, DefinedAggregate};
+use super::aggregate::{AggregateFunction, UserAggregate};
 use crate::ast::{Frame, LockWait, RowLock};
 use crate::catalog::TableDesc;
-use crate::catalog::family::Family;
-use crate::expr::{Called, Scalar};
+use crate::catalog::inheritance_tree::InheritanceTree;
+use crate::expr::{ResolvedRoutine, Scalar};
 use crate::func::Comparison;
-use crate::storage::inverted::Search;
+use crate::storage::inverted::SearchStrategy;
 use crate::types::Type;
 
-/// A plan step with its estimates.
+/// A plan operator with its estimates.
 #[derive(Clone, Debug)]
 pub struct Node {
-    /// What it does.
     pub op: Op,
-    /// Output columns.
     pub schema: Vec<OutputColumn>,
     /// Estimated rows.
     pub rows: f64,
@@ -27,27 +27,29 @@ pub struct Node {
     pub cost: f64,
 }
 
-/// Which keys of which index a table access visits. Expressions here contain no columns of the
-/// table itself (constants, parameters, outer slots; in a lookup join: columns of the left side).
+/// An access path: the index and the keys that a table access visits. Its expressions do not
+/// reference the table's own columns. They consist of constants, parameters, outer slots and, in a
+/// lookup join, columns of the left side.
 #[derive(Clone, Debug)]
-pub struct Access {
+pub struct AccessPath {
     /// Position in `table.indexes`; 0 is the primary index.
     pub index: usize,
-    /// Equality on the first columns of the index.
+    /// Values that the leading columns of the index must equal.
     pub prefix: Vec<Scalar>,
-    /// Conditions on the columns behind them, all of which hold.
+    /// Conditions on the columns after the prefix, all of which must hold.
     pub conditions: Vec<KeyCondition>,
-    /// The conditions are lists that multiply, of lengths that only the execution knows: a filter checks them again, so
-    /// that it may visit more keys instead of telling millions apart.
+    /// True if the conditions are lists whose cross product may be huge and whose lengths are known
+    /// only at run time. A filter rechecks them, so the scan may visit a wider span instead of
+    /// millions of separate keys.
     pub may_widen: bool,
-    /// Scan descending.
+    /// True for a descending scan.
     pub reverse: bool,
     /// At most one row can match (all columns of a unique index are fixed).
     pub unique: bool,
 }
 
-impl Access {
-    /// Whether it visits a part of the index only.
+impl AccessPath {
+    /// Returns true if only a part of the index is visited.
     pub fn is_keyed(&self) -> bool {
         !self.prefix.is_empty() || !self.conditions.is_empty()
     }
@@ -57,56 +59,31 @@ impl Access {
 #[derive(Clone, Debug)]
 pub enum KeyCondition {
     /// `column comparison value`
-    Compare {
-        /// Column.
-        column: usize,
-        /// Comparison.
-        comparison: Comparison,
-        /// Value.
-        value: Scalar,
-    },
+    Compare { column: usize, comparison: Comparison, value: Scalar },
     /// `column IN (values)`
-    OneOf {
-        /// Column.
-        column: usize,
-        /// Values.
-        values: Vec<Scalar>,
-    },
+    OneOf { column: usize, values: Vec<Scalar> },
     /// `column = ANY (array)`
-    OneOfArray {
-        /// Column.
-        column: usize,
-        /// Array.
-        array: Scalar,
-    },
+    OneOfArray { column: usize, array: Scalar },
     /// `column IS NULL`
     Null {
-        /// Column.
         column: usize,
-        /// IS NOT NULL.
+        /// True for IS NOT NULL.
         negated: bool,
     },
-    /// The column matches a pattern. The keys visited are those with the pattern's fixed beginning.
-    Matches {
-        /// Column.
-        column: usize,
-        /// The pattern.
-        value: Scalar,
-        /// Its kind.
-        pattern: Pattern,
-    },
-    /// The column contains what an inverted index is searched for: the only condition there.
+    /// The column matches a pattern. The scan visits the keys that start with the pattern's fixed
+    /// prefix.
+    Matches { column: usize, value: Scalar, pattern: Pattern },
+    /// A search of an inverted index. It must be the only condition.
     Terms {
-        /// Column.
         column: usize,
-        /// What is looked for.
+        /// The value to search for.
         value: Scalar,
-        /// How.
-        search: Search,
+        /// The kind of search.
+        search: SearchStrategy,
     },
-    /// All hold.
+    /// A conjunction.
     All(Vec<KeyCondition>),
-    /// One of them holds.
+    /// A disjunction.
     Any(Vec<KeyCondition>),
 }
 
@@ -126,11 +103,11 @@ pub enum Pattern {
 pub enum JoinKind {
     /// Matching pairs.
     Inner,
-    /// And unmatched left rows, extended by NULLs.
+    /// Matching pairs, and unmatched left rows extended with NULLs.
     Left,
-    /// And unmatched right rows.
+    /// Matching pairs, and unmatched right rows extended with NULLs.
     Right,
-    /// Both.
+    /// Matching pairs, and the unmatched rows of both sides.
     Full,
     /// Left rows with a match (columns of the left only).
     Semi,
@@ -141,60 +118,53 @@ pub enum JoinKind {
 /// One key of a sort.
 #[derive(Clone, Debug)]
 pub struct SortKey {
-    /// What to sort by.
     pub expr: Scalar,
-    /// Descending.
     pub descending: bool,
-    /// NULLs first.
     pub nulls_first: bool,
 }
 
-/// What is called over a window.
+/// The function of a window call.
 #[derive(Clone, Debug)]
-pub enum OverWindow {
-    /// An aggregate of the frame's rows.
+pub enum WindowCallee {
+    /// A built-in aggregate over the frame.
     Aggregate(&'static crate::func::Aggregate),
-    /// The same, of a user.
-    Defined(Arc<DefinedAggregate>),
-    /// Another window function.
+    /// A user-defined aggregate over the frame.
+    UserAggregate(Arc<UserAggregate>),
+    /// A window function that is not an aggregate.
     Function(&'static crate::func::WindowFunction),
 }
 
 /// A call of a window function.
 #[derive(Clone, Debug)]
 pub struct WindowCall {
-    /// Which.
-    pub function: OverWindow,
+    pub function: WindowCallee,
     /// Arguments over the input.
     pub args: Vec<Scalar>,
     /// FILTER (WHERE …).
     pub filter: Option<Scalar>,
-    /// The rows that it sees; distances are those of the first row.
+    /// The frame. Its offsets are evaluated once, for the first row.
     pub frame: Frame<Scalar>,
-    /// Result type.
     pub ty: Type,
 }
 
 impl WindowCall {
-    /// All expressions over the input.
+    /// Returns all expressions over the input row.
     pub fn scalars(&self) -> impl Iterator<Item = &Scalar> {
-        self.args.iter().chain(&self.filter).chain(self.frame.distances())
+        self.args.iter().chain(&self.filter).chain(self.frame.offsets())
     }
 
-    /// The same, to change them.
     pub fn scalars_mut(&mut self) -> impl Iterator<Item = &mut Scalar> {
-        self.args.iter_mut().chain(&mut self.filter).chain(self.frame.distances_mut())
+        self.args.iter_mut().chain(&mut self.filter).chain(self.frame.offsets_mut())
     }
 }
 
-/// What MERGE does to the rows that it says so of, over the input row.
+/// A WHEN clause of MERGE. Its expressions are over the input row.
 #[derive(Clone, Debug)]
 pub struct MergeClause {
-    /// Those with a row of the table, rather than those without.
+    /// True for WHEN MATCHED, false for WHEN NOT MATCHED.
     pub matched: bool,
-    /// AND.
+    /// The AND condition.
     pub condition: Option<Scalar>,
-    /// THEN.
     pub action: MergeAction,
 }
 
@@ -212,7 +182,7 @@ pub enum MergeAction {
 }
 
 impl MergeClause {
-    /// All expressions over the input.
+    /// Returns all expressions over the input row.
     pub fn scalars(&self) -> Vec<&Scalar> {
         let of_action: Vec<&Scalar> = match &self.action {
             MergeAction::Nothing | MergeAction::Delete => Vec::new(),
@@ -222,7 +192,6 @@ impl MergeClause {
         self.condition.iter().chain(of_action).collect()
     }
 
-    /// The same, to change them.
     pub fn scalars_mut(&mut self) -> Vec<&mut Scalar> {
         let of_action: Vec<&mut Scalar> = match &mut self.action {
             MergeAction::Nothing | MergeAction::Delete => Vec::new(),
@@ -236,78 +205,63 @@ impl MergeClause {
 /// An aggregate call.
 #[derive(Clone, Debug)]
 pub struct AggregateCall {
-    /// Which.
     pub function: AggregateFunction,
     /// Arguments over the input.
     pub args: Vec<Scalar>,
-    /// Over distinct arguments.
+    /// True for DISTINCT.
     pub distinct: bool,
-    /// The order in which it takes the rows, where that matters. With `distinct`: by arguments only.
+    /// The order of the input rows, if it matters. With `distinct`, the keys must be arguments.
     pub order: Vec<SortKey>,
     /// FILTER (WHERE …).
     pub filter: Option<Scalar>,
-    /// Result type.
     pub ty: Type,
 }
 
 impl AggregateCall {
-    /// All expressions over the input.
+    /// Returns all expressions over the input row.
     pub fn scalars(&self) -> impl Iterator<Item = &Scalar> {
         self.args.iter().chain(self.order.iter().map(|key| &key.expr)).chain(&self.filter)
     }
 
-    /// The same, to change them.
     pub fn scalars_mut(&mut self) -> impl Iterator<Item = &mut Scalar> {
         self.args.iter_mut().chain(self.order.iter_mut().map(|key| &mut key.expr)).chain(&mut self.filter)
     }
 }
 
-/// What makes rows for a `FunctionScan`.
+/// A source of rows for a `FunctionScan`.
 #[derive(Clone, Debug)]
 pub enum RowSource {
-    /// A set-returning function's call.
-    Call {
-        /// Which.
-        function: &'static crate::func::TableFunction,
-        /// Arguments.
-        args: Vec<Scalar>,
-    },
-    /// A user's function: one row, or those of its set.
+    /// A call of a built-in set-returning function.
+    Call { function: &'static crate::func::TableFunction, args: Vec<Scalar> },
+    /// A call of a user-defined function, which returns one row or a set.
     Routine {
-        /// Which.
-        called: Arc<Called>,
-        /// Arguments.
+        called: Arc<ResolvedRoutine>,
         args: Vec<Scalar>,
-        /// Its rows have several columns where it returns such; else they have one.
+        /// True if a composite result is expanded into several columns. Otherwise there is one
+        /// column.
         expands: bool,
     },
-    /// A function that waits: one row.
-    Waits {
-        /// Which.
-        function: &'static crate::func::Builtin,
-        /// Arguments.
-        args: Vec<Scalar>,
-    },
-    /// Any other function in FROM: one row.
+    /// A built-in function that may block. Returns one row.
+    Blocking { function: &'static crate::func::Builtin, args: Vec<Scalar> },
+    /// Any other function in FROM. Returns one row.
     Value(Scalar),
 }
 
 impl RowSource {
-    /// Its expressions.
+    /// Returns the source's expressions.
     pub fn scalars(&self) -> &[Scalar] {
         match self {
             RowSource::Call { args, .. }
-            | RowSource::Waits { args, .. }
+            | RowSource::Blocking { args, .. }
             | RowSource::Routine { args, .. } => args,
             RowSource::Value(value) => std::slice::from_ref(value),
         }
     }
 
-    /// The same, to change them.
     pub fn scalars_mut(&mut self) -> &mut [Scalar] {
         match self {
             RowSource::Call { args, .. }
-            | RowSource::Waits { args, .. }
+            | RowSource::Blocking { args, .. }
             | RowSource::Routine { args, .. } => args,
             RowSource::Value(value) => std::slice::from_mut(value),
         }
@@ -323,9 +277,9 @@ pub enum ApplyKind {
     Exists,
     /// Appends `left op ANY/ALL (subplan)`, with SQL's NULL semantics.
     Quantified {
-        /// Left side over the input row.
+        /// The left operand, over the input row.
         left: Scalar,
-        /// Comparison.
+        /// The comparison operator.
         operator: &'static crate::func::Builtin,
         /// ALL rather than ANY.
         all: bool,
@@ -334,15 +288,14 @@ pub enum ApplyKind {
     Array,
 }
 
-/// A subquery of a `Conditional`.
+/// A subquery that runs on demand, for example in a `Conditional`.
 #[derive(Clone, Debug)]
-pub struct Branch<P> {
-    /// Plan.
+pub struct LazySubquery<P> {
     pub subplan: P,
     /// Slot numbers and their values over the input row.
     pub slots: Vec<(usize, Scalar)>,
-    /// What becomes of its rows; the left side of IN, ANY and ALL is not this one's but that of the
-    /// expression ([`Scalar::Subquery`]).
+    /// How its rows are reduced to a value. The left operand of IN, ANY and ALL comes from the
+    /// [`Scalar::Subquery`] expression, not from here.
     pub kind: ApplyKind,
 }
 
@@ -358,92 +311,74 @@ pub struct Assignment {
 /// A physical operator.
 #[derive(Clone, Debug)]
 pub enum Op {
-    /// Rows of constants and parameters. No columns and one row: `SELECT 1`'s input.
-    Values {
-        /// Rows.
-        rows: Vec<Vec<Scalar>>,
-    },
+    /// Rows of constants and parameters. The input of `SELECT 1` is one row with no columns.
+    Values { rows: Vec<Vec<Scalar>> },
     /// Reads a table by one of its indexes. Output: `columns`, in this order.
     TableScan {
-        /// Table.
         table: Arc<TableDesc>,
-        /// Which keys.
-        access: Access,
-        /// Positions in `table.columns`; position `table.columns.len()` stands for the row's key
-        /// (bytea), which UPDATE and DELETE need, the one behind it for `xmin`.
+        access: AccessPath,
+        /// Positions in `table.columns`. Position `table.columns.len()` is the row's key (`bytea`),
+        /// which UPDATE and DELETE need. The next position is `xmin`.
         columns: Vec<usize>,
         /// Over the output columns.
         filter: Option<Scalar>,
-        /// How many rows the parent wants at most, where known.
+        /// Maximum number of rows that the parent needs, if known.
         limit: Option<u64>,
     },
     /// Reads a system view. Output: `columns` of it.
     SystemScan {
-        /// Which.
         view: &'static crate::catalog::system::SystemView,
         /// Positions in the view's columns.
         columns: Vec<usize>,
         /// Over the output columns.
         filter: Option<Scalar>,
     },
-    /// Functions in FROM and in select lists, row by row beside each other; those that end first are followed by
-    /// NULLs. Output: the columns of each.
+    /// Functions in FROM and in select lists, evaluated in lockstep. Those that end early are
+    /// padded with NULLs. Output: the columns of each source.
     FunctionScan {
-        /// What makes the rows.
         sources: Vec<RowSource>,
-        /// Their number follows, from 1.
+        /// Appends a row number that starts at 1.
         ordinality: bool,
     },
     /// Keeps rows whose predicate is true.
-    Filter {
-        /// Input.
-        input: Box<Node>,
-        /// Predicate.
-        predicate: Scalar,
-    },
+    Filter { input: Box<Node>, predicate: Scalar },
     /// Computes expressions.
     Project {
-        /// Input.
         input: Box<Node>,
         /// One for each output column.
         exprs: Vec<Scalar>,
     },
     /// Joins by comparing all pairs; the right side is materialized.
     NestedLoopJoin {
-        /// Kind.
         kind: JoinKind,
-        /// Left.
         left: Box<Node>,
-        /// Right.
         right: Box<Node>,
         /// Over left ++ right columns.
         on: Option<Scalar>,
     },
     /// Joins by hashing the right side.
     HashJoin {
-        /// Kind.
         kind: JoinKind,
-        /// Left (probe).
+        /// The probe side.
         left: Box<Node>,
-        /// Right (build).
+        /// The build side.
         right: Box<Node>,
         /// Keys over the left.
         left_keys: Vec<Scalar>,
         /// Keys over the right, of the same types.
         right_keys: Vec<Scalar>,
-        /// Further condition over left ++ right.
+        /// Additional condition over left ++ right.
         residual: Option<Scalar>,
     },
-    /// For each left row looks up an index of a table. Output: left ++ `columns` (Semi, Anti: left).
+    /// Looks up an index of a table for each left row. Output: left ++ `columns`, or only left for
+    /// Semi and Anti.
     LookupJoin {
         /// Inner, Left, Semi or Anti.
         kind: JoinKind,
-        /// Left.
         left: Box<Node>,
-        /// Table looked up.
         table: Arc<TableDesc>,
-        /// Which keys: over the left's columns.
-        access: Access,
+        /// The keys to look up, over the left row.
+        access: AccessPath,
         /// As in `TableScan`.
         columns: Vec<usize>,
         /// Over left ++ `columns`.
@@ -452,23 +387,19 @@ pub enum Op {
     /// For each input row runs a subplan with `slots` of the execution context set from the row;
     /// output: input ++ one column. A subplan without slots runs once.
     Apply {
-        /// Input.
         input: Box<Node>,
-        /// Subplan.
         subplan: Box<Node>,
         /// Slot numbers and their values over the input row.
         slots: Vec<(usize, Scalar)>,
-        /// What is appended.
         kind: ApplyKind,
-        /// It matters how often the subplan runs.
+        /// True if the subplan has side effects, so that the number of executions matters.
         has_effects: bool,
     },
-    /// Appends the value of an expression, whose subqueries run only where its evaluation comes to them.
+    /// Appends the value of an expression whose subqueries run only when its evaluation reaches
+    /// them.
     Conditional {
-        /// Input.
         input: Box<Node>,
-        /// Subqueries.
-        subqueries: Vec<Branch<Node>>,
+        subqueries: Vec<LazySubquery<Node>>,
         /// The expression over the input row.
         value: Scalar,
     },
@@ -476,125 +407,111 @@ pub enum Op {
     LateralJoin {
         /// Inner or Left.
         kind: JoinKind,
-        /// Left.
         left: Box<Node>,
-        /// Right.
         right: Box<Node>,
         /// Slot numbers and their values over the left row.
         slots: Vec<(usize, Scalar)>,
         /// Over left ++ right.
         on: Option<Scalar>,
     },
-    /// Groups and aggregates; output: group keys ++ aggregates. Without keys: one row always.
+    /// Groups and aggregates. Output: group keys ++ aggregates. Without keys, it always returns one
+    /// row.
     Aggregate {
-        /// Input.
         input: Box<Node>,
         /// Group keys over the input.
         keys: Vec<Scalar>,
-        /// Aggregates.
         calls: Vec<AggregateCall>,
-        /// Groups that are there without rows, too: their last key, where the others are NULL.
-        totals: Vec<i32>,
-        /// The input is in an order in which all rows of a group come together, and so are the groups.
+        /// Numbers of the empty grouping sets, which produce a group even without input rows. The
+        /// number is the last key, and the other keys are NULL.
+        empty_sets: Vec<i32>,
+        /// True if the rows of each group are adjacent in the input. The groups are then returned
+        /// in input order.
         is_sorted: bool,
     },
-    /// Sorts (with a limit: keeps the first rows only).
+    /// Sorts the input. With a limit, it keeps only the first rows.
     Sort {
-        /// Input.
         input: Box<Node>,
-        /// Keys.
         keys: Vec<SortKey>,
-        /// LIMIT + OFFSET above, where constant.
+        /// The sum of LIMIT and OFFSET above, if both are constant.
         limit: Option<u64>,
     },
-    /// LIMIT and OFFSET: int8 expressions without columns; NULL limit: all.
+    /// LIMIT and OFFSET, as `int8` expressions without columns. A NULL limit means no limit.
     Limit {
-        /// Input.
         input: Box<Node>,
-        /// LIMIT.
         limit: Option<Scalar>,
-        /// OFFSET.
         offset: Option<Scalar>,
-        /// WITH TIES: rows follow that have the same here as the last one. Else empty.
+        /// For WITH TIES: further rows are returned while they equal the last row in these
+        /// expressions. Otherwise empty.
         ties: Vec<Scalar>,
     },
-    /// Distinct rows. `on`: DISTINCT ON the first rows of each key, input sorted.
+    /// Removes duplicate rows. For DISTINCT ON, it keeps the first row of each key, and the input
+    /// must be sorted.
     Distinct {
-        /// Input.
         input: Box<Node>,
         /// Keys of DISTINCT ON; empty: whole rows.
         on: Vec<Scalar>,
     },
-    /// Rows of all inputs: tables that are read as one, and UNION ALL.
+    /// Returns the rows of all inputs. Used for UNION ALL and inheritance trees.
     Append {
         /// Inputs, of equal types.
         inputs: Vec<Node>,
-        /// They are merged by these columns, by which each is sorted. Empty: they come one after the other.
+        /// If not empty, each input is sorted by these keys and the inputs are merged. Otherwise
+        /// they are concatenated.
         order: Vec<SortKey>,
-        /// What tells inputs that need not be read.
-        choice: Option<Choice>,
+        /// Run-time partition pruning, which skips inputs.
+        pruning: Option<RuntimePruning>,
     },
     /// INTERSECT and EXCEPT.
     SetOp {
-        /// Left.
         left: Box<Node>,
-        /// Right.
         right: Box<Node>,
         /// EXCEPT rather than INTERSECT.
         except: bool,
-        /// ALL.
+        /// True if duplicates are kept (ALL).
         all: bool,
     },
-    /// Window functions of rows that come by `partition`, then by `order`. Output: the input's and a column for each.
+    /// Computes window functions over an input sorted by `partition`, then by `order`. Output: the
+    /// input's columns and one per call.
     Window {
-        /// Input.
         input: Box<Node>,
-        /// Each partition begins anew.
+        /// The PARTITION BY expressions.
         partition: Vec<Scalar>,
-        /// The order within them.
+        /// The order within a partition.
         order: Vec<SortKey>,
-        /// Functions.
         calls: Vec<WindowCall>,
     },
-    /// The rows of `first`, then those of `next` over what came last, until nothing comes.
+    /// A recursive union. Returns the rows of `first`, then repeatedly those of `next` over the
+    /// previous iteration's rows, until there are none.
     Recursive {
-        /// Under which number `next` reads what came last.
+        /// The CTE id under which `next` reads the previous iteration's rows.
         number: usize,
-        /// It begins.
+        /// The non-recursive term.
         first: Box<Node>,
-        /// It goes on.
+        /// The recursive term.
         next: Box<Node>,
-        /// Rows that were there before are left out.
+        /// True if rows that were already returned are discarded (UNION without ALL).
         distinct: bool,
     },
-    /// Tables of WITH, each computed once, as far as it is read, for the input and the tables after it.
-    /// Output: the input's.
-    With {
-        /// Tables.
-        tables: Vec<CommonTable>,
-        /// What reads them.
-        input: Box<Node>,
-    },
-    /// Reads a table of a `With` above. Output: `columns` of it.
-    TableOfWith {
-        /// Which.
+    /// Provides CTEs to the input and to later CTEs. Each is computed once, and only as far as it
+    /// is read. Output: the input's.
+    With { tables: Vec<PhysicalCte>, input: Box<Node> },
+    /// Reads a CTE of an enclosing `With`. Output: `columns`.
+    CteScan {
+        /// The CTE's id.
         number: usize,
-        /// Its name.
         name: Arc<str>,
         /// Positions in its plan's output.
         columns: Vec<usize>,
     },
     /// Inserts the input's rows. Output: `returning` over the inserted row (all table columns).
     Insert {
-        /// Table.
         table: Arc<TableDesc>,
         /// Source rows.
         input: Box<Node>,
         /// Values of all columns of the table over the source row (defaults filled in).
         values: Vec<Scalar>,
-        /// ON CONFLICT, where given.
+        /// ON CONFLICT, if given.
         on_conflict: Option<OnConflict<Node>>,
-        /// RETURNING.
         returning: Option<Vec<Scalar>>,
         /// WITH CHECK OPTION: view names and their conditions over the new row.
         view_checks: Box<[(String, Scalar)]>,
@@ -602,7 +519,6 @@ pub enum Op {
     /// Updates the input's rows. Input: all table columns, then the row's key, then any
     /// columns of FROM.
     Update {
-        /// Table.
         table: Arc<TableDesc>,
         /// Rows to update.
         input: Box<Node>,
@@ -615,107 +531,102 @@ pub enum Op {
     },
     /// Deletes the input's rows; columns as for `Update`.
     Delete {
-        /// Table.
         table: Arc<TableDesc>,
         /// Rows to delete.
         input: Box<Node>,
         /// Over the old row ++ the input's further columns.
         returning: Option<Vec<Scalar>>,
     },
-    /// Changes the input's rows as the first clause says that applies. Columns as for `Update`; those of the table may
-    /// all be NULL: there is no such row.
+    /// Applies the first matching WHEN clause to each input row. Input columns are as for `Update`.
+    /// The table's columns are all NULL if no target row matched.
     Merge {
-        /// Table.
         table: Arc<TableDesc>,
-        /// Rows of the source, with those of the table that they match.
+        /// The source rows, joined with the matching target rows.
         input: Box<Node>,
-        /// WHEN, in order.
+        /// The WHEN clauses, in order.
         clauses: Vec<MergeClause>,
     },
-    /// SELECT … FOR UPDATE/SHARE: locks each row of the table and passes it on. Input: as given,
-    /// with the row's key in the table at `key_column`.
+    /// SELECT ... FOR UPDATE/SHARE: locks the table row behind each input row and passes the input
+    /// row on.
     LockRows {
-        /// Input.
         input: Box<Node>,
-        /// Table.
         table: Arc<TableDesc>,
-        /// Position of the row's key.
+        /// Position of the row's key in the input.
         key_column: usize,
-        /// How.
         strength: RowLock,
-        /// What to do about rows that others have locked.
+        /// What to do if another transaction has locked a row.
         wait: LockWait,
     },
 }
 
-/// Which tables of a family are read, by values that are known when the plan runs.
+/// Run-time partition pruning: selects the members of an inheritance tree to read, by values that
+/// are known only when the plan runs.
 #[derive(Clone, Debug)]
-pub struct Choice {
-    /// The family.
-    pub family: Arc<Family>,
-    /// What is asked of the keys of its partitions, and of those below, each behind what it is a part of. `None`: nothing.
-    pub accesses: Vec<Option<Access>>,
-    /// The members that the inputs read.
+pub struct RuntimePruning {
+    pub tree: Arc<InheritanceTree>,
+    /// The conditions on the partition key of each partitioned table in the tree, parents before
+    /// their partitions. `None` if there is no condition.
+    pub accesses: Vec<Option<AccessPath>>,
+    /// The member that each input reads.
     pub members: Vec<usize>,
 }
 
-/// When a table of WITH is computed.
+/// When a CTE is computed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Turn {
-    /// As far as it is read.
-    Read,
-    /// It changes rows, as a part of the statement, and runs to its end whether they are read or not.
-    Together,
-    /// It is what a rule does, to its end before the statement.
+pub enum CteTiming {
+    /// Lazily, as far as it is read.
+    OnDemand,
+    /// A data-modifying CTE. It runs to completion as part of the statement, whether or not it is
+    /// read.
+    WithStatement,
+    /// A rule action that runs to completion before the statement.
     Before,
-    /// The same behind the statement.
+    /// A rule action that runs to completion after the statement.
     After,
 }
 
-/// A table of WITH.
+/// A materialized CTE.
 #[derive(Clone, Debug)]
-pub struct CommonTable {
-    /// What refers to it names it by this number.
+pub struct PhysicalCte {
+    /// Id within the statement, by which scans refer to it.
     pub number: usize,
-    /// Name.
     pub name: Arc<str>,
-    /// Its rows.
     pub plan: Node,
-    /// When it is computed.
-    pub turn: Turn,
+    pub timing: CteTiming,
 }
 
 /// ON CONFLICT.
 #[derive(Clone, Debug)]
 pub struct OnConflict<P> {
-    /// Arbiters: positions in `table.indexes`; `None`: all.
+    /// Positions of the arbiters in `table.indexes`. `None` means all indexes.
     pub arbiters: Option<Box<[usize]>>,
-    /// DO UPDATE: assignments over existing row (all table columns) ++ proposed row; empty: DO
-    /// NOTHING.
+    /// The DO UPDATE assignments, over existing row (all table columns) ++ proposed row. Empty for
+    /// DO NOTHING.
     pub assignments: Vec<Assignment>,
-    /// WHERE of DO UPDATE, over the same.
+    /// The WHERE condition of DO UPDATE, over the same row.
     pub filter: Option<Scalar>,
-    /// Subqueries of both.
-    pub subqueries: Vec<Branch<P>>,
+    /// The subqueries in `assignments` and `filter`.
+    pub subqueries: Vec<LazySubquery<P>>,
 }
 
 impl<P> OnConflict<P> {
-    /// The same with its subqueries' plans in another form.
+    /// Converts the plans of the subqueries with `map`.
     pub fn map_plans<Q>(self, mut map: impl FnMut(P) -> Q) -> OnConflict<Q> {
         let OnConflict { arbiters, assignments, filter, subqueries } = self;
-        let branch = |Branch { subplan, slots, kind }| Branch { subplan: map(subplan), slots, kind };
+        let branch =
+            |LazySubquery { subplan, slots, kind }| LazySubquery { subplan: map(subplan), slots, kind };
         OnConflict { arbiters, assignments, filter, subqueries: subqueries.into_iter().map(branch).collect() }
     }
 }
 
-/// A node's inputs, in the order of their numbers.
+/// Returns the inputs and subplans of a node, in node number order.
 pub fn children(node: &Node) -> Vec<&Node> {
     match &node.op {
         Op::Values { .. }
         | Op::TableScan { .. }
         | Op::SystemScan { .. }
         | Op::FunctionScan { .. }
-        | Op::TableOfWith { .. } => Vec::new(),
+        | Op::CteScan { .. } => Vec::new(),
         Op::Filter { input, .. }
         | Op::Project { input, .. }
         | Op::Aggregate { input, .. }

@@ -1,130 +1,135 @@
-//! From conditions on an index's columns to the spans of its keys that can fulfil them.
+//! Converts conditions on index columns into the key spans that can satisfy them.
 //!
-//! Each condition on one column is a set of values: disjoint spans of the column's key elements, in
-//! the order of the keys, whatever the column's type and direction. [`spans`] goes through the
-//! pieces into which all these sets cut a column. Within a piece each of them holds everywhere or
-//! nowhere, so that what is left of the conditions concerns later columns only: a piece that nothing is
-//! left for is a span; one that is a single value leads on to the next column; any other is a span that holds
-//! more keys than match, which the planner knows (`optimize::conditions`) and leaves a filter for.
+//! A condition on one column is a set of disjoint ranges of encoded key elements. Ranges are in key
+//! order, so the column's type and direction no longer matter. [`build_spans`] cuts the column at
+//! all range boundaries. Within each resulting interval, every condition on that column is either
+//! always true or always false, so the residual condition involves only later columns. There are
+//! three cases:
 //!
-//! So lists, ranges, rows compared with rows and whatever AND and OR make of them become spans in
-//! order, without duplicates, which SERIALIZABLE remembers as what was read.
+//! - No residual condition: the interval is a span.
+//! - The interval is a single value: recurse into the next column.
+//! - Otherwise the interval is a span that also contains non-matching keys. The planner anticipates
+//!   this (`optimize::index_conditions`) and keeps a filter.
+//!
+//! IN lists, ranges, row comparisons and any AND/OR combination of them thus become sorted,
+//! disjoint spans. These are also what a SERIALIZABLE transaction records as its read set.
 
 use cairn_kv::encoding;
 
-/// Spans `[start, end)` of a column's elements: disjoint, in order.
-pub type Values = Vec<(Vec<u8>, Vec<u8>)>;
+/// Sorted, disjoint ranges `[start, end)` of encoded keys or key elements.
+pub type KeyRanges = Vec<(Vec<u8>, Vec<u8>)>;
 
-/// No element begins with this byte: it is above all of them, as an empty one is below.
-pub const END: u8 = 0xff;
+/// An upper bound for all key elements: none starts with this byte. The empty string is the lower
+/// bound.
+pub const ELEMENT_UPPER_BOUND: u8 = 0xff;
 
-/// Conditions with their values.
+/// A condition on index columns, with its operands evaluated and encoded.
 #[derive(Clone, Debug)]
-pub enum Condition {
-    /// A column of the index, by position, has one of these values.
-    Column(usize, Values),
-    /// All hold.
-    All(Vec<Condition>),
-    /// One of them holds.
-    Any(Vec<Condition>),
+pub enum RangeCondition {
+    /// The index column at this position is within these ranges.
+    Column(usize, KeyRanges),
+    /// A conjunction.
+    All(Vec<RangeCondition>),
+    /// A disjunction.
+    Any(Vec<RangeCondition>),
 }
 
-/// What a piece of a column's values makes of conditions.
-enum Left {
-    /// They hold for all rows in it.
-    Nothing,
-    /// They hold for none.
-    Impossible,
-    /// These, on later columns, are left.
-    Some(Condition),
+/// The result of restricting a condition to one interval of a column.
+enum ResidualCondition {
+    /// The condition holds for every row in the interval.
+    AlwaysTrue,
+    /// The condition holds for no row in the interval.
+    AlwaysFalse,
+    /// A condition on later columns remains.
+    Remaining(RangeCondition),
 }
 
-impl Condition {
-    /// The conjunction. Sets of values of one column become one.
-    pub fn all(conditions: Vec<Condition>) -> Condition {
+impl RangeCondition {
+    /// Builds a conjunction, intersecting the ranges on the same column.
+    pub fn all(conditions: Vec<RangeCondition>) -> RangeCondition {
         combine(conditions, true)
     }
 
-    /// The disjunction. Sets of values of one column become one.
-    pub fn any(conditions: Vec<Condition>) -> Condition {
+    /// Builds a disjunction, merging the ranges on the same column.
+    pub fn any(conditions: Vec<RangeCondition>) -> RangeCondition {
         combine(conditions, false)
     }
 
-    fn collect_cuts(&self, column: usize, out: &mut Vec<Vec<u8>>) {
+    fn collect_boundaries(&self, column: usize, out: &mut Vec<Vec<u8>>) {
         match self {
-            Condition::Column(n, values) if *n == column => {
+            RangeCondition::Column(n, values) if *n == column => {
                 out.extend(values.iter().flat_map(|(start, end)| [start.clone(), end.clone()]));
             }
-            Condition::Column(..) => {}
-            Condition::All(items) | Condition::Any(items) => {
-                items.iter().for_each(|item| item.collect_cuts(column, out));
+            RangeCondition::Column(..) => {}
+            RangeCondition::All(items) | RangeCondition::Any(items) => {
+                items.iter().for_each(|item| item.collect_boundaries(column, out));
             }
         }
     }
 
-    /// What is left of it in the piece of a column that begins at `at`.
-    fn within(&self, column: usize, at: &[u8]) -> Left {
+    /// Restricts the condition to the interval of `column` that starts at `interval_start`.
+    fn restrict(&self, column: usize, interval_start: &[u8]) -> ResidualCondition {
         let (items, all) = match self {
-            Condition::Column(n, values) if *n == column => {
-                let after = values.partition_point(|(start, _)| start.as_slice() <= at);
-                let holds = after > 0 && at < values[after - 1].1.as_slice();
-                return if holds { Left::Nothing } else { Left::Impossible };
+            RangeCondition::Column(n, values) if *n == column => {
+                let after = values.partition_point(|(start, _)| start.as_slice() <= interval_start);
+                let holds = after > 0 && interval_start < values[after - 1].1.as_slice();
+                return if holds { ResidualCondition::AlwaysTrue } else { ResidualCondition::AlwaysFalse };
             }
-            Condition::Column(..) => return Left::Some(self.clone()),
-            Condition::All(items) => (items, true),
-            Condition::Any(items) => (items, false),
+            RangeCondition::Column(..) => return ResidualCondition::Remaining(self.clone()),
+            RangeCondition::All(items) => (items, true),
+            RangeCondition::Any(items) => (items, false),
         };
         let mut rest = Vec::new();
         for item in items {
-            match (item.within(column, at), all) {
-                (Left::Some(condition), _) => rest.push(condition),
-                (Left::Impossible, true) => return Left::Impossible,
-                (Left::Nothing, false) => return Left::Nothing,
+            match (item.restrict(column, interval_start), all) {
+                (ResidualCondition::Remaining(condition), _) => rest.push(condition),
+                (ResidualCondition::AlwaysFalse, true) => return ResidualCondition::AlwaysFalse,
+                (ResidualCondition::AlwaysTrue, false) => return ResidualCondition::AlwaysTrue,
                 _ => {}
             }
         }
         match (rest.len(), all) {
-            (0, true) => Left::Nothing,
-            (0, false) => Left::Impossible,
-            (1, _) => Left::Some(rest.remove(0)),
-            (_, true) => Left::Some(Condition::All(rest)),
-            (_, false) => Left::Some(Condition::Any(rest)),
+            (0, true) => ResidualCondition::AlwaysTrue,
+            (0, false) => ResidualCondition::AlwaysFalse,
+            (1, _) => ResidualCondition::Remaining(rest.remove(0)),
+            (_, true) => ResidualCondition::Remaining(RangeCondition::All(rest)),
+            (_, false) => ResidualCondition::Remaining(RangeCondition::Any(rest)),
         }
     }
 }
 
-fn combine(conditions: Vec<Condition>, all: bool) -> Condition {
-    let mut sets: Vec<(usize, Values)> = Vec::new();
+fn combine(conditions: Vec<RangeCondition>, all: bool) -> RangeCondition {
+    let mut sets: Vec<(usize, KeyRanges)> = Vec::new();
     let mut rest = Vec::new();
     for condition in conditions {
         match condition {
-            Condition::Column(column, mut values) => match sets.iter_mut().find(|(n, _)| *n == column) {
-                Some((_, known)) if all => *known = intersection(known, &values),
-                // United at the end, all at once.
-                Some((_, known)) => known.append(&mut values),
+            RangeCondition::Column(column, mut values) => match sets.iter_mut().find(|(n, _)| *n == column) {
+                Some((_, ranges)) if all => *ranges = intersection(ranges, &values),
+                // The ranges are sorted and merged once, below.
+                Some((_, ranges)) => ranges.append(&mut values),
                 None => sets.push((column, values)),
             },
             other => rest.push(other),
         }
     }
     let sets = sets.into_iter().map(|(column, values)| match all {
-        true => Condition::Column(column, values),
-        false => Condition::Column(column, union(values)),
+        true => RangeCondition::Column(column, values),
+        false => RangeCondition::Column(column, union(values)),
     });
-    let mut items: Vec<Condition> = sets.chain(rest).collect();
+    let mut items: Vec<RangeCondition> = sets.chain(rest).collect();
     match (items.len(), all) {
         (1, _) => items.remove(0),
-        (_, true) => Condition::All(items),
-        (_, false) => Condition::Any(items),
+        (_, true) => RangeCondition::All(items),
+        (_, false) => RangeCondition::Any(items),
     }
 }
 
-/// Spans in any order, brought into order and made disjoint. Neighbours stay apart: each may be a single
-/// value, behind which later columns are looked at.
-pub fn union(mut values: Values) -> Values {
+/// Sorts ranges and merges those that overlap. Adjacent ranges stay separate, because each may be a
+/// single value that allows recursion into later columns.
+pub fn union(mut values: KeyRanges) -> KeyRanges {
     values.retain(|(start, end)| start < end);
     values.sort();
-    let mut out = Values::with_capacity(values.len());
+    let mut out = KeyRanges::with_capacity(values.len());
     for (start, end) in values {
         match out.last_mut() {
             Some((_, last)) if start < *last => {
@@ -138,9 +143,9 @@ pub fn union(mut values: Values) -> Values {
     out
 }
 
-fn intersection(a: &Values, b: &Values) -> Values {
+fn intersection(a: &KeyRanges, b: &KeyRanges) -> KeyRanges {
     let (mut i, mut j) = (0, 0);
-    let mut out = Values::new();
+    let mut out = KeyRanges::new();
     while let (Some((a_start, a_end)), Some((b_start, b_end))) = (a.get(i), b.get(j)) {
         let (start, end) = (a_start.max(b_start), a_end.min(b_end));
         if start < end {
@@ -151,47 +156,57 @@ fn intersection(a: &Values, b: &Values) -> Values {
     out
 }
 
-/// Whether a piece is a single value: its keys all begin with the same element.
-fn is_single(start: &[u8], end: &[u8]) -> bool {
+/// Returns true if the interval contains exactly one key element.
+fn is_single_value(start: &[u8], end: &[u8]) -> bool {
     let mut rest = start;
     encoding::skip(&mut rest).is_ok() && rest.is_empty() && encoding::prefix_end(start) == end
 }
 
-/// The spans of keys behind `base`, which ends before `column`, that a condition leaves. Once there are `most` of them,
-/// later columns are not looked at any more: the spans then hold keys that do not match.
-pub fn spans(condition: &Condition, column: usize, base: &[u8], most: usize, out: &mut Values) {
+/// Appends to `out` the spans that satisfy `condition`. `base` is the key prefix before `column`.
+/// Once `out` has `max_spans` spans, later columns are ignored, so further spans may contain
+/// non-matching keys.
+pub fn build_spans(
+    condition: &RangeCondition,
+    column: usize,
+    base: &[u8],
+    max_spans: usize,
+    out: &mut KeyRanges,
+) {
     let key = |element: &[u8]| [base, element].concat();
-    let push = |out: &mut Values, start: Vec<u8>, end: Vec<u8>| match out.last_mut() {
+    let push = |out: &mut KeyRanges, start: Vec<u8>, end: Vec<u8>| match out.last_mut() {
         Some((_, last)) if *last == start => *last = end,
         _ => out.push((start, end)),
     };
-    if let Condition::Column(n, values) = condition
+    if let RangeCondition::Column(n, values) = condition
         && *n == column
     {
         values.iter().for_each(|(start, end)| push(out, key(start), key(end)));
         return;
     }
-    if let Condition::Any(items) = condition {
-        // Each by itself: cut by one another, thousands of rows of values would take thousands of looks at each.
-        let mut each = Values::new();
+    if let RangeCondition::Any(items) = condition {
+        // Handle each disjunct separately. Cutting them against each other would be quadratic for a
+        // long list of row values.
+        let mut disjunct_spans = KeyRanges::new();
         for item in items {
-            spans(item, column, base, most, &mut each);
+            build_spans(item, column, base, max_spans, &mut disjunct_spans);
         }
-        union(each).into_iter().for_each(|(start, end)| push(out, start, end));
+        union(disjunct_spans).into_iter().for_each(|(start, end)| push(out, start, end));
         return;
     }
-    let mut cuts = vec![Vec::new(), vec![END]];
-    condition.collect_cuts(column, &mut cuts);
-    cuts.sort();
-    cuts.dedup();
-    for piece in cuts.windows(2) {
-        let (start, end) = (&piece[0], &piece[1]);
-        match condition.within(column, start) {
-            Left::Impossible => {}
-            Left::Some(rest) if out.len() < most && is_single(start, end) => {
-                spans(&rest, column + 1, &key(start), most, out);
+    let mut boundaries = vec![Vec::new(), vec![ELEMENT_UPPER_BOUND]];
+    condition.collect_boundaries(column, &mut boundaries);
+    boundaries.sort();
+    boundaries.dedup();
+    for interval in boundaries.windows(2) {
+        let (start, end) = (&interval[0], &interval[1]);
+        match condition.restrict(column, start) {
+            ResidualCondition::AlwaysFalse => {}
+            ResidualCondition::Remaining(rest) if out.len() < max_spans && is_single_value(start, end) => {
+                build_spans(&rest, column + 1, &key(start), max_spans, out);
             }
-            Left::Some(_) | Left::Nothing => push(out, key(start), key(end)),
+            ResidualCondition::Remaining(_) | ResidualCondition::AlwaysTrue => {
+                push(out, key(start), key(end))
+            }
         }
     }
 }

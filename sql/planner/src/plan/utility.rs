@@ -1,19 +1,19 @@
-//! Statements that are not plans of operators, with their names and types resolved as far as that
-//! does not depend on the moment of execution.
+//! Utility statements: those that are not executed as a plan of operators. Names and types are
+//! resolved only as far as the result does not depend on when the statement runs.
 
 use std::sync::Arc;
 
-use super::{OutputColumn, Planned, QueryPlan, Rules};
+use super::{OutputColumn, PlannedStatement, QueryPlan, WriteConstraints};
 use crate::ast::{self, ExclusionConstraint, ForeignKey, Ident, KeyConstraint, ObjectName, OnCommit};
 use crate::catalog::{
     CheckDesc, ColumnDesc, Identity, Inherited, PartitionBound, PartitionKey, RoutineDesc, RowExpression,
     RuleDesc, TableDesc, ViewDesc,
 };
-use crate::expr::{Called, Scalar};
-use crate::notify::Message;
+use crate::expr::{ResolvedRoutine, Scalar};
+use crate::notify::NotifyMessage;
 use crate::types::{Domain, Field, Oid, Type, TypeKind};
 
-/// A statement for the session or the schema changer.
+/// A statement that the session or the DDL code executes.
 #[derive(Clone, Debug)]
 #[allow(missing_docs)]
 pub enum Utility {
@@ -28,7 +28,7 @@ pub enum Utility {
     CreateSequence(ast::CreateSequence),
     AlterSequence(ast::AlterSequence),
     DropSequence(ast::Drop),
-    /// CREATE TYPE, with the types of a composite one's fields.
+    /// CREATE TYPE, with the bound fields of a composite type.
     CreateType {
         new: ast::CreateType,
         fields: Vec<Field>,
@@ -42,12 +42,12 @@ pub enum Utility {
     DropDomain(ast::Drop),
     /// CREATE FUNCTION and PROCEDURE.
     CreateRoutine(Box<NewRoutine>),
-    /// ALTER, with the types of the arguments that tell it from others of its name, where given.
+    /// ALTER FUNCTION or PROCEDURE, with the argument types that identify the overload, if given.
     AlterRoutine {
         alter: Box<ast::AlterRoutine>,
         signature: Option<Vec<TypeKind>>,
     },
-    /// DROP, likewise for each.
+    /// DROP FUNCTION or PROCEDURE, with the argument types of each routine, if given.
     DropRoutine {
         drop: ast::DropRoutine,
         signatures: Vec<Option<Vec<TypeKind>>>,
@@ -60,11 +60,10 @@ pub enum Utility {
     DropCast(Box<ast::DropCast>),
     CreateTrigger(Box<NewTrigger>),
     DropTrigger(ast::DropTrigger),
-    /// With what it names.
     CreateRule(Box<NewRule>),
     DropRule(ast::DropRule),
-    RenameMember(ast::RenameMember),
-    DropAbsent(ast::DropAbsent),
+    RenameMember(ast::RenameTriggerOrRule),
+    DropAbsent(ast::DropUnsupported),
     CreatePolicy(Box<ast::CreatePolicy>),
     AlterPolicy(Box<ast::AlterPolicy>),
     DropPolicy(ast::DropPolicy),
@@ -78,13 +77,12 @@ pub enum Utility {
     AlterDatabase(ast::AlterDatabase),
     /// CREATE, ALTER and DROP EVENT TRIGGER.
     EventTrigger(Box<ast::EventTriggerStatement>),
-    /// ALTER LARGE OBJECT.
     AlterLargeObject(ast::AlterLargeObject),
     DropDatabase(ast::DropDatabase),
-    GrantRights(ast::GrantRights),
-    DefaultRights(ast::DefaultRights),
+    GrantRights(ast::GrantPrivileges),
+    DefaultRights(ast::AlterDefaultPrivileges),
     Comment(ast::Comment),
-    Owned(ast::Owned),
+    Owned(ast::ReassignOrDropOwned),
     Truncate(ast::Truncate),
     Reindex(ast::Reindex),
     AlterTable(ast::AlterTable),
@@ -105,13 +103,13 @@ pub enum Utility {
     Set(ast::Set),
     SplitAt(ast::SplitAt),
     RelocateLease(ast::RelocateLease),
-    ShowRanges(ast::KeysOf),
+    ShowRanges(ast::TableOrIndex),
     /// SHOW; `None`: ALL.
     Show(Option<String>),
     /// RESET; `None`: ALL.
     Reset(Option<String>),
     Explain {
-        plan: Planned,
+        plan: PlannedStatement,
         options: ExplainOptions,
     },
     Analyze(ast::Analyze),
@@ -137,18 +135,17 @@ pub enum Utility {
     /// CLOSE; `None`: ALL.
     Close(Option<Ident>),
     Discard(ast::DiscardTarget),
-    /// CHECKPOINT.
     Checkpoint,
     Listen(Ident),
     /// UNLISTEN; `None`: all channels.
     Unlisten(Option<Ident>),
-    Notify(Message),
+    Notify(NotifyMessage),
     LockTable(ast::LockTable),
     Role(Box<ast::RoleStatement>),
     Do(Box<ast::DoBlock>),
-    /// CALL; `columns`: those of the row that comes out.
+    /// CALL. `columns` describes the result row.
     Call {
-        called: Arc<Called>,
+        called: Arc<ResolvedRoutine>,
         args: Vec<Scalar>,
         parameter_types: Vec<Type>,
         columns: Vec<OutputColumn>,
@@ -158,7 +155,7 @@ pub enum Utility {
 /// A trigger to create.
 #[derive(Clone, Debug)]
 pub struct NewTrigger {
-    /// As it was written.
+    /// The statement as written.
     pub create: ast::CreateTrigger,
     /// WHEN, as in [`crate::catalog::TriggerDesc`].
     pub condition: Option<String>,
@@ -167,13 +164,11 @@ pub struct NewTrigger {
 /// A function or procedure to create.
 #[derive(Clone, Debug)]
 pub struct NewRoutine {
-    /// Name.
     pub name: ObjectName,
     /// OR REPLACE.
     pub replace: bool,
-    /// What is known of it without the options.
+    /// The descriptor, before `options` are applied.
     pub routine: RoutineDesc,
-    /// The options.
     pub options: ast::RoutineOptions,
     /// OIDs and versions of the relations that its SQL-standard body was bound against.
     pub uses: Vec<(Oid, u64)>,
@@ -201,16 +196,16 @@ pub struct ExplainOptions {
     pub costs: bool,
     pub timing: bool,
     pub summary: bool,
-    /// FORMAT, unless it is TEXT.
-    pub document: Option<ast::DocumentFormat>,
+    /// The FORMAT option, or `None` for TEXT.
+    pub document: Option<ast::ExplainFormat>,
 }
 
 /// A table to create.
 #[derive(Clone, Debug, Default)]
 pub struct NewTable {
-    /// Name; the schema is that of the search path unless given.
+    /// If the name has no schema, the search path supplies it.
     pub name: ObjectName,
-    /// UNLOGGED was said; the table is as durable as any.
+    /// UNLOGGED was specified. The table is still as durable as any other.
     pub unlogged: bool,
     /// TEMPORARY.
     pub temporary: bool,
@@ -218,35 +213,35 @@ pub struct NewTable {
     pub on_commit: OnCommit,
     /// IF NOT EXISTS.
     pub if_not_exists: bool,
-    /// Columns.
     pub columns: Vec<NewColumn>,
-    /// Keys, those of columns included; at most one is a primary key.
+    /// PRIMARY KEY and UNIQUE constraints, including column constraints. At most one is a primary
+    /// key.
     pub keys: Vec<KeyConstraint>,
-    /// CHECK constraints, likewise.
+    /// CHECK constraints, including column constraints.
     pub checks: Vec<NewCheck>,
-    /// Foreign keys, likewise.
+    /// Foreign keys, including column constraints.
     pub foreign_keys: Vec<ForeignKey>,
-    /// Exclusion constraints.
     pub exclusions: Vec<ExclusionConstraint>,
-    /// Indexes besides those of keys.
+    /// Indexes that do not back a constraint.
     pub indexes: Vec<ast::CreateIndex>,
-    /// LIKE, with the tables that it names.
-    pub likes: Vec<(ast::Like, Arc<TableDesc>)>,
-    /// OF: the composite type.
+    /// The LIKE clauses, with their source tables.
+    pub likes: Vec<(ast::TableLikeClause, Arc<TableDesc>)>,
+    /// The composite type of an OF clause.
     pub of: Option<Oid>,
-    /// CREATE TABLE AS: where the rows come from.
+    /// The query of CREATE TABLE AS.
     pub query: Option<Arc<QueryPlan>>,
     /// Storage parameters.
     pub options: Vec<String>,
     /// WITH NO DATA.
     pub no_data: bool,
-    /// What makes it a materialized view.
+    /// The view definition, for a materialized view.
     pub view: Option<ViewDesc>,
-    /// The users' relations in that, with the versions by which it was bound.
+    /// OIDs and versions of the user-defined relations that `view` was bound against.
     pub uses: Vec<(Oid, u64)>,
-    /// Tables that it inherits from, or is a partition of.
+    /// The inheritance parents, or the partitioned parent.
     pub parents: Vec<Oid>,
-    /// Where it has parents, the statement, which is bound when they are locked; all else is known then.
+    /// For a table with parents: the statement as written. It is bound once the parents are locked,
+    /// which fills in the other fields.
     pub written: Option<Arc<ast::CreateTable>>,
     /// PARTITION BY.
     pub partitioned: Option<PartitionKey>,
@@ -257,48 +252,46 @@ pub struct NewTable {
 /// A view to create.
 #[derive(Clone, Debug)]
 pub struct NewView {
-    /// Name; the schema is that of the search path unless given.
+    /// If the name has no schema, the search path supplies it.
     pub name: ObjectName,
     /// OR REPLACE.
     pub or_replace: bool,
     /// TEMPORARY.
     pub temporary: bool,
-    /// Columns.
     pub columns: Vec<ColumnDesc>,
-    /// Its query.
+    /// The stored query and options.
     pub view: ViewDesc,
-    /// The users' relations in it, with the versions by which it was bound.
+    /// OIDs and versions of the user-defined relations that the query was bound against.
     pub uses: Vec<(Oid, u64)>,
 }
 
 /// A column to create.
 #[derive(Clone, Debug)]
 pub struct NewColumn {
-    /// Name.
     pub name: String,
-    /// Type.
     pub ty: Type,
-    /// Domain to which its values belong.
+    /// The column's domain, if any.
     pub domain: Option<Oid>,
-    /// COLLATE, where it is not the type's own.
+    /// The collation, if it is not the type's default.
     pub collation: Option<String>,
-    /// NOT NULL (said, or implied by SERIAL or PRIMARY KEY).
+    /// NOT NULL, explicit or implied by SERIAL or PRIMARY KEY.
     pub not_null: bool,
-    /// DEFAULT, deparsed.
+    /// The default, as stored text.
     pub default: Option<String>,
-    /// SERIAL or identity: the creator makes such a sequence, `table_column_seq` unless it is named, owned by the column, and
-    /// the default `nextval('…'::regclass)`.
+    /// For SERIAL and identity columns: the options of the sequence to create. It is owned by the
+    /// column and named `table_column_seq` unless a name is given. The default becomes
+    /// `nextval('...'::regclass)`.
     pub sequence: Option<ast::SequenceOptions>,
     /// GENERATED … AS IDENTITY.
     pub identity: Option<Identity>,
     /// GENERATED ALWAYS AS (…) STORED.
     pub generated: Option<RowExpression>,
-    /// Whether it comes from parents.
+    /// Whether the column is inherited, and from how many parents.
     pub inherited: Inherited,
 }
 
 impl NewColumn {
-    /// A column with nothing but a type.
+    /// Creates a column with no default or constraints.
     pub fn new(name: String, ty: Type) -> NewColumn {
         NewColumn {
             name,
@@ -318,22 +311,23 @@ impl NewColumn {
 /// A CHECK constraint to create.
 #[derive(Clone, Debug)]
 pub struct NewCheck {
-    /// Name, where given.
+    /// The name, if given.
     pub name: Option<String>,
     /// As in [`crate::catalog::CheckDesc`].
     pub condition: String,
-    /// Attribute numbers and names of the columns in it.
+    /// Attribute numbers and names of the columns that it references.
     pub columns: Vec<(i16, String)>,
     /// NO INHERIT.
     pub no_inherit: bool,
-    /// Not NOT VALID.
+    /// False for NOT VALID.
     pub validated: bool,
-    /// Whether it comes from parents.
+    /// Whether the constraint is inherited, and from how many parents.
     pub inherited: Inherited,
 }
 
 impl NewCheck {
-    /// A parent's constraint for a child, in which its columns have other numbers.
+    /// Copies a parent's constraint for a child. `number` maps the parent's attribute numbers to
+    /// the child's.
     pub fn inherited(check: &CheckDesc, parent: &TableDesc, number: &dyn Fn(i16) -> Option<i16>) -> NewCheck {
         let column = |attnum: &i16| {
             let name = &parent.columns[parent.position_of(*attnum)?].name;
@@ -341,7 +335,7 @@ impl NewCheck {
         };
         NewCheck {
             name: Some(check.name.clone()),
-            condition: check.over(number),
+            condition: check.remap_condition(number),
             columns: check.columns.iter().filter_map(column).collect(),
             no_inherit: false,
             validated: check.validated,
@@ -353,32 +347,28 @@ impl NewCheck {
 /// A bound COPY.
 #[derive(Clone, Debug)]
 pub struct BoundCopy {
-    /// What is copied.
     pub target: CopyTarget,
-    /// Options.
     pub options: ast::CopyOptions,
 }
 
-/// What COPY copies.
+/// The direction and object of a COPY.
 #[derive(Clone, Debug)]
 pub enum CopyTarget {
     /// COPY table FROM STDIN.
     From {
-        /// Table.
         table: Arc<TableDesc>,
-        /// Positions in `table.columns` of the fields of a line.
+        /// For each input field, its position in `table.columns`.
         columns: Vec<usize>,
-        /// Values of the other columns (over no input), by position in `table.columns`.
+        /// Defaults for the other columns, by position in `table.columns`. They use no input row.
         defaults: Vec<(usize, Scalar)>,
-        /// What the rows have to satisfy.
-        rules: Arc<Rules>,
-        /// Values of columns whose domain restricts them, over the row as it was read, likewise.
-        restricted: Vec<(usize, Scalar)>,
-        /// WHERE: which rows are taken.
+        constraints: Arc<WriteConstraints>,
+        /// Domain checks over the input row, by position in `table.columns`.
+        domain_checks: Vec<(usize, Scalar)>,
+        /// The WHERE condition.
         filter: Option<Scalar>,
-        /// Policies would have to look at the rows.
-        is_held: bool,
+        /// True if row-level security applies to the table.
+        has_row_security: bool,
     },
-    /// COPY … TO STDOUT, of a table too.
+    /// COPY ... TO STDOUT. A table is copied through a query too.
     To(Arc<QueryPlan>),
 }

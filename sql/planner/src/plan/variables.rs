@@ -1,4 +1,4 @@
-//! What names stand for in the statements of a routine, besides tables and columns.
+//! The variables, arguments and transition tables that a statement inside a routine can reference.
 
 use std::sync::Arc;
 
@@ -7,60 +7,57 @@ use super::logical::{Op, Plan};
 use crate::catalog::Bindings;
 use crate::types::{Field, Type};
 
-/// The variables and parameters around a statement. Its plan has them as parameters, numbered like their slots.
+/// The variables and arguments in scope for a statement. Its plan sees them as parameters, numbered
+/// by slot.
 #[derive(Debug, Default)]
 pub struct Variables {
-    /// The innermost last.
+    /// Ordered with the innermost scope last.
     pub all: Vec<Variable>,
     /// Types of all slots.
     pub types: Vec<Option<Type>>,
     /// Transition tables of a trigger.
-    pub tables: Vec<RowsTable>,
-    /// Where a name could also be a column, it is the column; else it is an error.
+    pub tables: Vec<TransitionTableRef>,
+    /// If a name matches both a variable and a column: true selects the column, false raises an
+    /// error.
     pub columns_first: bool,
-    /// Slot of an array whose first element has the subscript 0.
-    pub from_zero: Option<usize>,
+    /// Slot of the array whose first subscript is 0 (`TG_ARGV`).
+    pub zero_based_slot: Option<usize>,
     /// Bindings of a SQL-standard body, whose statements are in stored form.
     pub bindings: Option<Arc<Bindings>>,
 }
 
-/// A variable.
 #[derive(Clone, Debug)]
 pub struct Variable {
-    /// The block's or function's name, which may stand before its own.
+    /// The label of the block or the name of the function, which can qualify the variable's name.
     pub label: Option<Arc<str>>,
-    /// Name.
     pub name: Arc<str>,
-    /// Slot.
     pub slot: usize,
-    /// Type.
     pub ty: Type,
-    /// Its fields, where it is a row or a record that has been assigned.
+    /// The fields, for a row variable or an assigned record.
     pub fields: Option<Arc<[Field]>>,
 }
 
-/// Rows that are at hand when the statement runs.
+/// A transition table of a trigger. Its rows are supplied when the statement runs.
 #[derive(Clone, Debug)]
-pub struct RowsTable {
-    /// Name.
+pub struct TransitionTableRef {
     pub name: Arc<str>,
-    /// Under which number the plan reads it, which no table of WITH has.
+    /// The CTE id under which the plan reads it. No real CTE has this id.
     pub number: usize,
-    /// Columns.
     pub schema: Vec<OutputColumn>,
 }
 
-impl RowsTable {
-    /// The plan that reads it.
+impl TransitionTableRef {
+    /// Builds the plan that scans the table.
     pub fn scan(&self) -> Plan {
         let columns = (0..self.schema.len()).collect();
-        let op = Op::TableOfWith { number: self.number, name: self.name.clone(), columns, rows: 100.0 };
+        let op = Op::CteScan { number: self.number, name: self.name.clone(), columns, rows: 100.0 };
         Plan { op, schema: self.schema.clone() }
     }
 }
 
 impl Variables {
-    /// The variable that the first parts of a name are, and how many of them; the rest names fields.
+    /// Resolves the leading parts of a name to a variable. Also returns how many parts were used;
+    /// the rest name fields.
     pub fn find(&self, parts: &[&str]) -> Option<(&Variable, usize)> {
         let bare = |variable: &&Variable| parts.first().is_some_and(|name| *variable.name == **name);
         if let Some(found) = self.all.iter().rev().find(bare) {
@@ -72,7 +69,7 @@ impl Variables {
         self.all.iter().rev().find(labeled).map(|found| (found, 2))
     }
 
-    /// The fields of what is in a slot.
+    /// Returns the fields of the variable in `slot`.
     pub fn fields_of(&self, slot: usize) -> Option<&Arc<[Field]>> {
         self.all.iter().rev().find(|variable| variable.slot == slot)?.fields.as_ref()
     }

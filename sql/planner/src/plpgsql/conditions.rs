@@ -1,9 +1,10 @@
-//! Names of error conditions, as PostgreSQL's documentation lists them.
+//! Exception condition names and their SQLSTATEs, from the appendix "PostgreSQL Error Codes" of the
+//! PostgreSQL manual.
 
 use crate::SqlState;
 
-/// The state of a condition.
-pub fn state_named(name: &str) -> Option<SqlState> {
+/// Returns the SQLSTATE for a condition name.
+pub fn condition_sqlstate(name: &str) -> Option<SqlState> {
     let name = name.to_ascii_lowercase();
     let found = NAMES.split_whitespace().collect::<Vec<_>>();
     let found = found.chunks_exact(2).find(|pair| pair[1] == name)?;

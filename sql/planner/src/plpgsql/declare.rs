@@ -1,4 +1,4 @@
-//! DECLARE.
+//! Compiles the DECLARE section of a block: variables, aliases and cursors.
 
 use std::sync::Arc;
 
@@ -11,24 +11,25 @@ use crate::types::{Type, TypeKind, collation};
 use crate::{Result, SqlError, SqlState};
 
 impl Compiler<'_, '_, '_> {
-    /// Declarations up to BEGIN.
+    /// Compiles the declarations up to BEGIN.
     pub(super) fn declarations(&mut self) -> Result<()> {
         while !self.reader.is_word("begin") {
             if self.reader.eat_word("declare")? {
                 continue;
             }
-            self.present = (self.reader.line(), "during statement block local variable initialization");
+            self.current_statement =
+                (self.reader.line(), "during statement block local variable initialization");
             self.declaration()?;
         }
         Ok(())
     }
 
-    fn add(&mut self, slot: Slot, place: usize) -> Result<usize> {
+    fn declare_variable(&mut self, slot: Slot, position: usize) -> Result<usize> {
         let name = slot.name.clone();
         let names = &self.code.scopes[self.scope].names;
         if names.iter().any(|(other, _)| *other == name) {
-            let end = place + name.len();
-            return Err(lex::error_at(self.reader.source, place, end, "duplicate declaration"));
+            let end = position + name.len();
+            return Err(lex::error_at(self.reader.source, position, end, "duplicate declaration"));
         }
         let number = self.code.slots.len();
         self.code.slots.push(slot);
@@ -37,18 +38,18 @@ impl Compiler<'_, '_, '_> {
     }
 
     fn declaration(&mut self) -> Result<()> {
-        let place = self.reader.token.start;
+        let position = self.reader.token.start;
         let name = self.reader.name()?;
         if self.reader.eat_word("alias")? {
             self.reader.expect_word("for")?;
             let of = match self.reader.token.kind {
-                lex::Kind::Param => vec![self.reader.text().to_owned()],
+                lex::TokenKind::Param => vec![self.reader.text().to_owned()],
                 _ => Vec::new(),
             };
             let of = if of.is_empty() { self.reader.path()? } else { self.reader.advance().map(|_| of)? };
             let Some((slot, _)) = self.find(&of) else {
                 let message = format!("variable \"{}\" does not exist", of.join("."));
-                return Err(SqlError::new(SqlState::UNDEFINED_COLUMN, message).at(place));
+                return Err(SqlError::new(SqlState::UNDEFINED_COLUMN, message).at(position));
             };
             self.code.scopes[self.scope].names.push((name.as_str().into(), slot));
             return self.reader.expect(";");
@@ -59,15 +60,15 @@ impl Compiler<'_, '_, '_> {
         }
         let scrolls = self.reader.eat_word("scroll")?;
         if self.reader.is_word("cursor") {
-            return self.cursor(&name, place, scrolls.then_some(!no_scroll));
+            return self.cursor(&name, position, scrolls.then_some(!no_scroll));
         }
         let is_constant = self.reader.eat_word("constant")?;
         let mut slot = self.declared_type(&name)?;
         slot.is_constant = is_constant;
         if self.reader.eat_word("collate")? {
             let name = self.reader.path()?.pop().unwrap_or_default();
-            if collation::named(&name).is_none() {
-                return Err(SqlError::unsupported(format!("collation \"{name}\"")).at(place));
+            if collation::by_name(&name).is_none() {
+                return Err(SqlError::unsupported(format!("collation \"{name}\"")).at(position));
             }
         }
         if self.reader.eat_word("not")? {
@@ -85,22 +86,23 @@ impl Compiler<'_, '_, '_> {
             let text = self.reader.until(&[";"], "expression")?;
             self.check_expression(text)?;
             let value = self.fragment(text, None);
-            self.code.fragments[value].to = (!is_row).then_some(ty);
+            self.code.fragments[value].target_type = (!is_row).then_some(ty);
             Some(value)
         };
         if value.is_none() && not_null {
             let message =
                 format!("variable \"{name}\" must have a default value, since it's declared NOT NULL");
-            return Err(SqlError::new(SqlState::NULL_NOT_ALLOWED, message).at(place));
+            return Err(SqlError::new(SqlState::NULL_NOT_ALLOWED, message).at(position));
         }
-        // The expression sees what its name stood for before.
-        let slot = self.add(slot, place)?;
-        self.push(Step::Initialize(slot, value));
+        // Declare the variable last, so that its default expression sees the outer meaning of the
+        // name.
+        let slot = self.declare_variable(slot, position)?;
+        self.emit(Step::Initialize(slot, value));
         self.reader.expect(";")
     }
 
-    /// `name CURSOR (parameters) FOR query`
-    fn cursor(&mut self, name: &str, place: usize, scroll: Option<bool>) -> Result<()> {
+    /// Compiles `name CURSOR (parameters) FOR query`.
+    fn cursor(&mut self, name: &str, position: usize, scroll: Option<bool>) -> Result<()> {
         self.reader.advance()?;
         let outer = self.scope;
         self.open_scope(None);
@@ -110,7 +112,7 @@ impl Compiler<'_, '_, '_> {
                 let at = self.reader.token.start;
                 let param = self.reader.name()?;
                 let slot = self.declared_type(&param)?;
-                params.push(self.add(slot, at)?);
+                params.push(self.declare_variable(slot, at)?);
                 if !self.reader.eat(",")? {
                     break;
                 }
@@ -121,18 +123,18 @@ impl Compiler<'_, '_, '_> {
             self.reader.expect_word("is")?;
         }
         let text = self.reader.until(&[";"], "expression")?;
-        crate::parse::parse_one(text).map_err(|error| self.moved(error, text))?;
-        let query = self.code.fragment(text, true, None, self.scope);
+        crate::parse::parse_one(text).map_err(|error| self.relocate_error(error, text))?;
+        let query = self.code.add_fragment(text, true, None, self.scope);
         self.scope = outer;
-        let slot = self.add(Slot::new(name, TypeKind::Refcursor), place)?;
+        let slot = self.declare_variable(Slot::new(name, TypeKind::Refcursor), position)?;
         self.code.cursors.push((slot, BoundCursor { query, scroll, params }));
-        self.push(Step::Initialize(slot, None));
+        self.emit(Step::Initialize(slot, None));
         self.reader.expect(";")
     }
 
-    /// A variable by the type that follows.
+    /// Parses a type, `%TYPE` or `%ROWTYPE`, and returns a variable of that type.
     fn declared_type(&mut self, name: &str) -> Result<Slot> {
-        let place = self.reader.token.start;
+        let position = self.reader.token.start;
         let ends = ["not", "default", ":=", "=", ";", ",", ")", "collate"];
         let text = self.reader.until(&ends, "data type declaration")?;
         if text.eq_ignore_ascii_case("record") {
@@ -143,11 +145,15 @@ impl Compiler<'_, '_, '_> {
             None => (text, None),
         };
         let Some(of) = of else {
-            let named = parse_type_name(text).map_err(|error| self.moved(error, text))?;
-            let found = self.around.binder.declared_type(&named).map_err(|error| self.moved(error, text))?;
+            let named = parse_type_name(text).map_err(|error| self.relocate_error(error, text))?;
+            let found = self
+                .context
+                .binder
+                .declared_type(&named)
+                .map_err(|error| self.relocate_error(error, text))?;
             return Ok(Slot { domain: found.domain, fields: found.fields, ..Slot::new(name, found.ty) });
         };
-        let mut reader = super::reader::Reader::new(path)?;
+        let mut reader = super::reader::TokenReader::new(path)?;
         let parts = reader.path()?;
         if of == "type" {
             if let Some((slot, used)) = self.find(&parts) {
@@ -170,34 +176,33 @@ impl Compiler<'_, '_, '_> {
                 }
             }
             let (column, table) = parts.split_last().expect("a path has a part");
-            if let Some(table) = object(table, place) {
-                let (ty, domain) = self.around.binder.column_type(&table, column)?;
+            if let Some(table) = table_name(table, position) {
+                let (ty, domain) = self.context.binder.column_type(&table, column)?;
                 return Ok(Slot { domain, ..Slot::new(name, ty) });
             }
             let message = format!("variable \"{}\" does not exist", parts.join("."));
-            return Err(SqlError::new(SqlState::UNDEFINED_COLUMN, message).at(place));
+            return Err(SqlError::new(SqlState::UNDEFINED_COLUMN, message).at(position));
         }
         if of != "rowtype" {
             return Err(self.reader.unexpected());
         }
-        let table = object(&parts, place).ok_or_else(|| self.reader.unexpected())?;
-        let (ty, fields) = self.around.binder.row_type(&table)?;
+        let table = table_name(&parts, position).ok_or_else(|| self.reader.unexpected())?;
+        let (ty, fields) = self.context.binder.row_type(&table)?;
         Ok(Slot { fields: Some(fields), ..Slot::new(name, ty) })
     }
 }
 
-/// The parts of a name as one of a table.
-fn object(parts: &[String], position: usize) -> Option<ObjectName> {
+/// Converts a dotted name to a table name.
+fn table_name(parts: &[String], position: usize) -> Option<ObjectName> {
     let (name, before) = parts.split_last()?;
     Some(ObjectName { schema: before.last().cloned(), name: name.clone(), position, only: false })
 }
 
-/// What a type's name in a declaration stands for.
-pub struct Declared {
-    /// Type.
+/// The resolved type of a declaration.
+pub struct VariableType {
     pub ty: Type,
-    /// Domain above it.
+    /// The domain, if the name refers to one. `ty` is then its base type.
     pub domain: Option<crate::types::Oid>,
-    /// Its fields, where it is composite.
+    /// The fields, if it is a composite type.
     pub fields: Option<Arc<[crate::types::Field]>>,
 }

@@ -1,23 +1,24 @@
-//! Loops at work.
+//! Run-time state of loops, shared by both PL/pgSQL interpreters.
 
 use crate::types::{Datum, Type};
 use crate::{Result, SqlError, SqlState};
 
-/// An integer loop, or one over an array.
+/// The state of an integer FOR loop or a FOREACH loop.
 #[derive(Debug, Default)]
-pub struct Loop {
+pub struct LoopState {
     next: i64,
     last: i64,
     step: i64,
-    /// Elements to come of FOREACH, and their type.
+    /// For FOREACH, the remaining elements and their type.
     pub items: Option<(std::vec::IntoIter<Datum>, Type)>,
-    /// It has run at least once.
+    /// Whether the body has run at least once.
     pub has_run: bool,
 }
 
-impl Loop {
-    /// FOR over integers, by the values of its bounds and of BY; with its first value, unless it does not run.
-    pub fn count([from, to, by]: [Datum; 3], reverse: bool) -> Result<(Loop, Option<i64>)> {
+impl LoopState {
+    /// Starts an integer FOR loop from its bounds and BY value. Also returns the first value, or
+    /// `None` if the range is empty.
+    pub fn for_integers([from, to, by]: [Datum; 3], reverse: bool) -> Result<(LoopState, Option<i64>)> {
         let number = |value: Datum, name: &str| {
             let message = || format!("{name} of FOR loop cannot be null");
             value.as_i64().ok_or_else(|| SqlError::new(SqlState::NULL_NOT_ALLOWED, message()))
@@ -28,17 +29,18 @@ impl Loop {
             let message = "BY value of FOR loop must be greater than zero";
             return Err(SqlError::new(SqlState::INVALID_PARAMETER_VALUE, message));
         }
-        let mut counting = Loop { next, last, step: if reverse { -by } else { by }, ..Loop::default() };
+        let mut counting =
+            LoopState { next, last, step: if reverse { -by } else { by }, ..LoopState::default() };
         let first = counting.advance();
         Ok((counting, first))
     }
 
-    /// One over the elements of an array, of this type.
-    pub fn over(items: Vec<Datum>, element: Type) -> Loop {
-        Loop { items: Some((items.into_iter(), element)), ..Loop::default() }
+    /// Starts a FOREACH loop over elements of the given type.
+    pub fn for_elements(items: Vec<Datum>, element: Type) -> LoopState {
+        LoopState { items: Some((items.into_iter(), element)), ..LoopState::default() }
     }
 
-    /// The next value of one over integers.
+    /// Returns the next value of an integer loop.
     #[inline]
     pub fn advance(&mut self) -> Option<i64> {
         let next = self.next;

@@ -1,14 +1,15 @@
-//! PL/pgSQL: from the text of a body to steps that the session runs.
+//! The PL/pgSQL compiler: translates a routine body into steps, which `session/routine` executes.
 //!
-//! Blocks, loops and conditions become jumps in one list of [`Step`]s, so that running them recurses nowhere and needs no
-//! allocation. Variables are numbered slots; what is SQL (expressions and statements) stays text until it is first
-//! run ([`Fragment`]), when the variables in it become parameters. A function in SQL is a short list of the same steps.
+//! Blocks, loops and conditionals become jumps in a flat list of [`Step`]s, so execution needs no
+//! recursion or allocation. Variables are numbered slots. SQL expressions and statements stay as
+//! text ([`Fragment`]) until they first run; their variables then become parameters. A SQL function
+//! compiles to a short list of the same steps.
 
-pub mod computed;
 mod conditions;
 mod declare;
 mod loops;
 mod parse;
+pub mod pure;
 mod raise;
 mod reader;
 pub mod sql;
@@ -19,42 +20,40 @@ use crate::ast::{Expr, ExprKind, Statement};
 use crate::bind::Binder;
 use crate::catalog::routine::{ArgDesc, CalledRoutine, Language};
 use crate::catalog::{Bindings, RoutineDesc, TableDesc};
-use crate::expr::Called;
+use crate::expr::ResolvedRoutine;
 use crate::plan::variables::{Variable, Variables};
 use crate::types::{Datum, Field, Oid, TextContext, Type, TypeKind};
 use crate::{Result, SqlError, SqlState};
 
-pub use conditions::state_named;
-pub use declare::Declared;
-pub use loops::Loop;
+pub use conditions::condition_sqlstate;
+pub use declare::VariableType;
+pub use loops::LoopState;
 use parse::compile;
-pub use raise::raised_again;
+pub use raise::reraise;
 
-/// The type that a value is wanted as, with the domain above it.
-pub type Wanted = (Type, Option<Oid>);
+/// The type that a value must be cast to, and its domain, if any.
+pub type TargetType = (Type, Option<Oid>);
 
-/// A compiled body.
+/// A compiled routine body.
 #[derive(Debug, Default)]
-pub struct Code {
-    /// Variables, the arguments first.
+pub struct RoutineCode {
+    /// The variables, starting with the arguments.
     pub slots: Vec<Slot>,
-    /// What is to be done.
     pub steps: Vec<Step>,
-    /// Line of each step, and what its statement is called in messages.
+    /// For each step: its line number, and the statement's name for error messages.
     pub lines: Vec<(u32, &'static str)>,
-    /// Expressions and statements.
+    /// The SQL expressions and statements.
     pub fragments: Vec<Fragment>,
-    /// Names in reach of fragments.
     pub scopes: Vec<Scope>,
-    /// Exception blocks.
-    pub handlers: Vec<Handlers>,
-    /// Cursor variables that are bound to a query.
+    /// The handlers of each block with an EXCEPTION clause.
+    pub handlers: Vec<ExceptionHandlers>,
+    /// Bound cursor variables: slot and query.
     pub cursors: Vec<(usize, BoundCursor)>,
-    /// How many loops run at once, at most.
+    /// Maximum nesting depth of loops.
     pub loops: usize,
-    /// It is no PL/pgSQL: there is no FOUND, and the context of errors is another.
+    /// True for a SQL function, which has no FOUND and a different error context.
     pub is_sql: bool,
-    /// Where a name could be a column or a variable, it is the column.
+    /// Resolve an ambiguous name as a column rather than a variable.
     pub columns_first: bool,
     /// Slot of FOUND.
     pub found: usize,
@@ -62,27 +61,23 @@ pub struct Code {
     pub bindings: Option<Arc<Bindings>>,
 }
 
-/// A variable.
+/// The declaration of a variable.
 #[derive(Clone, Debug)]
 pub struct Slot {
-    /// Name.
     pub name: Arc<str>,
-    /// Type.
     pub ty: Type,
-    /// Domain to which its values belong.
+    /// The domain that its values must satisfy.
     pub domain: Option<Oid>,
-    /// Its fields, where it is a row of a certain type.
+    /// The fields, if it has a specific row type.
     pub fields: Option<Arc<[Field]>>,
-    /// It takes rows of any type.
+    /// Declared as `record`, so it accepts any row type.
     pub is_record: bool,
-    /// CONSTANT.
     pub is_constant: bool,
-    /// NOT NULL.
     pub not_null: bool,
 }
 
 impl Slot {
-    /// A variable of a plain type.
+    /// Creates a variable with no domain, fields or constraints.
     pub fn new(name: &str, ty: impl Into<Type>) -> Slot {
         Slot {
             name: name.into(),
@@ -95,7 +90,7 @@ impl Slot {
         }
     }
 
-    /// Fails where it is given NULL and must not have that.
+    /// Fails if `value` is NULL and the variable is NOT NULL.
     pub fn check_null(&self, value: &Datum) -> Result<()> {
         if !self.not_null || !value.is_null() {
             return Ok(());
@@ -105,151 +100,181 @@ impl Slot {
         Err(SqlError::new(SqlState::NULL_NOT_ALLOWED, message))
     }
 
-    /// One that takes rows of any type.
+    /// Creates a `record` variable.
     pub fn record(name: &str) -> Slot {
         Slot { is_record: true, ..Slot::new(name, TypeKind::Record) }
     }
 }
 
-/// Names that are in reach somewhere.
+/// A lexical scope.
 #[derive(Clone, Debug, Default)]
 pub struct Scope {
-    /// The one around it.
     pub parent: Option<usize>,
-    /// The block's name.
+    /// The block's label.
     pub label: Option<Arc<str>>,
-    /// Names and slots.
+    /// Variable names and their slots.
     pub names: Vec<(Arc<str>, usize)>,
 }
 
-/// An expression or a statement of SQL.
+/// A SQL expression or statement inside a routine body.
 #[derive(Clone, Debug)]
 pub struct Fragment {
-    /// Its text.
     pub text: Arc<str>,
-    /// A statement rather than an expression.
+    /// True for a statement, false for an expression.
     pub is_statement: bool,
-    /// What its value is wanted as.
-    pub to: Option<Wanted>,
-    /// Where it stands.
+    /// The type to cast its value to.
+    pub target_type: Option<TargetType>,
+    /// Index of the scope that it appears in.
     pub scope: usize,
-    /// What messages show: the whole assignment, and where the expression begins in it.
-    pub shown: Option<(Arc<str>, usize)>,
+    /// For error messages: the whole assignment, and the expression's offset in it.
+    pub assignment: Option<(Arc<str>, usize)>,
 }
 
-/// What takes a value.
+/// The target of an assignment.
 #[derive(Clone, Debug)]
-pub enum Target {
+pub enum AssignTarget {
     /// A variable.
     Slot(usize),
-    /// A field of one that is a row.
+    /// A field of a row variable.
     Field(usize, Arc<str>),
-    /// A part of one of those, which is a fragment: `name[1].field`.
-    Part(Box<Target>, usize),
+    /// An element or subfield of one of the above. The fragment holds the path, such as
+    /// `name[1].field`.
+    Part(Box<AssignTarget>, usize),
 }
 
-/// What takes a row.
+/// The target that receives a row, in INTO or a loop.
 #[derive(Clone, Debug)]
-pub enum Destination {
-    /// A variable that is a row or record.
+pub enum RowTarget {
+    /// A row or record variable.
     Row(usize),
-    /// Each column has its own.
-    List(Vec<Target>),
+    /// One target per column.
+    List(Vec<AssignTarget>),
 }
 
-/// Where rows come from.
+/// The source of rows for a loop, a cursor or RETURN QUERY.
 #[derive(Clone, Debug)]
-pub enum Source {
-    /// A query.
+pub enum QuerySource {
+    /// A static query.
     Query(usize),
-    /// EXECUTE, with USING.
+    /// EXECUTE: the command and the USING arguments.
     Dynamic(usize, Vec<usize>),
-    /// A cursor variable that is bound to a query, with the arguments for its parameters.
+    /// A bound cursor variable, and its arguments as (parameter slot, fragment) pairs.
     Bound(usize, Vec<(usize, usize)>),
 }
 
-/// What a cursor variable is bound to.
+/// The declaration of a bound cursor.
 #[derive(Clone, Debug)]
 pub struct BoundCursor {
-    /// The query.
+    /// The query fragment.
     pub query: usize,
-    /// SCROLL, or NO SCROLL.
+    /// `Some(true)` for SCROLL, `Some(false)` for NO SCROLL.
     pub scroll: Option<bool>,
     /// Slots of its parameters.
     pub params: Vec<usize>,
 }
 
-/// One step. Places to go to are numbers of steps, expressions those of fragments.
+/// One instruction. Jump targets are step indexes, and expressions are fragment indexes. `number`
+/// identifies the state of a loop.
 #[derive(Debug)]
 pub enum Step {
     /// `variable := expression`
-    Assign(Target, usize),
-    /// A variable gets its value at the beginning of its block.
+    Assign(AssignTarget, usize),
+    /// Initializes a variable on entry to its block.
     Initialize(usize, Option<usize>),
-    /// Goes on elsewhere.
     Jump(usize),
-    /// Goes on elsewhere unless the condition is true.
-    Unless(usize, usize),
-    /// FOR over integers begins: loop, variable, bounds, step; REVERSE; its end.
-    Count { number: usize, slot: usize, from: usize, to: usize, by: Option<usize>, reverse: bool, end: usize },
-    /// Its next value: the body begins there.
-    CountOn { number: usize, slot: usize, body: usize },
-    /// FOREACH begins: loop, array, and how many dimensions SLICE leaves together.
-    Each { number: usize, array: usize, slice: usize },
-    /// Its next element, or its end.
-    EachOn { number: usize, into: Destination, end: usize },
-    /// A FOR over rows begins.
-    Rows { number: usize, source: Source },
-    /// Its next row, or its end.
-    RowsOn { number: usize, into: Destination, end: usize },
-    /// A loop is over: FOUND tells whether it has run.
-    LoopEnd { number: usize, tells: bool },
-    /// RETURN, with a value where there is one.
+    /// Jumps unless the condition is true.
+    JumpUnless(usize, usize),
+    /// Starts an integer FOR loop. Jumps to `end` if the range is empty.
+    ForIntStart {
+        number: usize,
+        slot: usize,
+        from: usize,
+        to: usize,
+        by: Option<usize>,
+        reverse: bool,
+        end: usize,
+    },
+    /// Advances an integer FOR loop, and jumps to `body` unless it has finished.
+    ForIntNext {
+        number: usize,
+        slot: usize,
+        body: usize,
+    },
+    /// Starts a FOREACH loop. `slice` is the number of dimensions given by SLICE.
+    ForeachStart {
+        number: usize,
+        array: usize,
+        slice: usize,
+    },
+    /// Assigns the next element, or jumps to `end`.
+    ForeachNext {
+        number: usize,
+        into: RowTarget,
+        end: usize,
+    },
+    /// Starts a FOR loop over rows.
+    ForRowsStart {
+        number: usize,
+        source: QuerySource,
+    },
+    /// Assigns the next row, or jumps to `end`.
+    ForRowsNext {
+        number: usize,
+        into: RowTarget,
+        end: usize,
+    },
+    /// Ends a loop, and sets FOUND to whether its body ran.
+    LoopEnd {
+        number: usize,
+        sets_found: bool,
+    },
+    /// RETURN, with an optional value.
     Return(Option<usize>),
-    /// The end without RETURN.
+    /// The end of the body, reached without RETURN.
     End,
-    /// RETURN NEXT.
     ReturnNext(Option<usize>),
-    /// RETURN QUERY.
-    ReturnQuery(Source),
-    /// A statement of SQL; `true`: INTO STRICT.
-    Sql(usize, Option<(Destination, bool)>),
-    /// PERFORM.
+    ReturnQuery(QuerySource),
+    /// A SQL statement, with an optional INTO target. The flag means STRICT.
+    Sql(usize, Option<(RowTarget, bool)>),
     Perform(usize),
-    /// EXECUTE, likewise.
-    Execute(usize, Vec<usize>, Option<(Destination, bool)>),
-    /// CALL; what comes out goes to the arguments that are variables.
+    /// EXECUTE: the command, the USING arguments, and INTO as for `Sql`.
+    Execute(usize, Vec<usize>, Option<(RowTarget, bool)>),
+    /// CALL. Output values are assigned to the variables passed as arguments.
     Call(usize),
-    /// COMMIT, or ROLLBACK; AND CHAIN.
-    EndTransaction { commit: bool, chain: bool },
-    /// RAISE.
+    /// COMMIT or ROLLBACK, optionally AND CHAIN.
+    EndTransaction {
+        commit: bool,
+        chain: bool,
+    },
     Raise(Box<Raise>),
-    /// ASSERT, with a message.
+    /// ASSERT: the condition and an optional message.
     Assert(usize, Option<usize>),
-    /// A block with handlers begins.
-    Enter(usize),
-    /// So many of them end well, and so many handlers.
-    Leave { blocks: usize, handled: usize },
-    /// A handler ends.
-    Handled,
-    /// CASE without ELSE finds nothing.
+    /// Enters a block with an EXCEPTION clause.
+    EnterBlock(usize),
+    /// Leaves `blocks` such blocks normally, and `handled` running handlers.
+    LeaveBlocks {
+        blocks: usize,
+        handled: usize,
+    },
+    /// Ends an exception handler.
+    EndHandler,
+    /// No branch of a CASE without ELSE matched.
     CaseNotFound,
-    /// OPEN: variable, rows, SCROLL.
-    Open(usize, Source, Option<bool>),
-    /// FETCH, and MOVE, which takes nothing.
-    Fetch(usize, Movement, Option<Destination>),
-    /// CLOSE.
+    /// OPEN: the cursor variable, its source and SCROLL.
+    Open(usize, QuerySource, Option<bool>),
+    /// FETCH, or MOVE if there is no target.
+    Fetch(usize, FetchDirection, Option<RowTarget>),
     Close(usize),
-    /// GET DIAGNOSTICS; STACKED.
-    Diagnostics(bool, Vec<(Target, Diagnostic)>),
-    /// The last statement of a function in SQL: its rows are the result.
+    /// GET DIAGNOSTICS. The flag means STACKED.
+    Diagnostics(bool, Vec<(AssignTarget, Diagnostic)>),
+    /// The last statement of a SQL function, whose rows are the result.
     Result(usize),
 }
 
-/// Where FETCH goes: a fragment says how far.
+/// The direction of FETCH or MOVE. Counts are fragment indexes.
 #[derive(Clone, Debug)]
 #[allow(missing_docs)]
-pub enum Movement {
+pub enum FetchDirection {
     Next,
     Prior,
     First,
@@ -262,7 +287,7 @@ pub enum Movement {
     BackwardAll,
 }
 
-/// What GET DIAGNOSTICS gives.
+/// An item of GET DIAGNOSTICS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Diagnostic {
@@ -279,27 +304,25 @@ pub enum Diagnostic {
     Hint,
 }
 
-/// RAISE.
+/// A RAISE statement.
 #[derive(Clone, Debug, Default)]
 pub struct Raise {
-    /// Level.
-    pub level: Level,
-    /// The error again that is being handled.
-    pub is_again: bool,
-    /// SQLSTATE, or a condition's name, that stand in place of a message.
+    pub level: RaiseLevel,
+    /// RAISE without parameters, which re-raises the error being handled.
+    pub is_reraise: bool,
+    /// A SQLSTATE or condition name given instead of a message.
     pub condition: Option<(SqlState, String)>,
-    /// The message with its `%`.
+    /// The message format, with `%` placeholders.
     pub format: Option<String>,
-    /// What takes the place of them.
+    /// The fragments for the placeholders.
     pub args: Vec<usize>,
-    /// USING.
+    /// The USING options.
     pub options: Vec<(RaiseOption, usize)>,
 }
 
-/// Levels of RAISE.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[allow(missing_docs)]
-pub enum Level {
+pub enum RaiseLevel {
     Debug,
     Log,
     Info,
@@ -309,7 +332,7 @@ pub enum Level {
     Exception,
 }
 
-/// Options of RAISE.
+/// A USING option of RAISE.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum RaiseOption {
@@ -324,61 +347,60 @@ pub enum RaiseOption {
     Schema,
 }
 
-/// The handlers of a block.
+/// The EXCEPTION clause of a block.
 #[derive(Clone, Debug, Default)]
-pub struct Handlers {
-    /// For which errors, and where they begin.
-    pub all: Vec<(Vec<Condition>, usize)>,
-    /// Slots of SQLSTATE and SQLERRM.
+pub struct ExceptionHandlers {
+    /// For each WHEN clause: its conditions and its first step.
+    pub clauses: Vec<(Vec<ExceptionCondition>, usize)>,
+    /// Slot of SQLSTATE.
     pub state: usize,
-    /// See `state`.
+    /// Slot of SQLERRM.
     pub message: usize,
 }
 
-/// Which errors a handler takes.
+/// A condition in the WHEN clause of an exception handler.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Condition {
-    /// OTHERS: all but cancellation and failed assertions.
+pub enum ExceptionCondition {
+    /// OTHERS: every error except query cancellation and assertion failure.
     Others,
-    /// One state, or, where it ends with `000`, its class.
+    /// One SQLSTATE, or its whole class if it ends in `000`.
     State(SqlState),
 }
 
-impl Condition {
-    /// Whether it takes errors of a state.
-    pub fn takes(self, state: SqlState) -> bool {
+impl ExceptionCondition {
+    pub fn matches(self, state: SqlState) -> bool {
         match self {
-            Condition::Others => !matches!(&state.0, b"57014" | b"P0004"),
-            Condition::State(own) => own == state || own.0.ends_with(b"000") && own.0[..2] == state.0[..2],
+            ExceptionCondition::Others => !matches!(&state.0, b"57014" | b"P0004"),
+            ExceptionCondition::State(own) => {
+                own == state || own.0.ends_with(b"000") && own.0[..2] == state.0[..2]
+            }
         }
     }
 }
 
-/// What a body is compiled for.
-pub struct Surroundings<'b, 'a> {
-    /// Knows types and tables.
+/// The signature and environment of the routine being compiled.
+pub struct CompileContext<'b, 'a> {
+    /// Resolves types and tables.
     pub binder: &'b Binder<'a>,
-    /// Name of the function, which stands before its arguments' names.
+    /// The routine's name, which can qualify argument names.
     pub name: &'b str,
-    /// Arguments in the order of their numbers: names and variables.
+    /// The arguments, in positional order.
     pub args: Vec<Slot>,
-    /// Variables that are there besides: NEW, OLD, `TG_OP`.
-    pub others: Vec<Slot>,
-    /// What RETURN is to give; `None`: nothing.
-    pub result: Option<Wanted>,
-    /// It returns a set.
+    /// Predefined variables such as NEW, OLD and `TG_OP`.
+    pub special_variables: Vec<Slot>,
+    /// The result type; `None` for a DO block.
+    pub result: Option<TargetType>,
     pub is_set: bool,
-    /// Some arguments come out, so that RETURN has no value.
+    /// Whether it has output arguments, so that RETURN takes no value.
     pub has_outputs: bool,
-    /// It is a procedure, or a DO block.
+    /// True for a procedure or a DO block.
     pub is_procedure: bool,
-    /// It is run by triggers.
     pub is_trigger: bool,
 }
 
-impl Code {
-    /// What messages call the routine that it is of.
-    pub fn shown(&self, called: &Called, text: &TextContext) -> String {
+impl RoutineCode {
+    /// Returns the routine's name for the CONTEXT of errors.
+    pub fn context_name(&self, called: &ResolvedRoutine, text: &TextContext) -> String {
         let shown_type = |arg: &ArgDesc| {
             let domain = arg.domain.and_then(|oid| text.domain_name(oid));
             domain.unwrap_or_else(|| text.type_name(arg.ty.kind))
@@ -390,41 +412,53 @@ impl Code {
         }
     }
 
-    /// An error that says at which step of the routine `shown` it was met.
-    pub fn placed(&self, error: SqlError, shown: &str, at: usize) -> SqlError {
-        let (line, what) = self.lines[at];
-        let place = match (line, what) {
-            (0, _) => shown.to_owned(),
-            (line, "statement") => format!("{shown} statement {line}"),
-            (line, what) if what.starts_with("during") => format!("{shown} line {line} {what}"),
-            (line, what) => format!("{shown} line {line} at {what}"),
+    /// Adds the routine's name and the line of step `step_index` to an error's CONTEXT.
+    pub fn add_error_context(&self, error: SqlError, context_name: &str, step_index: usize) -> SqlError {
+        let (line, what) = self.lines[step_index];
+        let location = match (line, what) {
+            (0, _) => context_name.to_owned(),
+            (line, "statement") => format!("{context_name} statement {line}"),
+            (line, what) if what.starts_with("during") => format!("{context_name} line {line} {what}"),
+            (line, what) => format!("{context_name} line {line} at {what}"),
         };
         let context = match &error.fields().context {
-            Some(inner) => format!("{inner}\n{place}"),
-            None => place,
+            Some(inner) => format!("{inner}\n{location}"),
+            None => location,
         };
         error.context(context)
     }
 
-    /// Whether a fragment is a cursor's query.
-    pub fn is_of_cursor(&self, fragment: usize) -> bool {
+    /// Returns whether a fragment is a cursor's query.
+    pub fn is_cursor_query(&self, fragment: usize) -> bool {
         let opens =
-            |step: &Step| matches!(step, Step::Open(_, Source::Query(query), _) if *query == fragment);
+            |step: &Step| matches!(step, Step::Open(_, QuerySource::Query(query), _) if *query == fragment);
         self.cursors.iter().any(|(_, bound)| bound.query == fragment) || self.steps.iter().any(opens)
     }
 
-    /// A fragment; returns its number.
-    fn fragment(&mut self, text: &str, is_statement: bool, to: Option<Wanted>, scope: usize) -> usize {
-        self.fragments.push(Fragment { text: text.into(), is_statement, to, scope, shown: None });
+    /// Adds a fragment and returns its index.
+    fn add_fragment(
+        &mut self,
+        text: &str,
+        is_statement: bool,
+        target_type: Option<TargetType>,
+        scope: usize,
+    ) -> usize {
+        self.fragments.push(Fragment {
+            text: text.into(),
+            is_statement,
+            target_type,
+            scope,
+            assignment: None,
+        });
         self.fragments.len() - 1
     }
 
-    fn slot(&mut self, slot: Slot) -> usize {
+    fn add_slot(&mut self, slot: Slot) -> usize {
         self.slots.push(slot);
         self.slots.len() - 1
     }
 
-    /// The variable of a name in a scope.
+    /// Returns the slot of the variable `name`, as seen from `scope`.
     pub fn find(&self, scope: usize, name: &str) -> Option<usize> {
         let mut next = Some(scope);
         while let Some(scope) = next {
@@ -437,25 +471,26 @@ impl Code {
         None
     }
 
-    /// The variable of a name with its parts, or the field of one.
-    pub fn target(&self, scope: usize, path: &[String]) -> Option<Target> {
+    /// Resolves a dotted name to a variable or a field of one.
+    pub fn target(&self, scope: usize, path: &[String]) -> Option<AssignTarget> {
         let is_row = |slot: &usize| self.slots[*slot].is_record || self.slots[*slot].fields.is_some();
         match path {
-            [name] => self.find(scope, name).map(Target::Slot),
+            [name] => self.find(scope, name).map(AssignTarget::Slot),
             [first, second] => match self.find(scope, first).filter(is_row) {
-                Some(slot) => Some(Target::Field(slot, second.as_str().into())),
-                // It says in which block.
-                None => self.find(scope, second).map(Target::Slot),
+                Some(slot) => Some(AssignTarget::Field(slot, second.as_str().into())),
+                // The first part is a block label.
+                None => self.find(scope, second).map(AssignTarget::Slot),
             },
             _ => None,
         }
     }
 
-    /// What names mean in a scope, where variables have these types and fields now.
+    /// Returns the variables visible in `scope`. `type_of` gives the current type and fields of
+    /// each slot.
     pub fn variables(
         &self,
         scope: usize,
-        shape: impl Fn(usize) -> (Type, Option<Arc<[Field]>>),
+        type_of: impl Fn(usize) -> (Type, Option<Arc<[Field]>>),
     ) -> Variables {
         let mut chain = Vec::new();
         let mut next = Some(scope);
@@ -466,7 +501,7 @@ impl Code {
         let mut all = Vec::new();
         for scope in chain.into_iter().rev() {
             for (name, slot) in &scope.names {
-                let (ty, fields) = shape(*slot);
+                let (ty, fields) = type_of(*slot);
                 all.push(Variable {
                     label: scope.label.clone(),
                     name: name.clone(),
@@ -476,33 +511,35 @@ impl Code {
                 });
             }
         }
-        let types = (0..self.slots.len()).map(|slot| Some(shape(slot).0)).collect();
+        let types = (0..self.slots.len()).map(|slot| Some(type_of(slot).0)).collect();
         let (columns_first, bindings) = (self.columns_first, self.bindings.clone());
-        Variables { all, types, tables: Vec::new(), columns_first, from_zero: None, bindings }
+        Variables { all, types, tables: Vec::new(), columns_first, zero_based_slot: None, bindings }
     }
 
-    /// Values of the slots at the beginning.
-    pub fn blank(&self) -> Vec<Datum> {
+    /// Returns the initial values of the slots, all NULL.
+    pub fn initial_values(&self) -> Vec<Datum> {
         vec![Datum::Null; self.slots.len()]
     }
 }
 
-/// The error of [`Step::CaseNotFound`].
+/// Builds the error for [`Step::CaseNotFound`].
 pub fn case_not_found() -> SqlError {
     SqlError::new(SqlState(*b"20000"), "case not found").hint("CASE statement is missing ELSE part.")
 }
 
-/// The error of [`Step::End`], where `what` has to return something.
+/// Builds the error for reaching [`Step::End`] in a routine that must return a value. `what` is the
+/// kind of routine.
 pub fn no_return(what: &str) -> SqlError {
     SqlError::new(SqlState(*b"2F005"), format!("control reached end of {what} without RETURN"))
 }
 
-/// The error of [`Step::Each`] over NULL.
-pub fn nothing_to_go_over() -> SqlError {
+/// Builds the error for FOREACH over NULL.
+pub fn foreach_null_error() -> SqlError {
     SqlError::new(SqlState::NULL_NOT_ALLOWED, "FOREACH expression must not be null")
 }
 
-/// What stands in a CALL for the procedure's arguments that come out, by their numbers: the parts of its name, if it has one.
+/// For each output parameter in a CALL, returns its position and the dotted name passed for it. The
+/// name is `None` if the argument is not a plain name.
 pub fn call_targets(text: &str, routine: &RoutineDesc) -> Result<Vec<(usize, Option<Vec<String>>)>> {
     let Some(parsed) = crate::parse::parse_one(text)? else { return Ok(Vec::new()) };
     let Statement::Call(call) = parsed.statement else { return Ok(Vec::new()) };
@@ -513,26 +550,27 @@ pub fn call_targets(text: &str, routine: &RoutineDesc) -> Result<Vec<(usize, Opt
     };
     let written = |n: usize, arg: &ArgDesc| {
         let named = || call.names.iter().position(|name| name.name == arg.name);
-        let at = if n < positional { n } else { positional + named()? };
-        path(&call.args[at])
+        let step_index = if n < positional { n } else { positional + named()? };
+        path(&call.args[step_index])
     };
-    let outputs = routine.args.iter().enumerate().filter(|(_, arg)| arg.mode.comes_out());
+    let outputs = routine.args.iter().enumerate().filter(|(_, arg)| arg.mode.is_output());
     Ok(outputs.map(|(n, arg)| (n, written(n, arg))).collect())
 }
 
-/// The variables that the arguments of a call are.
-fn arguments(binder: &Binder<'_>, called: &Called) -> Vec<Slot> {
+/// Returns the variables for the arguments of a call.
+fn arguments(binder: &Binder<'_>, called: &ResolvedRoutine) -> Vec<Slot> {
     let mut given = called.args.iter();
     let slot = |arg: &ArgDesc| {
-        let ty = if arg.mode.goes_in() { given.next().copied().unwrap_or(arg.ty) } else { arg.ty };
+        let ty = if arg.mode.is_input() { given.next().copied().unwrap_or(arg.ty) } else { arg.ty };
         Slot { domain: arg.domain, fields: binder.fields_of_type(ty), ..Slot::new(&arg.name, ty) }
     };
     // A SQL body cannot refer to OUT arguments, and `$n` does not count them.
-    let is_variable = |arg: &&ArgDesc| arg.mode.goes_in() || called.routine().language != Language::Sql;
+    let is_variable = |arg: &&ArgDesc| arg.mode.is_input() || called.routine().language != Language::Sql;
     called.routine().args.iter().filter(is_variable).map(slot).collect()
 }
 
-/// The variables that a trigger's function has, in the order in which they are given; `None`: of no certain table.
+/// Returns the special variables of a trigger function, in slot order. `table` is `None` if the
+/// table is not known.
 pub fn trigger_variables(table: Option<&TableDesc>) -> Vec<Slot> {
     let row = |name| match table {
         Some(table) => {
@@ -558,21 +596,25 @@ pub fn trigger_variables(table: Option<&TableDesc>) -> Vec<Slot> {
     ]
 }
 
-/// The same of an event trigger's function.
+/// Returns the special variables of an event trigger function.
 pub fn event_variables() -> Vec<Slot> {
     ["tg_event", "tg_tag"].map(|name| Slot::new(name, TypeKind::Text)).into()
 }
 
-/// Compiles a routine as it is called; `others`: variables that it has besides its arguments.
-pub fn compile_called(binder: &Binder<'_>, called: &Called, others: Vec<Slot>) -> Result<Code> {
+/// Compiles a routine for a call. `special_variables` are defined in addition to its arguments.
+pub fn compile_called(
+    binder: &Binder<'_>,
+    called: &ResolvedRoutine,
+    special_variables: Vec<Slot>,
+) -> Result<RoutineCode> {
     let routine = called.routine();
-    // They return nothing.
+    // Event trigger functions return no value.
     let result = if routine.is_event_trigger() { Type::new(TypeKind::Void) } else { called.result };
-    let around = Surroundings {
+    let context = CompileContext {
         binder,
         name: called.desc.name(),
         args: arguments(binder, called),
-        others,
+        special_variables,
         result: Some((result, routine.result.domain)),
         is_set: routine.result.is_set,
         has_outputs: routine.outputs().next().is_some(),
@@ -580,30 +622,30 @@ pub fn compile_called(binder: &Binder<'_>, called: &Called, others: Vec<Slot>) -
         is_trigger: routine.is_trigger(),
     };
     if let Some(body) = binder.sql_body(called)? {
-        let code = sql::compile(&sql::statement_list(&body.text), &around)?;
-        return Ok(Code { bindings: Some(body.bindings), ..code });
+        let code = sql::compile(&sql::statement_list(&body.text), &context)?;
+        return Ok(RoutineCode { bindings: Some(body.bindings), ..code });
     }
     match routine.language {
-        Language::Sql => sql::compile(&routine.source, &around),
-        Language::PlPgSql => compile(&routine.source, &around),
+        Language::Sql => sql::compile(&routine.source, &context),
+        Language::PlPgSql => compile(&routine.source, &context),
     }
 }
 
 /// Returns the arguments of a SQL routine as the variables that its statements see.
-pub fn argument_variables(binder: &Binder<'_>, called: &Called) -> Variables {
+pub fn argument_variables(binder: &Binder<'_>, called: &ResolvedRoutine) -> Variables {
     let code = sql::with_arguments(called.desc.name(), arguments(binder, called));
     code.variables(0, |slot| (code.slots[slot].ty, code.slots[slot].fields.clone()))
 }
 
-/// Compiles the body of a DO.
-pub fn compile_inline(binder: &Binder<'_>, source: &str) -> Result<Code> {
+/// Compiles the body of a DO block.
+pub fn compile_inline(binder: &Binder<'_>, source: &str) -> Result<RoutineCode> {
     compile(
         source,
-        &Surroundings {
+        &CompileContext {
             binder,
             name: "inline_code_block",
             args: Vec::new(),
-            others: Vec::new(),
+            special_variables: Vec::new(),
             result: None,
             is_set: false,
             has_outputs: false,
@@ -614,14 +656,16 @@ pub fn compile_inline(binder: &Binder<'_>, source: &str) -> Result<Code> {
 }
 
 impl Fragment {
-    /// An error of preparing it, which points into it or else names it.
-    pub fn explain(&self, mut error: SqlError) -> SqlError {
-        let (whole, offset) = self.shown.as_ref().map_or((&self.text, 0), |(whole, offset)| (whole, *offset));
+    /// Attaches the fragment to an error from preparing it: as the internal query if the error has
+    /// a position, otherwise as context.
+    pub fn annotate_error(&self, mut error: SqlError) -> SqlError {
+        let (whole, offset) =
+            self.assignment.as_ref().map_or((&self.text, 0), |(whole, offset)| (whole, *offset));
         if let Some(position) = error.fields_mut().position.take() {
-            error.fields_mut().inner = Some((position + offset, whole.to_string()));
+            error.fields_mut().internal_query = Some((position + offset, whole.to_string()));
             return error;
         }
-        let what = match (self.is_statement, &self.shown) {
+        let what = match (self.is_statement, &self.assignment) {
             (true, _) => "SQL statement",
             (_, Some(_)) => "PL/pgSQL assignment",
             _ => "SQL expression",
@@ -631,7 +675,7 @@ impl Fragment {
 }
 
 impl Slot {
-    /// Whether it holds a row, or something whose type shows only when it is given.
+    /// Returns whether the variable has a row type or is a `record`.
     pub fn is_row(&self) -> bool {
         self.is_record || self.fields.is_some()
     }

@@ -1,54 +1,56 @@
-//! Blocks and statements.
+//! Parses PL/pgSQL blocks and statements, and emits their steps in one pass. Forward jumps are
+//! emitted with a placeholder target and patched later. The grammar follows PostgreSQL's
+//! `pl_gram.y`.
 
 use std::sync::Arc;
 
-use super::reader::Reader;
+use super::reader::TokenReader;
 use super::{
-    Code, Condition, Destination, Diagnostic, Handlers, Movement, Scope, Slot, Source, Step, Surroundings,
-    Target, Wanted, state_named,
+    AssignTarget, CompileContext, Diagnostic, ExceptionCondition, ExceptionHandlers, FetchDirection,
+    QuerySource, RoutineCode, RowTarget, Scope, Slot, Step, TargetType, condition_sqlstate,
 };
-use crate::parse::lex::{self, Kind, Token};
+use crate::parse::lex::{self, Token, TokenKind};
 use crate::types::{Type, TypeKind};
 use crate::{Result, SqlError, SqlState};
 
-/// How deep blocks and loops may nest.
+/// Maximum nesting depth of blocks, loops and conditionals.
 const MAX_DEPTH: usize = 200;
 
-/// The state of compiling a body.
+/// The state of the compiler for one body.
 pub(super) struct Compiler<'c, 'b, 'a> {
-    pub code: Code,
-    pub reader: Reader<'c>,
-    pub around: &'c Surroundings<'b, 'a>,
-    /// Present scope.
+    pub code: RoutineCode,
+    pub reader: TokenReader<'c>,
+    pub context: &'c CompileContext<'b, 'a>,
+    /// Index of the current scope.
     pub scope: usize,
-    /// Blocks and loops around, the innermost last.
-    frames: Vec<Frame>,
-    /// Whether each block so far has handlers.
+    /// The enclosing blocks and loops, innermost last.
+    frames: Vec<ControlFrame>,
+    /// For each block so far, whether it has an EXCEPTION clause.
     blocks: Vec<bool>,
-    /// Steps that leave blocks, and which.
+    /// The [`Step::LeaveBlocks`] steps still to patch, each with the blocks that it leaves.
     leaves: Vec<(usize, Vec<usize>)>,
-    /// Loops that run here at once.
+    /// The current nesting depth of loops.
     loops: usize,
     depth: usize,
-    /// Line and name of the statement at work.
-    pub present: (u32, &'static str),
+    /// Line and name of the statement being compiled.
+    pub current_statement: (u32, &'static str),
 }
 
-/// A block or loop that EXIT may leave.
-struct Frame {
+/// An enclosing block or loop, which EXIT can leave.
+struct ControlFrame {
     label: Option<String>,
-    /// Number of the block; none: it is a loop.
+    /// Index of the block; `None` for a loop.
     block: Option<usize>,
-    /// One of its handlers is at work.
+    /// Whether one of its exception handlers is being compiled.
     is_handling: bool,
-    /// Jumps to where it goes on, and behind it.
+    /// The jumps of CONTINUE and EXIT statements that are still to patch.
     continues: Vec<usize>,
     exits: Vec<usize>,
 }
 
-/// Compiles a body.
-pub fn compile(source: &str, around: &Surroundings<'_, '_>) -> Result<Code> {
-    let mut reader = Reader::new(source)?;
+/// Compiles a PL/pgSQL body.
+pub fn compile(source: &str, context: &CompileContext<'_, '_>) -> Result<RoutineCode> {
+    let mut reader = TokenReader::new(source)?;
     let mut columns_first = false;
     while reader.eat("#")? {
         match reader.name()?.as_str() {
@@ -63,91 +65,91 @@ pub fn compile(source: &str, around: &Surroundings<'_, '_>) -> Result<Code> {
             _ => return Err(reader.unexpected()),
         }
     }
-    let mut code = Code::default();
+    let mut code = RoutineCode::default();
     let mut names = Vec::new();
-    for arg in around.args.iter().chain(&around.others) {
-        let slot = code.slot(arg.clone());
+    for arg in context.args.iter().chain(&context.special_variables) {
+        let slot = code.add_slot(arg.clone());
         if !arg.name.is_empty() {
             names.push((arg.name.clone(), slot));
         }
     }
-    for (n, _) in around.args.iter().enumerate() {
+    for (n, _) in context.args.iter().enumerate() {
         names.push((format!("${}", n + 1).into(), n));
     }
-    code.found = code.slot(Slot::new("found", TypeKind::Bool));
+    code.found = code.add_slot(Slot::new("found", TypeKind::Bool));
     names.push(("found".into(), code.found));
-    code.scopes.push(Scope { parent: None, label: Some(around.name.into()), names });
+    code.scopes.push(Scope { parent: None, label: Some(context.name.into()), names });
     code.columns_first = columns_first;
     let mut compiler = Compiler {
         code,
         reader,
-        around,
+        context,
         scope: 0,
         frames: Vec::new(),
         blocks: Vec::new(),
         leaves: Vec::new(),
         loops: 0,
         depth: 0,
-        present: (1, "statement block"),
+        current_statement: (1, "statement block"),
     };
-    compiler.body_of_all().map_err(|error| match error.fields().position {
+    compiler.compile_body().map_err(|error| match error.fields().position {
         Some(_) => error,
         None => {
             let line = compiler.reader.line();
-            error.context(format!("compilation of PL/pgSQL function \"{}\" near line {line}", around.name))
+            error.context(format!("compilation of PL/pgSQL function \"{}\" near line {line}", context.name))
         }
     })?;
     Ok(compiler.code)
 }
 
 impl<'c> Compiler<'c, '_, '_> {
-    /// The outermost block and the end.
-    fn body_of_all(&mut self) -> Result<()> {
+    /// Compiles the outermost block, which must end the text.
+    fn compile_body(&mut self) -> Result<()> {
         let label = self.label()?;
         self.block(label)?;
         self.reader.eat(";")?;
-        if self.reader.token.kind != Kind::End {
+        if self.reader.token.kind != TokenKind::End {
             return Err(self.reader.unexpected());
         }
-        self.present = (0, "end");
-        self.push(Step::End);
-        // Only now it is known which blocks have handlers.
+        self.current_statement = (0, "end");
+        self.emit(Step::End);
+        // Only now is it known which blocks have handlers.
         for (step, blocks) in std::mem::take(&mut self.leaves) {
-            if let Step::Leave { blocks: count, .. } = &mut self.code.steps[step] {
+            if let Step::LeaveBlocks { blocks: count, .. } = &mut self.code.steps[step] {
                 *count = blocks.into_iter().filter(|block| self.blocks[*block]).count();
             }
         }
         Ok(())
     }
 
-    pub fn push(&mut self, step: Step) -> usize {
+    pub fn emit(&mut self, step: Step) -> usize {
         self.code.steps.push(step);
-        self.code.lines.push(self.present);
+        self.code.lines.push(self.current_statement);
         self.code.steps.len() - 1
     }
 
-    fn here(&self) -> usize {
+    fn next_step_index(&self) -> usize {
         self.code.steps.len()
     }
 
-    /// Has a jump go to where the next step will be.
-    fn land(&mut self, jump: usize) {
-        let here = self.here();
+    /// Points a jump at the next step to be emitted.
+    fn patch_jump(&mut self, jump: usize) {
+        let here = self.next_step_index();
         match &mut self.code.steps[jump] {
             Step::Jump(to)
-            | Step::Unless(_, to)
-            | Step::Count { end: to, .. }
-            | Step::EachOn { end: to, .. }
-            | Step::RowsOn { end: to, .. } => *to = here,
-            _ => unreachable!("it is a jump"),
+            | Step::JumpUnless(_, to)
+            | Step::ForIntStart { end: to, .. }
+            | Step::ForeachNext { end: to, .. }
+            | Step::ForRowsNext { end: to, .. } => *to = here,
+            _ => unreachable!("expected a jump step"),
         }
     }
 
     pub fn fragment(&mut self, text: &str, to: Option<Type>) -> usize {
-        self.code.fragment(text, false, to.map(|ty| (ty, None)), self.scope)
+        self.code.add_fragment(text, false, to.map(|ty| (ty, None)), self.scope)
     }
 
-    /// An expression up to some symbol or word, which is taken, too.
+    /// Compiles an expression up to the symbol or keyword `end`, and consumes that too.
     fn expression(&mut self, end: &str, to: Option<Type>) -> Result<usize> {
         let text = self.reader.until(&[end], "expression")?;
         self.check_expression(text)?;
@@ -155,13 +157,13 @@ impl<'c> Compiler<'c, '_, '_> {
         Ok(self.fragment(text, to))
     }
 
-    /// Syntax errors of an expression are those of the body.
+    /// Checks the syntax of an expression, and reports errors at their position in the body.
     pub fn check_expression(&self, text: &str) -> Result<()> {
-        crate::parse::parse_body_expression(text).map(|_| ()).map_err(|error| self.moved(error, text))
+        crate::parse::parse_plpgsql_expr(text).map(|_| ()).map_err(|error| self.relocate_error(error, text))
     }
 
-    /// An error in a part of the body, with its place in the whole.
-    pub fn moved(&self, mut error: SqlError, part: &str) -> SqlError {
+    /// Converts an error position from an offset in `part` to an offset in the body.
+    pub fn relocate_error(&self, mut error: SqlError, part: &str) -> SqlError {
         let offset = (part.as_ptr() as usize).wrapping_sub(self.reader.source.as_ptr() as usize);
         if offset < self.reader.source.len() {
             let position = &mut error.fields_mut().position;
@@ -170,7 +172,7 @@ impl<'c> Compiler<'c, '_, '_> {
         error
     }
 
-    /// `<<label>>`
+    /// Parses an optional `<<label>>`.
     fn label(&mut self) -> Result<Option<String>> {
         if !self.reader.eat("<<")? {
             return Ok(None);
@@ -184,7 +186,7 @@ impl<'c> Compiler<'c, '_, '_> {
         if !self.reader.at_name() {
             return Ok(());
         }
-        let place = self.reader.token;
+        let start_pos = self.reader.token;
         let end = self.reader.name()?;
         if label == Some(end.as_str()) {
             return Ok(());
@@ -193,7 +195,7 @@ impl<'c> Compiler<'c, '_, '_> {
             None => format!("end label \"{end}\" specified for unlabeled block"),
             Some(label) => format!("end label \"{end}\" differs from block's label \"{label}\""),
         };
-        Err(SqlError::new(SqlState::SYNTAX_ERROR, message).at(place.start))
+        Err(SqlError::new(SqlState::SYNTAX_ERROR, message).at(start_pos.start))
     }
 
     fn nested<T>(&mut self, inner: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
@@ -207,10 +209,10 @@ impl<'c> Compiler<'c, '_, '_> {
         done
     }
 
-    fn enter(&mut self, label: Option<&str>, is_loop: bool) {
+    fn push_frame(&mut self, label: Option<&str>, is_loop: bool) {
         let block = (!is_loop).then_some(self.blocks.len());
         self.blocks.extend(block.map(|_| false));
-        self.frames.push(Frame {
+        self.frames.push(ControlFrame {
             label: label.map(str::to_owned),
             block,
             is_handling: false,
@@ -219,44 +221,44 @@ impl<'c> Compiler<'c, '_, '_> {
         });
     }
 
-    /// Ends a frame: what leaves it goes on here.
-    fn leave(&mut self) {
-        let frame = self.frames.pop().expect("it was entered");
-        frame.exits.into_iter().for_each(|jump| self.land(jump));
+    /// Ends the innermost block or loop, and points its EXIT jumps here.
+    fn pop_frame(&mut self) {
+        let frame = self.frames.pop().expect("a frame is open");
+        frame.exits.into_iter().for_each(|jump| self.patch_jump(jump));
     }
 
-    /// The jumps of CONTINUE land here.
-    fn go_on_here(&mut self) {
-        let continues = std::mem::take(&mut self.frames.last_mut().expect("it was entered").continues);
-        continues.into_iter().for_each(|jump| self.land(jump));
+    /// Points the CONTINUE jumps of the innermost loop here.
+    fn patch_continues(&mut self) {
+        let continues = std::mem::take(&mut self.frames.last_mut().expect("a frame is open").continues);
+        continues.into_iter().for_each(|jump| self.patch_jump(jump));
     }
 
-    /// DECLARE … BEGIN … END.
+    /// Compiles DECLARE … BEGIN … END.
     fn block(&mut self, label: Option<String>) -> Result<()> {
         self.nested(|c| c.block_inner(label))
     }
 
     fn block_inner(&mut self, label: Option<String>) -> Result<()> {
-        let outer = (self.scope, self.present);
-        self.present = (self.reader.line(), "statement block");
+        let outer = (self.scope, self.current_statement);
+        self.current_statement = (self.reader.line(), "statement block");
         self.open_scope(label.as_deref());
-        self.enter(label.as_deref(), false);
+        self.push_frame(label.as_deref(), false);
         if self.reader.eat_word("declare")? {
             self.declarations()?;
         }
-        self.present = (self.reader.line(), "statement block");
+        self.current_statement = (self.reader.line(), "statement block");
         self.reader.expect_word("begin")?;
-        // Whether there are handlers shows at its end only.
-        let enter = self.push(Step::Jump(0));
-        self.land(enter);
+        // Emit a placeholder, because whether the block has handlers is known only at its end.
+        let enter = self.emit(Step::Jump(0));
+        self.patch_jump(enter);
         self.statements(&["exception", "end"])?;
         if self.reader.is_word("exception") {
             self.handlers(enter)?;
         }
         self.reader.expect_word("end")?;
         self.end_label(label.as_deref())?;
-        self.leave();
-        (self.scope, self.present) = outer;
+        self.pop_frame();
+        (self.scope, self.current_statement) = outer;
         Ok(())
     }
 
@@ -267,84 +269,84 @@ impl<'c> Compiler<'c, '_, '_> {
     }
 
     fn handlers(&mut self, enter: usize) -> Result<()> {
-        self.present = (self.reader.line(), "statement block");
+        self.current_statement = (self.reader.line(), "statement block");
         self.reader.advance()?;
         let frame = self.frames.last_mut().expect("the block was entered");
         frame.is_handling = true;
-        self.blocks[frame.block.expect("it is a block")] = true;
-        self.push(Step::Leave { blocks: 1, handled: 0 });
-        let mut ends = vec![self.push(Step::Jump(0))];
+        self.blocks[frame.block.expect("the frame is a block")] = true;
+        self.emit(Step::LeaveBlocks { blocks: 1, handled: 0 });
+        let mut ends = vec![self.emit(Step::Jump(0))];
         let outer = self.scope;
         self.open_scope(None);
-        let state = self.code.slot(Slot::new("sqlstate", TypeKind::Text));
-        let message = self.code.slot(Slot::new("sqlerrm", TypeKind::Text));
+        let state = self.code.add_slot(Slot::new("sqlstate", TypeKind::Text));
+        let message = self.code.add_slot(Slot::new("sqlerrm", TypeKind::Text));
         let names = &mut self.code.scopes[self.scope].names;
         names.extend([("sqlstate".into(), state), ("sqlerrm".into(), message)]);
-        let mut all = Vec::new();
+        let mut clauses = Vec::new();
         while self.reader.eat_word("when")? {
             let mut conditions = Vec::new();
             loop {
-                let place = self.reader.token;
+                let start_pos = self.reader.token;
                 let name = self.reader.name()?;
                 if name == "sqlstate" {
                     let code = self.reader.string()?;
-                    conditions.push(Condition::State(state_of(&code, place.start)?));
+                    conditions.push(ExceptionCondition::State(parse_sqlstate(&code, start_pos.start)?));
                 } else if name == "others" {
-                    conditions.push(Condition::Others);
+                    conditions.push(ExceptionCondition::Others);
                 } else {
-                    let found = state_named(&name).map(Condition::State);
-                    conditions.push(found.ok_or_else(|| unknown_condition(&name).at(place.start))?);
+                    let found = condition_sqlstate(&name).map(ExceptionCondition::State);
+                    conditions.push(found.ok_or_else(|| unknown_condition(&name).at(start_pos.start))?);
                 }
                 if !self.reader.eat_word("or")? {
                     break;
                 }
             }
             self.reader.expect_word("then")?;
-            all.push((conditions, self.here()));
+            clauses.push((conditions, self.next_step_index()));
             self.statements(&["when", "end"])?;
-            self.push(Step::Handled);
-            ends.push(self.push(Step::Jump(0)));
+            self.emit(Step::EndHandler);
+            ends.push(self.emit(Step::Jump(0)));
         }
-        if all.is_empty() {
+        if clauses.is_empty() {
             return Err(self.reader.unexpected());
         }
-        ends.into_iter().for_each(|jump| self.land(jump));
+        ends.into_iter().for_each(|jump| self.patch_jump(jump));
         self.scope = outer;
-        self.code.handlers.push(Handlers { all, state, message });
-        self.code.steps[enter] = Step::Enter(self.code.handlers.len() - 1);
+        self.code.handlers.push(ExceptionHandlers { clauses, state, message });
+        self.code.steps[enter] = Step::EnterBlock(self.code.handlers.len() - 1);
         Ok(())
     }
 
     fn statements(&mut self, ends: &[&str]) -> Result<()> {
         while !self.reader.is_any(ends) {
-            if self.reader.token.kind == Kind::End {
+            if self.reader.token.kind == TokenKind::End {
                 return Err(self.reader.unexpected());
             }
-            let outer = self.present;
+            let outer = self.current_statement;
             self.statement()?;
-            self.present = outer;
+            self.current_statement = outer;
         }
         Ok(())
     }
 
     fn is_assignment(&self) -> Result<bool> {
-        if !self.reader.at_name() && self.reader.token.kind != Kind::Param {
+        if !self.reader.at_name() && self.reader.token.kind != TokenKind::Param {
             return Ok(false);
         }
-        // `name`, `.name` and `[…]` up to `:=` or `=`.
-        let (mut place, mut depth) = (self.reader.token.end, 0);
+        // Scan over `name`, `.name` and `[…]` up to `:=` or `=`.
+        let (mut start_pos, mut depth) = (self.reader.token.end, 0);
         loop {
-            let token = lex::scan(self.reader.source, place)?;
+            let token = lex::scan(self.reader.source, start_pos)?;
             let text = &self.reader.source[token.start..token.end];
             match text {
                 "[" => depth += 1,
                 "]" if depth > 0 => depth -= 1,
-                _ if depth > 0 && token.kind != Kind::End => {}
+                _ if depth > 0 && token.kind != TokenKind::End => {}
                 ":=" | "=" => return Ok(true),
-                "." => place = lex::scan(self.reader.source, token.end)?.end,
+                "." => start_pos = lex::scan(self.reader.source, token.end)?.end,
                 _ => return Ok(false),
             }
-            place = place.max(token.end);
+            start_pos = start_pos.max(token.end);
         }
     }
 
@@ -356,15 +358,15 @@ impl<'c> Compiler<'c, '_, '_> {
             return self.reader.expect(";");
         }
         if self.reader.is_any(&["loop", "while", "for", "foreach"]) {
-            self.present.0 = line;
-            self.nested(|c| c.repeated(label))?;
+            self.current_statement.0 = line;
+            self.nested(|c| c.loop_statement(label))?;
             return self.reader.expect(";");
         }
         if label.is_some() {
             return Err(self.reader.unexpected());
         }
         if self.is_assignment()? {
-            self.present = (line, "assignment");
+            self.current_statement = (line, "assignment");
             let start = self.reader.token.start;
             let (target, ty) = self.target()?;
             self.reader.advance()?;
@@ -372,19 +374,19 @@ impl<'c> Compiler<'c, '_, '_> {
             let value = self.expression(";", None)?;
             let fragment = &mut self.code.fragments[value];
             let whole = &self.reader.source[start..start + offset + fragment.text.len()];
-            (fragment.to, fragment.shown) = (ty, Some((whole.into(), offset)));
-            self.push(Step::Assign(target, value));
+            (fragment.target_type, fragment.assignment) = (ty, Some((whole.into(), offset)));
+            self.emit(Step::Assign(target, value));
             return Ok(());
         }
         let word = self.reader.text().to_ascii_lowercase();
         let name =
             STATEMENTS.iter().find(|(first, _)| *first == word).map_or("SQL statement", |(_, name)| name);
-        self.present = (line, name);
+        self.current_statement = (line, name);
         match word.as_str() {
-            "if" => self.nested(Self::conditional),
+            "if" => self.nested(Self::if_statement),
             "case" => self.nested(Self::case),
             "exit" | "continue" => self.exit(),
-            "return" => self.returned(),
+            "return" => self.return_statement(),
             "raise" => self.raise(),
             "null" => {
                 self.reader.advance()?;
@@ -395,7 +397,7 @@ impl<'c> Compiler<'c, '_, '_> {
                 let text = self.reader.until(&[";"], "expression")?;
                 self.reader.advance()?;
                 let statement = self.sql(&format!("SELECT {text}"), text)?;
-                self.push(Step::Perform(statement));
+                self.emit(Step::Perform(statement));
                 Ok(())
             }
             "execute" => self.execute(),
@@ -407,7 +409,7 @@ impl<'c> Compiler<'c, '_, '_> {
                     true => Some(self.expression(";", Some(TypeKind::Text.into()))?),
                     false => self.reader.advance().map(|_| None)?,
                 };
-                self.push(Step::Assert(condition, message));
+                self.emit(Step::Assert(condition, message));
                 Ok(())
             }
             "get" => self.diagnostics(),
@@ -416,7 +418,7 @@ impl<'c> Compiler<'c, '_, '_> {
             "close" => {
                 self.reader.advance()?;
                 let cursor = self.cursor_variable()?;
-                self.push(Step::Close(cursor));
+                self.emit(Step::Close(cursor));
                 self.reader.expect(";")
             }
             "commit" | "rollback" => {
@@ -426,21 +428,22 @@ impl<'c> Compiler<'c, '_, '_> {
                     chain = !self.reader.eat_word("no")?;
                     self.reader.expect_word("chain")?;
                 }
-                self.push(Step::EndTransaction { commit: word == "commit", chain });
+                self.emit(Step::EndTransaction { commit: word == "commit", chain });
                 self.reader.expect(";")
             }
             "call" => {
                 let text = self.reader.until(&[";"], "expression")?;
                 self.reader.advance()?;
                 let statement = self.sql(text, text)?;
-                self.push(Step::Call(statement));
+                self.emit(Step::Call(statement));
                 Ok(())
             }
             _ => self.plain_sql(),
         }
     }
 
-    /// The variable of a name; `None`: there is none.
+    /// Resolves a possibly label-qualified name. Returns the variable's slot and the number of name
+    /// parts used.
     pub fn find(&self, parts: &[String]) -> Option<(usize, usize)> {
         let mut scope = Some(self.scope);
         while let Some(at) = scope {
@@ -461,26 +464,26 @@ impl<'c> Compiler<'c, '_, '_> {
         None
     }
 
-    /// What an assignment is to, and the type that it takes.
-    fn target(&mut self) -> Result<(Target, Option<Wanted>)> {
-        let place = self.reader.token;
+    /// Parses an assignment target. Also returns the type to cast the value to, if known.
+    fn target(&mut self) -> Result<(AssignTarget, Option<TargetType>)> {
+        let start_pos = self.reader.token;
         let parts = match self.reader.token.kind {
-            Kind::Param => vec![self.reader.text().to_owned()],
+            TokenKind::Param => vec![self.reader.text().to_owned()],
             _ => Vec::new(),
         };
         let parts =
             if parts.is_empty() { self.reader.path()? } else { self.reader.advance().map(|_| parts)? };
         let Some((slot, used)) = self.find(&parts) else {
             let message = format!("\"{}\" is not a known variable", parts.join("."));
-            return Err(SqlError::new(SqlState::SYNTAX_ERROR, message).at(place.start));
+            return Err(SqlError::new(SqlState::SYNTAX_ERROR, message).at(start_pos.start));
         };
         let variable = &self.code.slots[slot];
         if variable.is_constant {
             let message = format!("variable \"{}\" is declared CONSTANT", variable.name);
-            return Err(SqlError::new(SqlState(*b"22005"), message).at(place.start));
+            return Err(SqlError::new(SqlState(*b"22005"), message).at(start_pos.start));
         }
         let ty = (variable.ty, variable.domain);
-        // `[…]` and names behind it are parts.
+        // Subscripts, and field names after them, select a part of the variable.
         let mut ahead = self.reader.clone();
         while ahead.is("[") || ahead.is(".") {
             if ahead.eat("[")? {
@@ -490,36 +493,40 @@ impl<'c> Compiler<'c, '_, '_> {
             }
             ahead.advance()?;
         }
-        let has_links = ahead.previous_end != self.reader.previous_end;
+        let has_subscripts = ahead.previous_end != self.reader.previous_end;
         if let Some(field) = parts.get(used) {
             if !variable.is_record && variable.fields.is_none() {
                 let message = format!("\"{}\" is not a known variable", parts.join("."));
-                return Err(SqlError::new(SqlState::SYNTAX_ERROR, message).at(place.start));
+                return Err(SqlError::new(SqlState::SYNTAX_ERROR, message).at(start_pos.start));
             }
             let fields = variable.fields.as_deref().unwrap_or_default();
             let ty = fields.iter().find(|other| other.name == *field).map(|field| (field.ty, None));
-            let target = Target::Field(slot, field.as_str().into());
-            if !has_links && parts.len() == used + 1 {
+            let target = AssignTarget::Field(slot, field.as_str().into());
+            if !has_subscripts && parts.len() == used + 1 {
                 return Ok((target, ty));
             }
-            return Ok((self.part_of(target, &parts[used - 1], (place, used + 1), ahead)?, None));
+            return Ok((self.part_target(target, &parts[used - 1], (start_pos, used + 1), ahead)?, None));
         }
-        if has_links {
-            return Ok((self.part_of(Target::Slot(slot), &parts[used - 1], (place, used), ahead)?, None));
+        if has_subscripts {
+            return Ok((
+                self.part_target(AssignTarget::Slot(slot), &parts[used - 1], (start_pos, used), ahead)?,
+                None,
+            ));
         }
         let is_row = variable.is_record || variable.fields.is_some();
-        Ok((Target::Slot(slot), (!is_row).then_some(ty)))
+        Ok((AssignTarget::Slot(slot), (!is_row).then_some(ty)))
     }
 
-    /// A part of a variable called `name`, or of a field of it: `base`, which is the last of so many names from `first` on. `end`
-    /// stands behind it.
-    fn part_of(
+    /// Builds the target for an element or subfield of `base`. `base` is the variable or field
+    /// called `name`, the last of `names` dotted names that start at `first`. `end` is a reader
+    /// positioned after the whole target.
+    fn part_target(
         &mut self,
-        base: Target,
+        base: AssignTarget,
         name: &str,
         (first, names): (Token, usize),
-        end: Reader<'c>,
-    ) -> Result<Target> {
+        end: TokenReader<'c>,
+    ) -> Result<AssignTarget> {
         let mut start = first.end;
         for _ in 1..names {
             let dot = lex::scan(self.reader.source, start)?;
@@ -527,15 +534,15 @@ impl<'c> Compiler<'c, '_, '_> {
         }
         let text =
             format!("\"{}\"{}", name.replace('"', "\"\""), &self.reader.source[start..end.previous_end]);
-        crate::parse::parse_part(&text)?;
+        crate::parse::parse_assignment_target(&text)?;
         self.reader = end;
-        Ok(Target::Part(Box::new(base), self.fragment(&text, None)))
+        Ok(AssignTarget::Part(Box::new(base), self.fragment(&text, None)))
     }
 
-    /// What follows INTO.
-    fn into(&mut self) -> Result<Destination> {
+    /// Parses the targets after INTO.
+    fn parse_into(&mut self) -> Result<RowTarget> {
         let (first, _) = self.target()?;
-        if let Target::Slot(slot) = first
+        if let AssignTarget::Slot(slot) = first
             && (self.code.slots[slot].is_record || self.code.slots[slot].fields.is_some())
         {
             if self.reader.is(",") {
@@ -545,42 +552,43 @@ impl<'c> Compiler<'c, '_, '_> {
                 );
                 return Err(SqlError::new(SqlState::SYNTAX_ERROR, message).at(self.reader.token.start));
             }
-            return Ok(Destination::Row(slot));
+            return Ok(RowTarget::Row(slot));
         }
         let mut targets = vec![first];
         while self.reader.eat(",")? {
             targets.push(self.target()?.0);
         }
-        Ok(Destination::List(targets))
+        Ok(RowTarget::List(targets))
     }
 
-    /// A statement of SQL; `part` is where it stands in the body.
+    /// Checks a SQL statement and adds it as a fragment. `part` is the slice of the body that it
+    /// came from.
     fn sql(&mut self, text: &str, part: &str) -> Result<usize> {
         crate::parse::parse_one(text).map_err(|error| {
-            let mut error = self.moved(error, part);
+            let mut error = self.relocate_error(error, part);
             let prefix = text.len() - part.len();
             if let Some(position) = &mut error.fields_mut().position {
                 *position = position.saturating_sub(prefix);
             }
             error
         })?;
-        Ok(self.code.fragment(text, true, None, self.scope))
+        Ok(self.code.add_fragment(text, true, None, self.scope))
     }
 
-    /// A statement that is none of PL/pgSQL's: its INTO is cut out.
+    /// Compiles a plain SQL statement, and removes its INTO clause.
     fn plain_sql(&mut self) -> Result<()> {
         let first = self.reader.token;
-        if first.kind != Kind::Word && !self.reader.is("(") {
+        if first.kind != TokenKind::Word && !self.reader.is("(") {
             return Err(self.reader.unexpected());
         }
         let mut cut = None;
         let (mut depth, mut previous) = (0_usize, String::new());
         while !(self.reader.is(";") && depth == 0) {
-            if self.reader.token.kind == Kind::End {
+            if self.reader.token.kind == TokenKind::End {
                 let message = "missing \";\" at end of SQL statement";
                 return Err(SqlError::new(SqlState::SYNTAX_ERROR, message).at(self.reader.token.start));
             }
-            // INSERT INTO, and SELECT … INTO of CREATE TABLE, are no INTO of PL/pgSQL.
+            // The INTO of INSERT or MERGE, or inside CREATE, GRANT or IMPORT, belongs to SQL.
             let is_own = self.reader.is_word("into")
                 && depth == 0
                 && !matches!(previous.as_str(), "insert" | "merge")
@@ -590,7 +598,7 @@ impl<'c> Compiler<'c, '_, '_> {
                 let start = self.reader.token.start;
                 self.reader.advance()?;
                 let strict = self.reader.eat_word("strict")?;
-                let into = self.into()?;
+                let into = self.parse_into()?;
                 cut = Some((start..self.reader.previous_end, into, strict));
                 previous.clear();
                 continue;
@@ -609,27 +617,27 @@ impl<'c> Compiler<'c, '_, '_> {
             None => (whole.to_owned(), None),
             Some((range, into, strict)) => {
                 let (start, end) = (range.start - first.start, range.end - first.start);
-                // Blanks keep the places of what follows.
+                // Replace the clause with spaces, to preserve error positions.
                 let blank = " ".repeat(end - start);
                 (format!("{}{blank}{}", &whole[..start], &whole[end..]), Some((into, strict)))
             }
         };
         let statement = self.sql(&text, whole)?;
-        self.push(Step::Sql(statement, into));
+        self.emit(Step::Sql(statement, into));
         Ok(())
     }
 
-    fn conditional(&mut self) -> Result<()> {
+    fn if_statement(&mut self) -> Result<()> {
         let mut ends = Vec::new();
         self.reader.advance()?;
         loop {
             let condition = self.expression("then", Some(TypeKind::Bool.into()))?;
-            let unless = self.push(Step::Unless(condition, 0));
+            let unless = self.emit(Step::JumpUnless(condition, 0));
             self.statements(&["elsif", "elseif", "else", "end"])?;
             if !self.reader.is_word("end") {
-                ends.push(self.push(Step::Jump(0)));
+                ends.push(self.emit(Step::Jump(0)));
             }
-            self.land(unless);
+            self.patch_jump(unless);
             if self.reader.eat_word("elsif")? || self.reader.eat_word("elseif")? {
                 continue;
             }
@@ -638,7 +646,7 @@ impl<'c> Compiler<'c, '_, '_> {
             }
             break;
         }
-        ends.into_iter().for_each(|jump| self.land(jump));
+        ends.into_iter().for_each(|jump| self.patch_jump(jump));
         self.reader.expect_word("end")?;
         self.reader.expect_word("if")?;
         self.reader.expect(";")
@@ -652,12 +660,12 @@ impl<'c> Compiler<'c, '_, '_> {
             let text = self.reader.until(&["when"], "expression")?;
             self.check_expression(text)?;
             let value = self.fragment(text, None);
-            // It has the type of whatever it is given.
-            let name = format!("__Case__Variable_{}__", self.here());
-            let slot = self.code.slot(Slot::record(&name));
+            // Use a record slot, which takes the type of the operand.
+            let name = format!("__Case__Variable_{}__", self.next_step_index());
+            let slot = self.code.add_slot(Slot::record(&name));
             self.open_scope(None);
             self.code.scopes[self.scope].names.push((name.as_str().into(), slot));
-            self.push(Step::Assign(Target::Slot(slot), value));
+            self.emit(Step::Assign(AssignTarget::Slot(slot), value));
             operand = Some(name);
         }
         let mut ends = Vec::new();
@@ -668,48 +676,48 @@ impl<'c> Compiler<'c, '_, '_> {
                 Some(name) => self.fragment(&format!("\"{name}\" IN ({text})"), Some(TypeKind::Bool.into())),
                 None => self.fragment(text, Some(TypeKind::Bool.into())),
             };
-            let unless = self.push(Step::Unless(condition, 0));
+            let unless = self.emit(Step::JumpUnless(condition, 0));
             self.statements(&["when", "else", "end"])?;
-            ends.push(self.push(Step::Jump(0)));
-            self.land(unless);
+            ends.push(self.emit(Step::Jump(0)));
+            self.patch_jump(unless);
         }
         if self.reader.eat_word("else")? {
             self.statements(&["end"])?;
         } else {
-            self.push(Step::CaseNotFound);
+            self.emit(Step::CaseNotFound);
         }
-        ends.into_iter().for_each(|jump| self.land(jump));
+        ends.into_iter().for_each(|jump| self.patch_jump(jump));
         self.scope = outer;
         self.reader.expect_word("end")?;
         self.reader.expect_word("case")?;
         self.reader.expect(";")
     }
 
-    /// LOOP, WHILE, FOR and FOREACH, up to the semicolon.
-    fn repeated(&mut self, label: Option<String>) -> Result<()> {
+    /// Compiles LOOP, WHILE, FOR or FOREACH, up to the semicolon.
+    fn loop_statement(&mut self, label: Option<String>) -> Result<()> {
         let outer = self.scope;
         let number = self.loops;
         self.loops += 1;
         self.code.loops = self.code.loops.max(self.loops);
         self.open_scope(label.as_deref());
-        self.enter(label.as_deref(), true);
+        self.push_frame(label.as_deref(), true);
         if self.reader.eat_word("loop")? {
-            self.present.1 = "LOOP";
-            let start = self.here();
-            self.body()?;
-            self.go_on_here();
-            self.push(Step::Jump(start));
-            self.leave();
+            self.current_statement.1 = "LOOP";
+            let start = self.next_step_index();
+            self.loop_body()?;
+            self.patch_continues();
+            self.emit(Step::Jump(start));
+            self.pop_frame();
         } else if self.reader.eat_word("while")? {
-            self.present.1 = "WHILE";
-            let start = self.here();
+            self.current_statement.1 = "WHILE";
+            let start = self.next_step_index();
             let condition = self.expression("loop", Some(TypeKind::Bool.into()))?;
-            let unless = self.push(Step::Unless(condition, 0));
-            self.body()?;
-            self.go_on_here();
-            self.push(Step::Jump(start));
-            self.land(unless);
-            self.leave();
+            let unless = self.emit(Step::JumpUnless(condition, 0));
+            self.loop_body()?;
+            self.patch_continues();
+            self.emit(Step::Jump(start));
+            self.patch_jump(unless);
+            self.pop_frame();
         } else if self.reader.eat_word("foreach")? {
             self.foreach(number)?;
         } else {
@@ -722,15 +730,15 @@ impl<'c> Compiler<'c, '_, '_> {
         Ok(())
     }
 
-    fn body(&mut self) -> Result<()> {
+    fn loop_body(&mut self) -> Result<()> {
         self.statements(&["end"])?;
         self.reader.expect_word("end")?;
         self.reader.expect_word("loop")
     }
 
     fn foreach(&mut self, number: usize) -> Result<()> {
-        self.present.1 = "FOREACH over array";
-        let into = self.into()?;
+        self.current_statement.1 = "FOREACH over array";
+        let into = self.parse_into()?;
         let mut slice = 0;
         if self.reader.eat_word("slice")? {
             slice = self.reader.text().parse().map_err(|_| self.reader.unexpected())?;
@@ -739,20 +747,20 @@ impl<'c> Compiler<'c, '_, '_> {
         self.reader.expect_word("in")?;
         self.reader.expect_word("array")?;
         let array = self.expression("loop", None)?;
-        self.push(Step::Each { number, array, slice });
-        let next = self.push(Step::EachOn { number, into, end: 0 });
-        self.body()?;
-        self.go_on_here();
-        self.push(Step::Jump(next));
-        self.land(next);
-        self.leave();
-        self.push(Step::LoopEnd { number, tells: true });
+        self.emit(Step::ForeachStart { number, array, slice });
+        let next = self.emit(Step::ForeachNext { number, into, end: 0 });
+        self.loop_body()?;
+        self.patch_continues();
+        self.emit(Step::Jump(next));
+        self.patch_jump(next);
+        self.pop_frame();
+        self.emit(Step::LoopEnd { number, sets_found: true });
         Ok(())
     }
 
     fn for_loop(&mut self, number: usize) -> Result<()> {
-        let place = self.reader.token;
-        // Whether it counts shows behind IN only.
+        let start_pos = self.reader.token;
+        // Only the text after IN shows whether this is an integer loop.
         let mut ahead = self.reader.clone();
         ahead.until(&["in"], "expression")?;
         ahead.advance()?;
@@ -762,9 +770,9 @@ impl<'c> Compiler<'c, '_, '_> {
         let bound = ahead.at_name().then(|| ahead.path().ok()).flatten().and_then(|path| self.find(&path));
         let bound = bound.filter(|(slot, _)| self.code.slots[*slot].ty.kind == TypeKind::Refcursor);
         let bound = bound.filter(|_| ahead.is("(") || ahead.is_word("loop"));
-        let counts = !is_query && bound.is_none() && has_range(&ahead)?;
-        if counts {
-            self.present.1 = "FOR with integer loop variable";
+        let is_integer_loop = !is_query && bound.is_none() && has_range(&ahead)?;
+        if is_integer_loop {
+            self.current_statement.1 = "FOR with integer loop variable";
             let name = self.reader.name()?;
             self.reader.expect_word("in")?;
             self.reader.eat_word("reverse")?;
@@ -780,70 +788,70 @@ impl<'c> Compiler<'c, '_, '_> {
                 true => Some(self.expression("loop", int4)?),
                 false => self.reader.advance().map(|_| None)?,
             };
-            let slot = self.code.slot(Slot::new(&name, TypeKind::Int4));
+            let slot = self.code.add_slot(Slot::new(&name, TypeKind::Int4));
             self.open_scope(None);
             self.code.scopes[self.scope].names.push((name.as_str().into(), slot));
-            let count = self.push(Step::Count { number, slot, from, to, by, reverse, end: 0 });
-            let body = self.here();
-            self.body()?;
-            self.go_on_here();
-            self.push(Step::CountOn { number, slot, body });
-            self.land(count);
+            let count = self.emit(Step::ForIntStart { number, slot, from, to, by, reverse, end: 0 });
+            let body = self.next_step_index();
+            self.loop_body()?;
+            self.patch_continues();
+            self.emit(Step::ForIntNext { number, slot, body });
+            self.patch_jump(count);
         } else {
             let into = match bound {
-                // The loop of a bound cursor has a record of its own.
+                // A loop over a bound cursor declares its own record variable.
                 Some(_) => {
                     let name = self.reader.name()?;
-                    let slot = self.code.slot(Slot::record(&name));
+                    let slot = self.code.add_slot(Slot::record(&name));
                     self.open_scope(None);
                     self.code.scopes[self.scope].names.push((name.as_str().into(), slot));
-                    Destination::Row(slot)
+                    RowTarget::Row(slot)
                 }
-                None => match self.into() {
+                None => match self.parse_into() {
                     Err(error) if error.message().ends_with("is not a known variable") => {
                         let message = "loop variable of loop over rows must be a record variable or list of scalar variables";
-                        return Err(SqlError::new(SqlState::DATATYPE_MISMATCH, message).at(place.start));
+                        return Err(SqlError::new(SqlState::DATATYPE_MISMATCH, message).at(start_pos.start));
                     }
                     into => into?,
                 },
             };
             self.reader.expect_word("in")?;
             let source = if let Some((slot, _)) = bound {
-                self.present.1 = "FOR over cursor";
+                self.current_statement.1 = "FOR over cursor";
                 self.reader.path()?;
                 let args = self.cursor_arguments(slot)?;
-                Source::Bound(slot, args)
+                QuerySource::Bound(slot, args)
             } else if self.reader.eat_word("execute")? {
-                self.present.1 = "FOR over EXECUTE statement";
+                self.current_statement.1 = "FOR over EXECUTE statement";
                 self.dynamic(&["loop"])?
             } else {
-                self.present.1 = "FOR over SELECT rows";
+                self.current_statement.1 = "FOR over SELECT rows";
                 let text = self.reader.until(&["loop"], "expression")?;
-                Source::Query(self.sql(text, text)?)
+                QuerySource::Query(self.sql(text, text)?)
             };
             self.reader.expect_word("loop")?;
-            self.push(Step::Rows { number, source });
-            let next = self.push(Step::RowsOn { number, into, end: 0 });
-            self.body()?;
-            self.go_on_here();
-            self.push(Step::Jump(next));
-            self.land(next);
+            self.emit(Step::ForRowsStart { number, source });
+            let next = self.emit(Step::ForRowsNext { number, into, end: 0 });
+            self.loop_body()?;
+            self.patch_continues();
+            self.emit(Step::Jump(next));
+            self.patch_jump(next);
         }
-        self.leave();
-        self.push(Step::LoopEnd { number, tells: true });
+        self.pop_frame();
+        self.emit(Step::LoopEnd { number, sets_found: true });
         Ok(())
     }
 
-    /// The text of EXECUTE with what follows USING, up to some word.
-    fn dynamic(&mut self, ends: &[&str]) -> Result<Source> {
+    /// Parses the command and the USING clause of EXECUTE, up to one of `ends`.
+    fn dynamic(&mut self, ends: &[&str]) -> Result<QuerySource> {
         let all: Vec<&str> = ends.iter().copied().chain(["using", "into"]).collect();
         let text = self.reader.until(&all, "expression")?;
         self.check_expression(text)?;
         let command = self.fragment(text, Some(TypeKind::Text.into()));
-        Ok(Source::Dynamic(command, self.using(ends)?))
+        Ok(QuerySource::Dynamic(command, self.using(ends)?))
     }
 
-    /// `USING a, b`, if it is there.
+    /// Parses an optional `USING a, b`.
     fn using(&mut self, ends: &[&str]) -> Result<Vec<usize>> {
         let mut args = Vec::new();
         if self.reader.eat_word("using")? {
@@ -862,25 +870,27 @@ impl<'c> Compiler<'c, '_, '_> {
 
     fn execute(&mut self) -> Result<()> {
         self.reader.advance()?;
-        let Source::Dynamic(command, mut using) = self.dynamic(&[";"])? else { unreachable!("it is one") };
+        let QuerySource::Dynamic(command, mut using) = self.dynamic(&[";"])? else {
+            unreachable!("expected a dynamic source")
+        };
         let mut into = None;
         while !self.reader.eat(";")? {
             if self.reader.eat_word("into")? {
                 let strict = self.reader.eat_word("strict")?;
-                into = Some((self.into()?, strict));
+                into = Some((self.parse_into()?, strict));
             } else if self.reader.is_word("using") {
                 using = self.using(&[";"])?;
             } else {
                 return Err(self.reader.unexpected());
             }
         }
-        self.push(Step::Execute(command, using, into));
+        self.emit(Step::Execute(command, using, into));
         Ok(())
     }
 
     fn exit(&mut self) -> Result<()> {
         let is_exit = self.reader.is_word("exit");
-        let place = self.reader.advance()?;
+        let start_pos = self.reader.advance()?;
         let label = match self.reader.at_name() && !self.reader.is_word("when") {
             true => Some((self.reader.token.start, self.reader.name()?)),
             false => None,
@@ -889,7 +899,7 @@ impl<'c> Compiler<'c, '_, '_> {
             true => Some(self.expression(";", Some(TypeKind::Bool.into()))?),
             false => self.reader.expect(";").map(|()| None)?,
         };
-        let fits = |frame: &Frame| match &label {
+        let fits = |frame: &ControlFrame| match &label {
             Some((_, label)) => frame.label.as_ref() == Some(label),
             None => frame.block.is_none(),
         };
@@ -905,23 +915,25 @@ impl<'c> Compiler<'c, '_, '_> {
                 None => {
                     let tail = if is_exit { ", unless it has a label" } else { "" };
                     let message = format!("{word} cannot be used outside a loop{tail}");
-                    SqlError::new(SqlState::SYNTAX_ERROR, message).at(place.start)
+                    SqlError::new(SqlState::SYNTAX_ERROR, message).at(start_pos.start)
                 }
             });
         };
         if !is_exit && self.frames[at].block.is_some() {
-            let message =
-                format!("block label \"{}\" cannot be used in CONTINUE", label.expect("it has one").1);
-            return Err(SqlError::new(SqlState::SYNTAX_ERROR, message).at(place.start));
+            let message = format!(
+                "block label \"{}\" cannot be used in CONTINUE",
+                label.expect("only a label selects a block").1
+            );
+            return Err(SqlError::new(SqlState::SYNTAX_ERROR, message).at(start_pos.start));
         }
-        let unless = condition.map(|condition| self.push(Step::Unless(condition, 0)));
-        // A block that is itself what EXIT leaves is left, too.
+        let unless = condition.map(|condition| self.emit(Step::JumpUnless(condition, 0)));
+        // If EXIT targets a block, that block counts as left too.
         let left = self.frames[at..].iter().filter(|frame| frame.block.is_some());
         let handled = left.clone().filter(|frame| frame.is_handling).count();
         let blocks = left.filter(|frame| !frame.is_handling).filter_map(|frame| frame.block).collect();
-        let leave = self.push(Step::Leave { blocks: 0, handled });
+        let leave = self.emit(Step::LeaveBlocks { blocks: 0, handled });
         self.leaves.push((leave, blocks));
-        let jump = self.push(Step::Jump(0));
+        let jump = self.emit(Step::Jump(0));
         let frame = &mut self.frames[at];
         if is_exit {
             frame.exits.push(jump)
@@ -929,25 +941,25 @@ impl<'c> Compiler<'c, '_, '_> {
             frame.continues.push(jump)
         }
         if let Some(unless) = unless {
-            self.land(unless);
+            self.patch_jump(unless);
         }
         Ok(())
     }
 
-    fn returned(&mut self) -> Result<()> {
-        let place = self.reader.advance()?;
-        let refused = |message: &'static str, at: usize| {
+    fn return_statement(&mut self) -> Result<()> {
+        let start_pos = self.reader.advance()?;
+        let mismatch = |message: &'static str, at: usize| {
             Err(SqlError::new(SqlState::DATATYPE_MISMATCH, message).at(at))
         };
-        let around = self.around;
-        let result = around.result.filter(|(ty, _)| !matches!(ty.kind, TypeKind::Void | TypeKind::Trigger));
+        let context = self.context;
+        let result = context.result.filter(|(ty, _)| !matches!(ty.kind, TypeKind::Void | TypeKind::Trigger));
         if self.reader.eat_word("next")? {
-            self.present.1 = "RETURN NEXT";
-            if !around.is_set {
-                return refused("cannot use RETURN NEXT in a non-SETOF function", place.start);
+            self.current_statement.1 = "RETURN NEXT";
+            if !context.is_set {
+                return mismatch("cannot use RETURN NEXT in a non-SETOF function", start_pos.start);
             }
-            if around.has_outputs && !self.reader.is(";") {
-                return refused(
+            if context.has_outputs && !self.reader.is(";") {
+                return mismatch(
                     "RETURN NEXT cannot have a parameter in function with OUT parameters",
                     self.reader.token.start,
                 );
@@ -956,31 +968,31 @@ impl<'c> Compiler<'c, '_, '_> {
                 true => None,
                 false => {
                     let value = self.expression(";", None)?;
-                    self.code.fragments[value].to =
+                    self.code.fragments[value].target_type =
                         result.filter(|(ty, _)| ty.kind.repr() != crate::types::Repr::Record);
                     Some(value)
                 }
             };
-            self.push(Step::ReturnNext(value));
+            self.emit(Step::ReturnNext(value));
             return Ok(());
         }
         if self.reader.eat_word("query")? {
-            self.present.1 = "RETURN QUERY";
-            if !around.is_set {
-                return refused("cannot use RETURN QUERY in a non-SETOF function", place.start);
+            self.current_statement.1 = "RETURN QUERY";
+            if !context.is_set {
+                return mismatch("cannot use RETURN QUERY in a non-SETOF function", start_pos.start);
             }
             let source = if self.reader.eat_word("execute")? {
                 self.dynamic(&[";"])?
             } else {
                 let text = self.reader.until(&[";"], "expression")?;
-                Source::Query(self.sql(text, text)?)
+                QuerySource::Query(self.sql(text, text)?)
             };
             self.reader.expect(";")?;
-            self.push(Step::ReturnQuery(source));
+            self.emit(Step::ReturnQuery(source));
             return Ok(());
         }
         if self.reader.eat(";")? {
-            if !around.is_set && !around.has_outputs && result.is_some() {
+            if !context.is_set && !context.has_outputs && result.is_some() {
                 let message = "missing expression";
                 return Err(lex::error_at(
                     self.reader.source,
@@ -989,27 +1001,28 @@ impl<'c> Compiler<'c, '_, '_> {
                     message,
                 ));
             }
-            self.push(Step::Return(None));
+            self.emit(Step::Return(None));
             return Ok(());
         }
         let at = self.reader.token.start;
-        if around.is_set {
+        if context.is_set {
             let hint = "Use RETURN NEXT or RETURN QUERY.";
             let message = "RETURN cannot have a parameter in function returning set";
             return Err(SqlError::new(SqlState::DATATYPE_MISMATCH, message).hint(hint).at(at));
         }
-        if around.is_procedure {
-            return refused("RETURN cannot have a parameter in a procedure", at);
+        if context.is_procedure {
+            return mismatch("RETURN cannot have a parameter in a procedure", at);
         }
-        if around.has_outputs {
-            return refused("RETURN cannot have a parameter in function with OUT parameters", at);
+        if context.has_outputs {
+            return mismatch("RETURN cannot have a parameter in function with OUT parameters", at);
         }
-        if result.is_none() && !around.is_trigger {
-            return refused("RETURN cannot have a parameter in function returning void", at);
+        if result.is_none() && !context.is_trigger {
+            return mismatch("RETURN cannot have a parameter in function returning void", at);
         }
         let value = self.expression(";", None)?;
-        self.code.fragments[value].to = result.filter(|(ty, _)| ty.kind.repr() != crate::types::Repr::Record);
-        self.push(Step::Return(Some(value)));
+        self.code.fragments[value].target_type =
+            result.filter(|(ty, _)| ty.kind.repr() != crate::types::Repr::Record);
+        self.emit(Step::Return(Some(value)));
         Ok(())
     }
 
@@ -1026,52 +1039,52 @@ impl<'c> Compiler<'c, '_, '_> {
             if !self.reader.eat(":=")? {
                 self.reader.expect("=")?;
             }
-            let place = self.reader.token;
+            let start_pos = self.reader.token;
             let name = self.reader.name()?;
             let found = DIAGNOSTICS.iter().find(|(other, ..)| *other == name);
-            let Some((_, item, of_stacked)) = found else {
+            let Some((_, item, is_stacked_item)) = found else {
                 return Err(lex::error_at(
                     self.reader.source,
-                    place.start,
-                    place.end,
+                    start_pos.start,
+                    start_pos.end,
                     "unrecognized GET DIAGNOSTICS item",
                 ));
             };
-            if *of_stacked != stacked && *item != Diagnostic::Context {
+            if *is_stacked_item != stacked && *item != Diagnostic::Context {
                 let which = if stacked { "STACKED" } else { "CURRENT" };
                 let message = format!(
                     "diagnostics item {} is not allowed in GET {which} DIAGNOSTICS",
                     name.to_ascii_uppercase()
                 );
-                return Err(SqlError::new(SqlState::SYNTAX_ERROR, message).at(place.start));
+                return Err(SqlError::new(SqlState::SYNTAX_ERROR, message).at(start_pos.start));
             }
             items.push((target, *item));
             if !self.reader.eat(",")? {
                 break;
             }
         }
-        self.push(Step::Diagnostics(stacked, items));
+        self.emit(Step::Diagnostics(stacked, items));
         self.reader.expect(";")
     }
 
     fn cursor_variable(&mut self) -> Result<usize> {
-        let place = self.reader.token;
+        let start_pos = self.reader.token;
         let path = self.reader.path()?;
         match self.find(&path) {
             Some((slot, _)) if self.code.slots[slot].ty.kind == TypeKind::Refcursor => Ok(slot),
             Some((slot, _)) => {
                 let name = &self.code.slots[slot].name;
                 let message = format!("variable \"{name}\" must be of type cursor or refcursor");
-                Err(SqlError::new(SqlState::DATATYPE_MISMATCH, message).at(place.start))
+                Err(SqlError::new(SqlState::DATATYPE_MISMATCH, message).at(start_pos.start))
             }
             None => {
                 let message = format!("\"{}\" is not a known variable", path.join("."));
-                Err(SqlError::new(SqlState::SYNTAX_ERROR, message).at(place.start))
+                Err(SqlError::new(SqlState::SYNTAX_ERROR, message).at(start_pos.start))
             }
         }
     }
 
-    /// The arguments of a bound cursor, for the slots of its parameters.
+    /// Parses the arguments of a bound cursor into (parameter slot, fragment) pairs.
     fn cursor_arguments(&mut self, slot: usize) -> Result<Vec<(usize, usize)>> {
         let bound =
             self.code.cursors.iter().find(|(other, _)| *other == slot).map(|(_, bound)| bound.clone());
@@ -1116,7 +1129,7 @@ impl<'c> Compiler<'c, '_, '_> {
         if let Some((_, bound)) = self.code.cursors.iter().find(|(other, _)| *other == slot) {
             let scroll = bound.scroll;
             let args = self.cursor_arguments(slot)?;
-            self.push(Step::Open(slot, Source::Bound(slot, args), scroll));
+            self.emit(Step::Open(slot, QuerySource::Bound(slot, args), scroll));
             return self.reader.expect(";");
         }
         let mut scroll = None;
@@ -1131,19 +1144,19 @@ impl<'c> Compiler<'c, '_, '_> {
             self.dynamic(&[";"])?
         } else {
             let text = self.reader.until(&[";"], "expression")?;
-            Source::Query(self.sql(text, text)?)
+            QuerySource::Query(self.sql(text, text)?)
         };
-        self.push(Step::Open(slot, source, scroll));
+        self.emit(Step::Open(slot, source, scroll));
         self.reader.expect(";")
     }
 
     fn fetch(&mut self) -> Result<()> {
         let is_fetch = self.reader.is_word("fetch");
-        let place = self.reader.advance()?.start;
+        let start_pos = self.reader.advance()?.start;
         let int4 = Some(TypeKind::Int4.into());
         let word = self.reader.text().to_ascii_lowercase();
         let is_direction = !matches!(self.find(std::slice::from_ref(&word)), Some((slot, _)) if self.code.slots[slot].ty.kind == TypeKind::Refcursor);
-        let mut movement = Movement::Next;
+        let mut movement = FetchDirection::Next;
         if is_direction {
             let count = |c: &mut Self| -> Result<usize> {
                 let text = c.reader.until(&["from", "in"], "expression")?;
@@ -1153,35 +1166,35 @@ impl<'c> Compiler<'c, '_, '_> {
                 "next" | "prior" | "first" | "last" | "all" => {
                     self.reader.advance()?;
                     movement = match word.as_str() {
-                        "prior" => Movement::Prior,
-                        "first" => Movement::First,
-                        "last" => Movement::Last,
-                        "all" => Movement::ForwardAll,
-                        _ => Movement::Next,
+                        "prior" => FetchDirection::Prior,
+                        "first" => FetchDirection::First,
+                        "last" => FetchDirection::Last,
+                        "all" => FetchDirection::ForwardAll,
+                        _ => FetchDirection::Next,
                     };
                 }
                 "absolute" | "relative" => {
                     self.reader.advance()?;
                     let count = count(self)?;
                     movement = if word == "absolute" {
-                        Movement::Absolute(count)
+                        FetchDirection::Absolute(count)
                     } else {
-                        Movement::Relative(count)
+                        FetchDirection::Relative(count)
                     };
                 }
                 "forward" | "backward" => {
                     self.reader.advance()?;
                     let forward = word == "forward";
                     movement = if self.reader.eat_word("all")? {
-                        if forward { Movement::ForwardAll } else { Movement::BackwardAll }
+                        if forward { FetchDirection::ForwardAll } else { FetchDirection::BackwardAll }
                     } else {
                         let plain = self.reader.is_any(&["from", "in"]);
                         let count = if plain { None } else { Some(count(self)?) };
-                        if forward { Movement::Forward(count) } else { Movement::Backward(count) }
+                        if forward { FetchDirection::Forward(count) } else { FetchDirection::Backward(count) }
                     };
                 }
                 "from" | "in" => {}
-                _ => movement = Movement::Forward(Some(count(self)?)),
+                _ => movement = FetchDirection::Forward(Some(count(self)?)),
             }
             if !self.reader.eat_word("from")? {
                 self.reader.eat_word("in")?;
@@ -1190,32 +1203,32 @@ impl<'c> Compiler<'c, '_, '_> {
         let cursor = self.cursor_variable()?;
         let is_one = matches!(
             movement,
-            Movement::Next
-                | Movement::Prior
-                | Movement::First
-                | Movement::Last
-                | Movement::Absolute(_)
-                | Movement::Relative(_)
-                | Movement::Forward(None)
-                | Movement::Backward(None)
+            FetchDirection::Next
+                | FetchDirection::Prior
+                | FetchDirection::First
+                | FetchDirection::Last
+                | FetchDirection::Absolute(_)
+                | FetchDirection::Relative(_)
+                | FetchDirection::Forward(None)
+                | FetchDirection::Backward(None)
         );
         if is_fetch && !is_one {
             let message = "FETCH statement cannot return multiple rows";
-            return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message).at(place));
+            return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message).at(start_pos));
         }
         let into = match is_fetch {
             true => {
                 self.reader.expect_word("into")?;
-                Some(self.into()?)
+                Some(self.parse_into()?)
             }
             false => None,
         };
-        self.push(Step::Fetch(cursor, movement, into));
+        self.emit(Step::Fetch(cursor, movement, into));
         self.reader.expect(";")
     }
 }
 
-/// What statements are called in the context of errors, by their first word.
+/// Statement names for the CONTEXT of errors, by first keyword.
 const STATEMENTS: &[(&str, &str)] = &[
     ("if", "IF"),
     ("case", "CASE"),
@@ -1236,7 +1249,7 @@ const STATEMENTS: &[(&str, &str)] = &[
     ("call", "CALL"),
 ];
 
-/// Items of GET DIAGNOSTICS, and whether they are of the error that is handled.
+/// The items of GET DIAGNOSTICS, and whether each requires STACKED.
 const DIAGNOSTICS: &[(&str, Diagnostic, bool)] = &[
     ("row_count", Diagnostic::RowCount, false),
     ("pg_context", Diagnostic::Context, false),
@@ -1256,28 +1269,28 @@ fn first_word(source: &str, token: lex::Token) -> String {
     source[token.start..token.end].to_ascii_lowercase()
 }
 
-/// Whether `..` stands between what follows and LOOP.
-fn has_range(ahead: &Reader<'_>) -> Result<bool> {
-    let (mut place, mut depth) = (ahead.token.start, 0_usize);
+/// Returns whether `..` occurs before the next LOOP keyword.
+fn has_range(ahead: &TokenReader<'_>) -> Result<bool> {
+    let (mut start_pos, mut depth) = (ahead.token.start, 0_usize);
     loop {
-        let token = lex::scan(ahead.source, place)?;
+        let token = lex::scan(ahead.source, start_pos)?;
         let text = &ahead.source[token.start..token.end];
         match text {
             ".." if depth == 0 => return Ok(true),
             "(" => depth += 1,
             ")" => depth = depth.saturating_sub(1),
-            _ if token.kind == Kind::End || text == ";" => return Ok(false),
-            _ if depth == 0 && token.kind == Kind::Word && text.eq_ignore_ascii_case("loop") => {
+            _ if token.kind == TokenKind::End || text == ";" => return Ok(false),
+            _ if depth == 0 && token.kind == TokenKind::Word && text.eq_ignore_ascii_case("loop") => {
                 return Ok(false);
             }
             _ => {}
         }
-        place = token.end;
+        start_pos = token.end;
     }
 }
 
-/// A SQLSTATE as it is written.
-pub(super) fn state_of(code: &str, position: usize) -> Result<SqlState> {
+/// Parses a SQLSTATE literal.
+pub(super) fn parse_sqlstate(code: &str, position: usize) -> Result<SqlState> {
     let bytes: Option<[u8; 5]> = code.as_bytes().try_into().ok();
     let is_one = |bytes: &[u8; 5]| bytes.iter().all(|b| b.is_ascii_digit() || b.is_ascii_uppercase());
     bytes

@@ -1,20 +1,20 @@
-//! RAISE.
+//! Compiles RAISE, and builds the error or notice that it reports at run time.
 
 use std::sync::Arc;
 
-use super::conditions::state_named;
-use super::parse::{Compiler, state_of, unknown_condition};
-use super::{Level, Raise, RaiseOption, Step};
+use super::conditions::condition_sqlstate;
+use super::parse::{Compiler, parse_sqlstate, unknown_condition};
+use super::{Raise, RaiseLevel, RaiseOption, Step};
 use crate::types::TypeKind;
 use crate::{Result, SqlError, SqlState};
 
-const LEVELS: &[(&str, Level)] = &[
-    ("debug", Level::Debug),
-    ("log", Level::Log),
-    ("info", Level::Info),
-    ("notice", Level::Notice),
-    ("warning", Level::Warning),
-    ("exception", Level::Exception),
+const LEVELS: &[(&str, RaiseLevel)] = &[
+    ("debug", RaiseLevel::Debug),
+    ("log", RaiseLevel::Log),
+    ("info", RaiseLevel::Info),
+    ("notice", RaiseLevel::Notice),
+    ("warning", RaiseLevel::Warning),
+    ("exception", RaiseLevel::Exception),
 ];
 
 const OPTIONS: &[(&str, RaiseOption)] = &[
@@ -34,8 +34,8 @@ impl Compiler<'_, '_, '_> {
         self.reader.advance()?;
         let mut raise = Raise::default();
         if self.reader.eat(";")? {
-            raise.is_again = true;
-            self.push(Step::Raise(Box::new(raise)));
+            raise.is_reraise = true;
+            self.emit(Step::Raise(Box::new(raise)));
             return Ok(());
         }
         if let Some((_, level)) = LEVELS.iter().find(|(word, _)| self.reader.is_word(word)) {
@@ -46,12 +46,12 @@ impl Compiler<'_, '_, '_> {
             self.reader.advance()?;
             let at = self.reader.token.start;
             let code = self.reader.string()?;
-            raise.condition = Some((state_of(&code, at)?, code.into_owned()));
+            raise.condition = Some((parse_sqlstate(&code, at)?, code.into_owned()));
         } else if self.reader.at_name() && !self.reader.is_word("using") {
             let at = self.reader.token.start;
             let name = self.reader.name()?;
             raise.condition =
-                Some((state_named(&name).ok_or_else(|| unknown_condition(&name).at(at))?, name));
+                Some((condition_sqlstate(&name).ok_or_else(|| unknown_condition(&name).at(at))?, name));
         } else if !self.reader.is_word("using") {
             let format = self.reader.string()?.into_owned();
             while self.reader.eat(",")? {
@@ -60,9 +60,9 @@ impl Compiler<'_, '_, '_> {
                 let value = self.fragment(text, None);
                 raise.args.push(value);
             }
-            let places = format.replace("%%", "").matches('%').count();
-            if places != raise.args.len() {
-                let many = if places > raise.args.len() { "few" } else { "many" };
+            let placeholders = format.replace("%%", "").matches('%').count();
+            if placeholders != raise.args.len() {
+                let many = if placeholders > raise.args.len() { "few" } else { "many" };
                 let message = format!("too {many} parameters specified for RAISE");
                 return Err(SqlError::new(SqlState::SYNTAX_ERROR, message));
             }
@@ -89,19 +89,19 @@ impl Compiler<'_, '_, '_> {
             }
         }
         self.reader.expect(";")?;
-        self.push(Step::Raise(Box::new(raise)));
+        self.emit(Step::Raise(Box::new(raise)));
         Ok(())
     }
 }
 
 impl Raise {
-    /// The expressions that it needs the values of.
+    /// Returns the fragments to evaluate: the format arguments, then the options.
     pub fn fragments(&self) -> Vec<usize> {
         self.args.iter().copied().chain(self.options.iter().map(|(_, value)| *value)).collect()
     }
 
-    /// What it raises, where those have these texts.
-    pub fn raised(&self, texts: Vec<Option<Arc<str>>>) -> Result<SqlError> {
+    /// Builds the error or notice from the text values of [`Raise::fragments`].
+    pub fn build_report(&self, texts: Vec<Option<Arc<str>>>) -> Result<SqlError> {
         crate::memory::check_copy(texts.iter().flatten().map(|text| text.len()).sum())?;
         let mut texts = texts.into_iter();
         let mut state = self.condition.as_ref().map(|(state, _)| *state);
@@ -130,7 +130,7 @@ impl Raise {
             match option {
                 RaiseOption::State => {
                     let code = text.as_bytes().try_into().ok().map(SqlState);
-                    let found = state_named(text).or(code);
+                    let found = condition_sqlstate(text).or(code);
                     state = Some(found.ok_or_else(|| {
                         let message = format!("unrecognized exception condition \"{text}\"");
                         SqlError::new(SqlState::UNDEFINED_OBJECT, message)
@@ -141,12 +141,12 @@ impl Raise {
             }
         }
         let state = state.unwrap_or(match self.level {
-            Level::Exception => SqlState(*b"P0001"),
-            Level::Warning => SqlState::WARNING,
+            RaiseLevel::Exception => SqlState(*b"P0001"),
+            RaiseLevel::Warning => SqlState::WARNING,
             _ => SqlState::SUCCESS,
         });
-        let mut raised = SqlError::new(state, message.unwrap_or_else(|| state.as_str().to_owned()));
-        let fields = raised.fields_mut();
+        let mut report = SqlError::new(state, message.unwrap_or_else(|| state.as_str().to_owned()));
+        let fields = report.fields_mut();
         for (option, text) in given {
             let field = match option {
                 RaiseOption::Detail => &mut fields.detail,
@@ -156,16 +156,16 @@ impl Raise {
                 RaiseOption::DataType => &mut fields.datatype,
                 RaiseOption::Table => &mut fields.table,
                 RaiseOption::Schema => &mut fields.schema,
-                RaiseOption::State | RaiseOption::Message => unreachable!("taken above"),
+                RaiseOption::State | RaiseOption::Message => unreachable!("handled above"),
             };
             *field = Some(text);
         }
-        Ok(raised)
+        Ok(report)
     }
 }
 
-/// What RAISE without anything raises, while these errors are being handled.
-pub fn raised_again(errors: &[SqlError]) -> SqlError {
+/// Returns the error for RAISE without parameters: the innermost error being handled.
+pub fn reraise(errors: &[SqlError]) -> SqlError {
     let message = "RAISE without parameters cannot be used outside an exception handler";
     errors.last().cloned().unwrap_or_else(|| SqlError::new(SqlState(*b"0Z002"), message))
 }

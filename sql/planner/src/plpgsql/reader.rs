@@ -1,29 +1,29 @@
-//! Reading a body's tokens, and cutting out the parts that are SQL.
+//! The token reader for PL/pgSQL bodies. It also extracts the text of embedded SQL.
 
 use std::borrow::Cow;
 
 use crate::interrupt;
-use crate::parse::lex::{self, Kind, Token, scan};
+use crate::parse::lex::{self, Token, TokenKind, scan};
 use crate::{Result, SqlError, SqlState};
 
-/// A place in the text, with the token there.
+/// A position in the source, with the current token.
 #[derive(Clone)]
-pub struct Reader<'s> {
+pub struct TokenReader<'s> {
     pub source: &'s str,
     pub token: Token,
-    /// Where the token before it ended.
+    /// End offset of the previous token.
     pub previous_end: usize,
 }
 
-impl<'s> Reader<'s> {
-    pub fn new(source: &'s str) -> Result<Reader<'s>> {
-        Ok(Reader { source, token: scan(source, 0)?, previous_end: 0 })
+impl<'s> TokenReader<'s> {
+    pub fn new(source: &'s str) -> Result<TokenReader<'s>> {
+        Ok(TokenReader { source, token: scan(source, 0)?, previous_end: 0 })
     }
 
-    /// The line of a place, from 1. A line end right behind the opening quote does not count, as with PostgreSQL.
-    pub fn line_of(&self, place: usize) -> u32 {
+    /// Returns the 1-based line number of a byte offset.
+    pub fn line_of(&self, offset: usize) -> u32 {
         let lines = |text: &str| text.bytes().filter(|b| *b == b'\n').count() as u32;
-        1 + lines(&self.source[..place])
+        1 + lines(&self.source[..offset])
     }
 
     pub fn line(&self) -> u32 {
@@ -47,11 +47,11 @@ impl<'s> Reader<'s> {
     }
 
     pub fn is(&self, symbol: &str) -> bool {
-        matches!(self.token.kind, Kind::Punctuation | Kind::Operator) && self.text() == symbol
+        matches!(self.token.kind, TokenKind::Punctuation | TokenKind::Operator) && self.text() == symbol
     }
 
     pub fn is_word(&self, word: &str) -> bool {
-        self.token.kind == Kind::Word && self.text().eq_ignore_ascii_case(word)
+        self.token.kind == TokenKind::Word && self.text().eq_ignore_ascii_case(word)
     }
 
     pub fn is_any(&self, words: &[&str]) -> bool {
@@ -83,7 +83,7 @@ impl<'s> Reader<'s> {
     }
 
     pub fn unexpected(&self) -> SqlError {
-        if self.token.kind == Kind::End {
+        if self.token.kind == TokenKind::End {
             return SqlError::new(SqlState::SYNTAX_ERROR, "syntax error at end of input")
                 .at(self.token.start);
         }
@@ -91,7 +91,7 @@ impl<'s> Reader<'s> {
     }
 
     pub fn at_name(&self) -> bool {
-        matches!(self.token.kind, Kind::Word | Kind::Quoted | Kind::UnicodeIdent)
+        matches!(self.token.kind, TokenKind::Word | TokenKind::Quoted | TokenKind::UnicodeIdent)
     }
 
     pub fn name(&mut self) -> Result<String> {
@@ -102,7 +102,7 @@ impl<'s> Reader<'s> {
         lex::identifier(self.source, token)
     }
 
-    /// Names separated by points.
+    /// Parses a dotted name.
     pub fn path(&mut self) -> Result<Vec<String>> {
         let mut parts = vec![self.name()?];
         while self.eat(".")? {
@@ -113,7 +113,10 @@ impl<'s> Reader<'s> {
 
     pub fn string(&mut self) -> Result<Cow<'s, str>> {
         match self.token.kind {
-            Kind::String | Kind::EscapeString | Kind::UnicodeString | Kind::DollarString => {
+            TokenKind::String
+            | TokenKind::EscapeString
+            | TokenKind::UnicodeString
+            | TokenKind::DollarString => {
                 let token = self.advance()?;
                 lex::string_value(self.source, token)
             }
@@ -121,7 +124,8 @@ impl<'s> Reader<'s> {
         }
     }
 
-    /// Takes the text up to a symbol or word outside of parentheses, which stays; `missing` says what is not there.
+    /// Consumes and returns the text up to the first of `ends` outside parentheses. The terminator
+    /// is not consumed. `missing` names the expected construct, for the error if the text is empty.
     pub fn until(&mut self, ends: &[&str], missing: &str) -> Result<&'s str> {
         let start = self.token.start;
         let mut depth = 0_usize;
@@ -131,12 +135,12 @@ impl<'s> Reader<'s> {
                 break;
             }
             match self.token.kind {
-                Kind::End if depth > 0 => {
+                TokenKind::End if depth > 0 => {
                     return Err(
                         SqlError::new(SqlState::SYNTAX_ERROR, "mismatched parentheses").at(self.token.start)
                     );
                 }
-                Kind::End => return Err(self.missing(ends)),
+                TokenKind::End => return Err(self.missing(ends)),
                 _ if self.is(";") => {
                     let message = if depth > 0 { "mismatched parentheses" } else { "" };
                     return Err(match message {
@@ -171,7 +175,7 @@ impl<'s> Reader<'s> {
         let end =
             if end.chars().all(char::is_alphabetic) { end.to_ascii_uppercase() } else { end.to_owned() };
         let message = format!("missing \"{end}\" at end of SQL expression");
-        if self.token.kind == Kind::End {
+        if self.token.kind == TokenKind::End {
             return SqlError::new(SqlState::SYNTAX_ERROR, message).at(self.token.start);
         }
         lex::error_at(self.source, self.token.start, self.token.end, &message)

@@ -1,13 +1,14 @@
-//! Functions in SQL: statements one after the other, of which the last gives the result.
+//! Compiles SQL-language functions. The body is a list of statements, and the last one produces the
+//! result.
 
-use super::{Code, Scope, Slot, Step, Surroundings};
+use super::{CompileContext, RoutineCode, Scope, Slot, Step};
 use crate::ast::{Distinct, Expr, QueryBody, SelectItem, Statement};
 use crate::types::TypeKind;
 use crate::{Result, SqlError, SqlState, parse};
 
 /// Returns the empty code of the routine `name`, with its arguments in scope 0.
-pub(super) fn with_arguments(name: &str, slots: Vec<Slot>) -> Code {
-    let mut code = Code { is_sql: true, columns_first: true, slots, ..Code::default() };
+pub(super) fn with_arguments(name: &str, slots: Vec<Slot>) -> RoutineCode {
+    let mut code = RoutineCode { is_sql: true, columns_first: true, slots, ..RoutineCode::default() };
     let names = code.slots.iter().enumerate().map(|(slot, arg)| (arg.name.clone(), slot));
     let names = names.filter(|(name, _)| !name.is_empty()).collect();
     code.scopes.push(Scope { parent: None, label: Some(name.into()), names });
@@ -15,10 +16,10 @@ pub(super) fn with_arguments(name: &str, slots: Vec<Slot>) -> Code {
 }
 
 /// Compiles a list of statements.
-pub fn compile(text: &str, around: &Surroundings<'_, '_>) -> Result<Code> {
-    let mut code = with_arguments(around.name, around.args.clone());
+pub fn compile(text: &str, context: &CompileContext<'_, '_>) -> Result<RoutineCode> {
+    let mut code = with_arguments(context.name, context.args.clone());
     let statements = parse::parse(text)?;
-    let wants = around.result.is_some_and(|(ty, _)| ty.kind != TypeKind::Void);
+    let has_result = context.result.is_some_and(|(ty, _)| ty.kind != TypeKind::Void);
     let last = statements.len().wrapping_sub(1);
     for (n, parsed) in statements.iter().enumerate() {
         let what = match &parsed.statement {
@@ -34,13 +35,17 @@ pub fn compile(text: &str, around: &Surroundings<'_, '_>) -> Result<Code> {
                 format!("{what} is not allowed in an SQL function"),
             ));
         }
-        let fragment = code.fragment(&text[parsed.text.clone()], true, None, 0);
-        code.steps.push(if n == last && wants { Step::Result(fragment) } else { Step::Sql(fragment, None) });
+        let fragment = code.add_fragment(&text[parsed.text.clone()], true, None, 0);
+        code.steps.push(if n == last && has_result {
+            Step::Result(fragment)
+        } else {
+            Step::Sql(fragment, None)
+        });
         code.lines.push((n as u32 + 1, "statement"));
     }
-    if wants && !statements.last().is_some_and(|parsed| returns_rows(&parsed.statement)) {
+    if has_result && !statements.last().is_some_and(|parsed| returns_rows(&parsed.statement)) {
         let message = "return type mismatch in function declared to return ";
-        let shown = around.binder.shown_type(around.result.expect("it wants one").0);
+        let shown = context.binder.display_type(context.result.expect("the function has a result type").0);
         let detail = "Function's final statement must be SELECT or INSERT/UPDATE/DELETE RETURNING.";
         return Err(SqlError::new(SqlState(*b"42P13"), format!("{message}{shown}")).detail(detail));
     }
@@ -86,8 +91,8 @@ fn returns_rows(statement: &Statement) -> bool {
     }
 }
 
-/// The expression of a query that is nothing else.
-pub fn value_of(statement: &Statement) -> Option<&Expr> {
+/// Returns the expression if the statement is a bare `SELECT expr`.
+pub fn as_simple_expression(statement: &Statement) -> Option<&Expr> {
     let Statement::Query(query) = statement else { return None };
     let QueryBody::Select(body) = &query.body else { return None };
     let is_plain = query.with.is_empty()

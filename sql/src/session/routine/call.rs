@@ -1,63 +1,64 @@
-//! Calls: of functions by expressions and plans, of triggers' functions, of procedures, and DO.
+//! Entry points for running routines: function calls from expressions and plans, triggers, CALL and
+//! DO. Each sets up a [`Frame`] and runs it nested in the calling statement.
 
 use std::sync::Arc;
 
-use cairn_kv::seam::BoxFuture;
+use cairn_kv::env::BoxFuture;
 use cairn_txn::Txn;
 
-use super::frame::{Frame, Shape};
-use super::{Kept, MAX_DEPTH, Routine};
+use super::frame::{Frame, RuntimeType};
+use super::{CompiledRoutine, MAX_DEPTH, StatementStartState};
 use crate::ast::{DoBlock, TriggerTiming};
 use crate::batch::Batch;
-use crate::catalog::privilege::Rights;
+use crate::catalog::privilege::Privileges;
 use crate::catalog::routine::CalledRoutine;
 use crate::catalog::{RoutineDesc, TableDesc};
 use crate::ddl::SchemaChanges;
-use crate::exec::spill::Buffer;
-use crate::exec::triggers::Firing;
-use crate::expr::{Called, EvalContext, Program, Scalar};
-use crate::func::{UPDATE_TRIGGER, updated};
-use crate::plan::needs::Needs;
+use crate::exec::spill::RowBuffer;
+use crate::exec::triggers::TriggerCall;
+use crate::expr::{EvalContext, Program, ResolvedRoutine, Scalar};
+use crate::func::{TSVECTOR_UPDATE_TRIGGER, tsvector_update_trigger};
+use crate::plan::privileges::RequiredPrivileges;
 use crate::plan::{OutputColumn, Utility};
-use crate::session::view::SettingChange;
+use crate::session::context::SettingChange;
 use crate::session::{ResultSink, Session};
 use crate::types::{Datum, Field, Record, TypeKind};
 use crate::{Result, SqlError, SqlState};
 
-/// Where a session was before it went inside of a statement.
-struct Before {
+/// The transaction state to restore when a nested call returns.
+struct OuterState {
     statements: u64,
     shared: bool,
     savepoints: usize,
-    around: cairn_txn::Around,
+    around: cairn_txn::OuterStatement,
 }
 
 impl Session {
-    /// Takes the transaction from a plan that calls a routine, or gives it back.
-    pub(crate) fn exchange(&mut self, txn: &mut Txn) {
+    /// Swaps the session's transaction with `txn`. A plan that calls a routine uses this to lend
+    /// the transaction and to take it back.
+    pub(crate) fn swap_txn(&mut self, txn: &mut Txn) {
         let own = self.txn.as_deref_mut().expect("a plan runs in a transaction");
         std::mem::swap(&mut own.txn, txn);
     }
 
-    /// The same with what a schema change has changed so far.
-    pub(crate) fn exchange_with(&mut self, txn: &mut Txn, changes: &mut SchemaChanges) {
-        self.exchange(txn);
+    /// Like [`Session::swap_txn`], and also swaps the schema changes of a running DDL statement.
+    pub(crate) fn swap_txn_and_changes(&mut self, txn: &mut Txn, changes: &mut SchemaChanges) {
+        self.swap_txn(txn);
         let own = self.txn.as_deref_mut().expect("a schema change runs in a transaction");
         std::mem::swap(&mut own.changes, changes);
     }
 
-    fn go_inside(&mut self, is_frozen: bool) -> Result<Before> {
+    fn enter_nested(&mut self, is_frozen: bool) -> Result<OuterState> {
         if self.routines.depth >= MAX_DEPTH {
-            let hint =
-                "Functions may call others, or have statements that run triggers, so many levels deep only.";
+            let hint = "Function calls and triggers are nested too deeply. Check for unbounded recursion.";
             return Err(
                 SqlError::new(SqlState::STATEMENT_TOO_COMPLEX, "stack depth limit exceeded").hint(hint)
             );
         }
-        self.keep_beginning();
+        self.save_statement_start();
         let txn = self.txn.as_deref_mut().expect("routines run in transactions");
         self.routines.depth += 1;
-        let before = Before {
+        let before = OuterState {
             statements: txn.statements,
             shared: txn.shared,
             savepoints: txn.savepoint_count(),
@@ -67,76 +68,85 @@ impl Session {
         Ok(before)
     }
 
-    /// What functions did before this statement is not for it to undo, if it is an outermost one.
+    /// Starts an outermost statement, so that retrying it does not undo earlier side effects. Does
+    /// nothing in a nested statement.
     pub(in crate::session) async fn begin_outermost(&mut self) {
-        if self.routines.is_inside() {
+        if self.routines.is_nested() {
             return;
         }
-        self.routines.forget_kept();
+        self.routines.clear_statement_start();
         let uses_advisory = {
             let mut effects = self.effects.lock();
             effects.begin_statement();
             effects.uses_advisory
         };
         if uses_advisory {
-            // By rows of a cursor or a COPY.
-            Box::pin(self.settle_advisory()).await;
+            // Advisory locks were taken while fetching from a cursor or during COPY.
+            Box::pin(self.finish_advisory()).await;
         }
     }
 
-    /// Remembers what the outermost statement has found, unless that is known: it is about to change more than rows.
-    pub(in crate::session) fn keep_beginning(&mut self) {
-        if self.routines.is_inside() || self.routines.kept.is_some() {
+    /// Saves the session state at the start of the outermost statement, unless it is already saved.
+    /// Call it before changing anything other than rows.
+    pub(in crate::session) fn save_statement_start(&mut self) {
+        if self.routines.is_nested() || self.routines.statement_start.is_some() {
             return;
         }
         let txn = self.txn.as_deref().expect("statements run in transactions");
-        self.routines.kept = Some(Box::new(Kept {
+        self.routines.statement_start = Some(Box::new(StatementStartState {
             changes: txn.changes.clone(),
             settings: self.settings.save(),
             modes: txn.modes,
             timing: self.effects.lock().timing.clone(),
             last_portal: self.last_portal,
-            is_final: false,
+            is_unrepeatable: false,
         }));
     }
 
-    /// A routine does what cannot be undone: neither its statement nor its transaction may run again.
-    pub(super) fn do_for_good(&mut self) {
-        if let Some(kept) = &mut self.routines.kept {
-            kept.is_final = true;
+    /// Records that a routine did something that cannot be undone. This disables both statement and
+    /// transaction retries.
+    pub(super) fn mark_unrepeatable(&mut self) {
+        if let Some(start_state) = &mut self.routines.statement_start {
+            start_state.is_unrepeatable = true;
         }
-        self.effects.lock().drawn.settle();
+        self.effects.lock().volatile_log.mark_unrepeatable();
     }
 
-    /// The outermost statement begins anew: what routines did to schema, settings and cursors goes, as their writes do.
+    /// Undoes the changes that routines made to the schema, settings and cursors, for a retry of
+    /// the outermost statement.
     pub(in crate::session) fn undo_routines(&mut self) {
-        let Some(kept) = self.routines.kept.take() else { return };
-        let Kept { changes, settings, modes, timing, last_portal, .. } = *kept;
+        let Some(start_state) = self.routines.statement_start.take() else { return };
+        let StatementStartState { changes, settings, modes, timing, last_portal, .. } = *start_state;
         if let Some(txn) = self.txn.as_deref_mut() {
-            txn.changes.go_back(changes);
+            txn.changes.roll_back_to(changes);
         }
         self.settings.restore(&settings);
-        self.heed_settings();
-        self.enter_modes(modes);
+        self.sync_txn_settings();
+        self.apply_modes(modes);
         self.effects.lock().timing = timing;
-        self.cursors.end_after(last_portal);
+        self.cursors.close_after(last_portal);
     }
 
-    fn go_outside(&mut self, before: Before) {
+    fn leave_nested(&mut self, before: OuterState) {
         self.routines.depth -= 1;
-        self.forget_marks(before.savepoints);
+        self.release_savepoints_from(before.savepoints);
         let txn = self.txn.as_deref_mut().expect("routines run in transactions");
         txn.txn.leave_statement(before.around);
         (txn.statements, txn.shared) = (before.statements, before.shared);
     }
 
-    /// The frame of a call with its arguments.
-    pub(super) fn frame(&mut self, routine: Arc<Routine>, args: Vec<Datum>, is_atomic: bool) -> Frame {
-        let mut slots = routine.code.blank();
+    /// Creates the frame for a call and stores its arguments.
+    pub(super) fn new_frame(
+        &mut self,
+        routine: Arc<CompiledRoutine>,
+        args: Vec<Datum>,
+        is_atomic: bool,
+    ) -> Frame {
+        let mut slots = routine.code.initial_values();
         let inputs = routine.desc.as_ref().and_then(|desc| desc.routine.as_ref());
         let inputs = inputs.into_iter().flat_map(|described| &described.args);
-        let inputs = inputs.filter(|arg| arg.mode.goes_in() || !routine.code.is_sql).enumerate();
-        let inputs = inputs.filter(|(_, arg)| arg.mode.goes_in()).map(|(slot, _)| slot);
+        let inputs = inputs.filter(|arg| arg.mode.is_input() || !routine.code.is_sql).enumerate();
+        let inputs = inputs.filter(|(_, arg)| arg.mode.is_input()).map(|(slot, _)| slot);
         for (slot, value) in inputs.zip(args) {
             slots[slot] = value;
         }
@@ -149,16 +159,16 @@ impl Session {
         Frame::new(routine, eval, is_atomic, environment)
     }
 
-    /// Runs a call inside of the running statement, with the settings that the routine asks for.
-    pub(super) async fn run_inside(&mut self, frame: &mut Frame) -> Result<()> {
-        let before = self.go_inside(frame.routine.is_frozen)?;
+    /// Runs a frame nested in the current statement, with the routine's own role and settings.
+    pub(super) async fn run_nested(&mut self, frame: &mut Frame) -> Result<()> {
+        let before = self.enter_nested(frame.routine.is_frozen)?;
         let has_context = |routine: &RoutineDesc| routine.is_definer || !routine.settings.is_empty();
         let desc = frame.routine.desc.as_ref().filter(|desc| desc.routine.as_ref().is_some_and(has_context));
         let outcome = match desc.cloned() {
             Some(desc) => Box::pin(self.run_in_own_context(frame, &desc)).await,
             None => self.run_frame(frame).await,
         };
-        self.go_outside(before);
+        self.leave_nested(before);
         outcome
     }
 
@@ -170,14 +180,14 @@ impl Session {
         let routine = desc.routine.as_ref().expect("the descriptor is a routine's");
         let mut applied = self.apply_queued_settings().await?;
         let saved = self.settings.save();
-        let caller = routine.is_definer.then(|| self.act_as(desc.owner));
+        let caller = routine.is_definer.then(|| self.switch_role(desc.owner));
         let outcome = self.run_with_settings(frame, &routine.settings).await;
         if let Some(caller) = caller {
-            self.act_again(caller);
+            self.restore_role(caller);
         }
         if !routine.settings.is_empty() {
             routine.settings.iter().for_each(|(name, _)| self.settings.end_override(name, &saved));
-            self.heed_settings();
+            self.sync_txn_settings();
         }
         // The calling statement reads settings from its own snapshot and from the queue. Queue the
         // changes that still hold again; applying them twice is harmless.
@@ -196,7 +206,7 @@ impl Session {
         for (name, value) in settings {
             Box::pin(self.set(name, Some(value.as_str()), true)).await?;
         }
-        self.refresh(frame);
+        self.refresh_frame(frame);
         if let Err(error) = self.run_frame(frame).await {
             self.effects.lock().settings.clear();
             return Err(error);
@@ -216,29 +226,29 @@ impl Session {
         Ok(applied)
     }
 
-    /// The value of a function.
+    /// Calls a function and returns its value.
     pub(crate) fn call_function(
         &mut self,
-        called: Arc<Called>,
+        called: Arc<ResolvedRoutine>,
         args: Vec<Datum>,
     ) -> BoxFuture<'_, Result<Datum>> {
         Box::pin(async move {
-            let routine = self.routine(&called)?;
-            let mut frame = self.frame(routine, args, true);
-            self.run_inside(&mut frame).await?;
+            let routine = self.compiled_routine(&called)?;
+            let mut frame = self.new_frame(routine, args, true);
+            self.run_nested(&mut frame).await?;
             let Frame { returned, returned_as, routine, .. } = frame;
             match (returned, returned_as) {
-                // Its fields as the function declares them.
-                (Datum::Record(record), Some(Shape { fields: Some(given), .. }))
+                // Convert the fields to the types that the function declares.
+                (Datum::Record(record), Some(RuntimeType { fields: Some(actual), .. }))
                     if !called.columns.is_empty() =>
                 {
                     let message = "returned record type does not match expected record type";
-                    self.check_structure(&called.columns, &given, message).map_err(|error| {
-                        let shown = &routine.shown;
+                    self.check_structure(&called.columns, &actual, message).map_err(|error| {
+                        let shown = &routine.context_name;
                         error.context(format!("{shown} while casting return value to function's return type"))
                     })?;
                     let row = record.fields.iter().map(|(_, value)| value.clone()).collect();
-                    self.row_as(&called.columns, &given, row).await
+                    self.cast_row(&called.columns, &actual, row).await
                 }
                 (returned, _) => {
                     check_row(&called, &returned)?;
@@ -248,20 +258,21 @@ impl Session {
         })
     }
 
-    /// The rows of a function; where it returns one value that is a row, that row.
+    /// Calls a function in FROM or a set-returning function, and returns its rows. With `expands`,
+    /// a composite result is expanded into columns.
     pub(crate) fn call_for_rows(
         &mut self,
-        called: Arc<Called>,
+        called: Arc<ResolvedRoutine>,
         args: Vec<Datum>,
         expands: bool,
-    ) -> BoxFuture<'_, Result<Buffer>> {
+    ) -> BoxFuture<'_, Result<RowBuffer>> {
         Box::pin(async move {
             let kinds: Arc<[TypeKind]> = called.columns.iter().map(|field| field.ty.kind).collect();
             let is_row = called.returns_row();
             if called.routine().strict && args.iter().any(Datum::is_null) {
-                let mut buffer = Buffer::new(kinds.clone());
+                let mut buffer = RowBuffer::new(kinds.clone());
                 if !called.routine().result.is_set {
-                    buffer.hold(one_row(&kinds, vec![Datum::Null; kinds.len()]));
+                    buffer.push_in_memory(one_row(&kinds, vec![Datum::Null; kinds.len()]));
                 }
                 return Ok(buffer);
             }
@@ -274,27 +285,27 @@ impl Session {
                     Datum::Null if is_row && expands => vec![Datum::Null; kinds.len()],
                     value => vec![value],
                 };
-                let mut buffer = Buffer::new(kinds.clone());
+                let mut buffer = RowBuffer::new(kinds.clone());
                 crate::memory::check_row_copy(&row)?;
-                buffer.hold(one_row(&kinds, row));
+                buffer.push_in_memory(one_row(&kinds, row));
                 return Ok(buffer);
             }
             if called.columns.is_empty() {
                 let message = "function returning record called in context that cannot accept type record";
                 return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));
             }
-            let routine = self.routine(&called)?;
-            let mut frame = self.frame(routine, args, true);
-            self.run_inside(&mut frame).await?;
+            let routine = self.compiled_routine(&called)?;
+            let mut frame = self.new_frame(routine, args, true);
+            self.run_nested(&mut frame).await?;
             let buffer = match frame.output.take() {
                 Some(output) => self.finish_output(output)?,
-                None => Buffer::new(kinds),
+                None => RowBuffer::new(kinds),
             };
             if !is_row || expands {
                 return Ok(buffer);
             }
-            // Each row as one value.
-            let mut whole = Buffer::new([TypeKind::Record].into());
+            // Pack each row into one record value.
+            let mut records = RowBuffer::new([TypeKind::Record].into());
             for n in 0..buffer.batches() {
                 let Some(batch) = buffer.read(n)? else { break };
                 let kinds: Vec<TypeKind> = called.columns.iter().map(|field| field.ty.kind).collect();
@@ -302,23 +313,23 @@ impl Session {
                 let rows =
                     (0..batch.len()).map(|i| record(i).checked_nesting()).collect::<Result<Vec<_>>>()?;
                 let column = crate::batch::Column::from_datums(called.result.kind, &rows);
-                whole.hold(Batch::new(vec![Arc::new(column)], rows.len()));
+                records.push_in_memory(Batch::new(vec![Arc::new(column)], rows.len()));
             }
-            Ok(whole)
+            Ok(records)
         })
     }
 
-    /// Runs a trigger; what comes back is the row that it returns, NULL where it returns none.
-    pub(crate) fn fire<'a>(&'a mut self, firing: Firing<'a>) -> BoxFuture<'a, Result<Datum>> {
+    /// Fires a trigger. Returns the row that the trigger function returned, or NULL.
+    pub(crate) fn fire_trigger<'a>(&'a mut self, firing: TriggerCall<'a>) -> BoxFuture<'a, Result<Datum>> {
         Box::pin(async move {
-            let Firing { table, trigger, event, old, new, tables } = firing;
-            if trigger.function == UPDATE_TRIGGER.1 {
+            let TriggerCall { table, trigger, event, old, new, tables } = firing;
+            if trigger.function == TSVECTOR_UPDATE_TRIGGER.1 {
                 let visible = table.columns.iter().filter(|column| !column.hidden);
                 let columns: Vec<&str> = visible.map(|column| column.name.as_str()).collect();
-                return updated(&columns, &trigger.arguments, &new.unwrap_or(Datum::Null));
+                return tsvector_update_trigger(&columns, &trigger.arguments, &new.unwrap_or(Datum::Null));
             }
             let routine = self.trigger_routine(trigger, table)?;
-            let mut frame = self.frame(routine.clone(), Vec::new(), true);
+            let mut frame = self.new_frame(routine.clone(), Vec::new(), true);
             let timing = match trigger.timing {
                 TriggerTiming::Before => "BEFORE",
                 TriggerTiming::After => "AFTER",
@@ -346,48 +357,49 @@ impl Session {
             }
             frame.tables = tables;
             self.effects.lock().trigger_depth += 1;
-            let done = self.run_inside(&mut frame).await;
+            let done = self.run_nested(&mut frame).await;
             self.effects.lock().trigger_depth -= 1;
             done?;
             match (frame.returned, frame.returned_as) {
-                (Datum::Record(record), Some(Shape { fields: Some(given), .. })) => {
-                    let wanted = table.row_fields();
-                    let refused = |detail: String| {
+                (Datum::Record(record), Some(RuntimeType { fields: Some(actual), .. })) => {
+                    let expected = table.row_fields();
+                    let mismatch = |detail: String| {
                         let message =
                             "returned row structure does not match the structure of the triggering table";
                         Err(SqlError::new(SqlState::DATATYPE_MISMATCH, message).detail(detail))
                     };
-                    if given.len() != wanted.len() {
-                        let (given, wanted) = (given.len(), wanted.len());
-                        return refused(format!(
-                            "Number of returned columns ({given}) does not match expected column count ({wanted})."
+                    if actual.len() != expected.len() {
+                        let (actual, expected) = (actual.len(), expected.len());
+                        return mismatch(format!(
+                            "Number of returned columns ({actual}) does not match expected column count ({expected})."
                         ));
                     }
                     let row = record.fields.iter().map(|(_, value)| value.clone()).collect();
-                    self.row_as(wanted, &given, row).await
+                    self.cast_row(expected, &actual, row).await
                 }
                 (returned, _) => Ok(returned),
             }
         })
     }
 
-    /// A procedure called by another, or by a DO block.
+    /// Calls a procedure. Unless `is_atomic` is set, it may commit or roll back.
     pub(super) fn call_procedure(
         &mut self,
-        called: Arc<Called>,
+        called: Arc<ResolvedRoutine>,
         args: Vec<Datum>,
         is_atomic: bool,
     ) -> BoxFuture<'_, Result<Datum>> {
         Box::pin(async move {
-            let mut needs = Needs::default();
-            needs.add(0, called.desc.id(), Rights::EXECUTE);
-            self.check_rights(&needs)?;
-            let routine = self.routine(&called)?;
-            // What is set for it ends with it, not with a transaction.
+            let mut required = RequiredPrivileges::default();
+            required.add(0, called.desc.id(), Privileges::EXECUTE);
+            self.check_privileges(&required)?;
+            let routine = self.compiled_routine(&called)?;
+            // As in PostgreSQL, a procedure with its own role or settings cannot end transactions:
+            // they must last for exactly the call.
             let is_atomic = is_atomic || called.routine().is_definer || !called.routine().settings.is_empty();
-            let mut frame = self.frame(routine, args, is_atomic);
+            let mut frame = self.new_frame(routine, args, is_atomic);
             if is_atomic {
-                self.run_inside(&mut frame).await?;
+                self.run_nested(&mut frame).await?;
                 return Ok(frame.returned);
             }
             if self.routines.depth >= MAX_DEPTH {
@@ -401,28 +413,30 @@ impl Session {
         })
     }
 
-    /// DO and CALL: returns what a procedure gives. `is_among`: it is one of several statements of a query string.
+    /// Executes DO or CALL, and returns the output row of a procedure, if any. `is_multi_statement`
+    /// is set inside a multi-statement query string.
     pub(in crate::session) async fn run_procedure(
         &mut self,
         utility: &Utility,
         params: &Arc<[Datum]>,
-        is_among: bool,
+        is_multi_statement: bool,
         sink: &mut dyn ResultSink,
     ) -> Result<Option<(Vec<OutputColumn>, Vec<Datum>)>> {
-        // A pipeline is no block: a procedure's COMMIT ends what came before it, too.
+        // A pipeline does not count as a transaction block: a procedure's COMMIT also commits the
+        // statements before it.
         let is_explicit = self.txn.as_ref().is_some_and(|txn| txn.explicit);
-        let is_atomic = self.routines.is_inside() || is_explicit || is_among;
+        let is_atomic = self.routines.is_nested() || is_explicit || is_multi_statement;
         self.begin_outermost().await;
         let mut tries = 0;
         loop {
             self.ensure_transaction();
             let first = self.txn.as_ref().is_some_and(|txn| txn.is_untouched());
-            let ended = self.routines.ended;
+            let ended = self.routines.ended_transactions;
             let outcome = self.try_procedure(utility, params, is_atomic).await;
             let error = match outcome {
                 Ok(returned) => {
                     Box::pin(self.apply_effects()).await?;
-                    self.tell_notices(sink);
+                    self.flush_notices(sink);
                     if let Some(txn) = self.txn.as_deref_mut() {
                         txn.statements += 1;
                     }
@@ -430,23 +444,26 @@ impl Session {
                 }
                 Err(error) => error,
             };
-            // What it has committed must not be done again.
-            let may_retry = self.routines.ended == ended && self.may_begin_anew(&error, tries);
-            if !may_retry || self.shows_conflict(&error) {
-                Box::pin(self.drop_effects()).await;
+            // Work that the procedure has committed must not be repeated.
+            let may_retry =
+                self.routines.ended_transactions == ended && self.can_retry_statement(&error, tries);
+            if !may_retry || self.must_report_conflict(&error) {
+                Box::pin(self.discard_effects()).await;
                 return Err(error);
             }
             tries += 1;
             Box::pin(self.undo_statement(&error, tries)).await?;
             if first {
                 Box::pin(self.restart_transaction()).await;
-            } else if Box::pin(self.txn.as_deref_mut().expect("it ran in one").txn.restart_statement())
-                .await
-                .is_err()
+            } else if Box::pin(
+                self.txn.as_deref_mut().expect("the statement ran in a transaction").txn.restart_statement(),
+            )
+            .await
+            .is_err()
             {
                 return Err(error);
             }
-            Box::pin(self.pause(tries)).await;
+            Box::pin(self.backoff(tries)).await;
         }
     }
 
@@ -458,21 +475,21 @@ impl Session {
     ) -> Result<Option<(Vec<OutputColumn>, Vec<Datum>)>> {
         let txn = self.txn.as_deref_mut().expect("the caller opened one");
         txn.txn.begin_statement().await?;
-        // What ends transactions cannot be inside of a statement that goes on.
-        let before = self.go_inside(false)?;
-        // One that EXECUTE has called runs inside of another.
-        let outer = self.routines.around.replace(before.around);
+        // The procedure may end the transaction, so keep the enclosing statement in the session,
+        // where COMMIT can replace it.
+        let before = self.enter_nested(false)?;
+        // A procedure called through EXECUTE is nested in another one.
+        let outer = self.routines.enclosing_statement.replace(before.around);
         let (statements, shared, savepoints) = (before.statements, before.shared, before.savepoints);
         let outcome = self.run_utility_routine(utility, params, is_atomic).await;
         self.routines.depth -= 1;
-        if let Some(around) = self.routines.around.take() {
-            self.forget_marks(savepoints);
-            let txn =
-                self.txn.as_deref_mut().expect("it is there unless the routine has failed to begin one");
+        if let Some(around) = self.routines.enclosing_statement.take() {
+            self.release_savepoints_from(savepoints);
+            let txn = self.txn.as_deref_mut().expect("a transaction is open while its statement is");
             txn.txn.leave_statement(around);
             (txn.statements, txn.shared) = (statements, shared);
         }
-        self.routines.around = outer;
+        self.routines.enclosing_statement = outer;
         outcome
     }
 
@@ -484,8 +501,8 @@ impl Session {
     ) -> Result<Option<(Vec<OutputColumn>, Vec<Datum>)>> {
         match utility {
             Utility::Do(block) => {
-                let routine = self.inline(block)?;
-                let mut frame = self.frame(routine, Vec::new(), is_atomic);
+                let routine = self.compile_do_block(block)?;
+                let mut frame = self.new_frame(routine, Vec::new(), is_atomic);
                 self.run_frame(&mut frame).await?;
                 Ok(None)
             }
@@ -502,19 +519,19 @@ impl Session {
                 };
                 Ok(Some((columns.clone(), row)))
             }
-            _ => unreachable!("only these run routines by themselves"),
+            _ => unreachable!("expected DO or CALL"),
         }
     }
 
-    /// The values of a CALL's arguments, with the rights of whoever calls.
+    /// Evaluates the arguments of a CALL with the caller's privileges.
     pub(super) async fn procedure_arguments(
         &mut self,
         eval: &mut EvalContext,
         args: &[Scalar],
     ) -> Result<Vec<Datum>> {
-        let mut needs = Needs::default();
-        args.iter().for_each(|arg| needs.add_functions(0, arg));
-        self.check_rights(&needs)?;
+        let mut required = RequiredPrivileges::default();
+        args.iter().for_each(|arg| required.add_functions(0, arg));
+        self.check_privileges(&required)?;
         let mut values = Vec::with_capacity(args.len());
         for arg in args {
             values.push(self.run_program(eval, &Program::compile(arg)?, &[]).await?);
@@ -522,7 +539,7 @@ impl Session {
         Ok(values)
     }
 
-    fn inline(&mut self, block: &DoBlock) -> Result<Arc<Routine>> {
+    fn compile_do_block(&mut self, block: &DoBlock) -> Result<Arc<CompiledRoutine>> {
         if let Some(language) = block.language.as_ref().filter(|language| language.name != "plpgsql") {
             let message = match language.name.as_str() {
                 "sql" | "c" | "internal" => {
@@ -544,10 +561,10 @@ impl Session {
         })
     }
 
-    /// COMMIT or ROLLBACK of a procedure, which goes on in a new transaction.
-    pub(super) async fn end_inside(&mut self, commit: bool, chain: bool) -> Result<()> {
-        self.routines.around = None;
-        self.routines.ended += 1;
+    /// Executes COMMIT or ROLLBACK inside a procedure, and starts a new transaction.
+    pub(super) async fn end_procedure_transaction(&mut self, commit: bool, chain: bool) -> Result<()> {
+        self.routines.enclosing_statement = None;
+        self.routines.ended_transactions += 1;
         let modes = self.txn.as_ref().map(|txn| crate::ast::TransactionModes::from(txn.modes));
         if commit {
             Box::pin(self.commit()).await?;
@@ -555,21 +572,21 @@ impl Session {
             Box::pin(self.rollback()).await;
         }
         self.ensure_transaction();
-        // What has ended must not be done once more with what follows.
-        self.journal.give_up();
+        // A retry of the new transaction must not repeat the one that just ended.
+        self.journal.disable();
         if let Some(modes) = modes.filter(|_| chain) {
             Box::pin(self.set_modes(&modes)).await?;
         }
         let txn = self.txn.as_deref_mut().expect("just opened");
         txn.txn.begin_statement().await?;
-        self.routines.around = Some(txn.txn.enter_statement(false));
+        self.routines.enclosing_statement = Some(txn.txn.enter_statement(false));
         (txn.statements, txn.shared) = (1, true);
         Ok(())
     }
 
     /// Passes the queued notices to `sink`, unless it belongs to a nested statement.
-    pub(in crate::session) fn tell_notices(&mut self, sink: &mut dyn ResultSink) {
-        if self.routines.is_inside() {
+    pub(in crate::session) fn flush_notices(&mut self, sink: &mut dyn ResultSink) {
+        if self.routines.is_nested() {
             return;
         }
         for (severity, notice) in self.routines.notices.take() {
@@ -578,8 +595,8 @@ impl Session {
     }
 }
 
-/// Fails where a function that is declared to return a row has returned something else.
-fn check_row(called: &Called, returned: &Datum) -> Result<()> {
+/// Fails if a function that is declared to return a row returned something else.
+fn check_row(called: &ResolvedRoutine, returned: &Datum) -> Result<()> {
     match returned {
         _ if !called.returns_row() || called.columns.is_empty() => Ok(()),
         Datum::Null => Ok(()),
@@ -591,7 +608,7 @@ fn check_row(called: &Called, returned: &Datum) -> Result<()> {
     }
 }
 
-/// Fails where a row that a function returns as one value has other fields than it declares.
+/// Fails if a returned record does not have the declared fields.
 pub(super) fn check_fields(columns: &[Field], record: &Record) -> Result<()> {
     let is_like = |((kind, value), column): (&(TypeKind, Datum), &Field)| {
         let kind = if *kind == TypeKind::Unknown { TypeKind::Text } else { *kind };
@@ -608,8 +625,8 @@ fn one_row(kinds: &[TypeKind], row: Vec<Datum>) -> Batch {
     let column = |(kind, value): (&TypeKind, Datum)| {
         Arc::new(crate::batch::Column::from_datums(*kind, std::iter::once(&value)))
     };
-    // A row as one value has another type than its columns.
-    let whole = [TypeKind::Record];
-    let kinds = if row.len() == kinds.len() { kinds } else { &whole };
+    // A row passed as a single value has type `record`, not the column types.
+    let records = [TypeKind::Record];
+    let kinds = if row.len() == kinds.len() { kinds } else { &records };
     Batch::new(kinds.iter().zip(row).map(column).collect(), 1)
 }

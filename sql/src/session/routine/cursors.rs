@@ -1,19 +1,20 @@
-//! Cursor variables: they hold the name of one of the session's cursors.
+//! PL/pgSQL cursor variables: OPEN, FETCH, MOVE and CLOSE. A cursor variable holds the name of one
+//! of the session's cursors.
 
 use std::sync::Arc;
 
 use super::frame::Frame;
-use super::rows::{Output, Rows};
+use super::rows::{NestedRows, ResultBuffer};
 use crate::ast::{self, Ident, Statement};
 use crate::catalog::system::CursorEntry;
-use crate::plan::variables::RowsTable;
-use crate::plan::{OutputColumn, Planned};
-use crate::plpgsql::{Destination, Movement, Source};
-use crate::session::{Session, Work};
+use crate::plan::variables::TransitionTableRef;
+use crate::plan::{OutputColumn, PlannedStatement};
+use crate::plpgsql::{FetchDirection, QuerySource, RowTarget};
+use crate::session::{Session, StatementToRun};
 use crate::types::{Datum, Field};
 use crate::{Result, SqlError, SqlState};
 
-/// The name of a cursor that is opened for a variable bound to its query.
+/// Returns the cursor name for a bound cursor variable: its value, or else the variable's own name.
 pub(super) fn bound_name(frame: &Frame, slot: usize) -> String {
     match frame.get(slot) {
         Datum::Text(name) => name.to_string(),
@@ -22,23 +23,23 @@ pub(super) fn bound_name(frame: &Frame, slot: usize) -> String {
 }
 
 impl Session {
-    /// OPEN.
+    /// Executes OPEN.
     pub(super) async fn open_variable(
         &mut self,
         frame: &mut Frame,
         slot: usize,
-        source: &Source,
+        source: &QuerySource,
         scroll: Option<bool>,
     ) -> Result<()> {
         let name = match frame.get(slot) {
             Datum::Text(name) => name.to_string(),
-            // One that is bound is called like its variable.
-            _ if matches!(source, Source::Bound(..)) => bound_name(frame, slot),
+            // A bound cursor is named after its variable.
+            _ if matches!(source, QuerySource::Bound(..)) => bound_name(frame, slot),
             _ => {
                 let mut effects = self.effects.lock();
-                let numbers = effects.change_numbers();
-                numbers.cursors += 1;
-                format!("<unnamed portal {}>", numbers.cursors)
+                let counters = effects.counters_mut();
+                counters.cursors += 1;
+                format!("<unnamed portal {}>", counters.cursors)
             }
         };
         if self.cursors.contains(&name) {
@@ -50,12 +51,15 @@ impl Session {
         if is_complete {
             rows = Box::pin(self.scan_result(frame, rows)).await?;
         }
-        // A cursor cannot restart a plan that reads buffered rows, so it must keep what it has read.
+        // A cursor cannot restart a plan that reads buffered rows, so it must keep what it has
+        // read.
         let scroll = scroll.or((is_complete || !frame.tables.is_empty()).then_some(true));
         let Some(running) = rows.running else {
             return Err(SqlError::new(SqlState(*b"42P11"), "cannot open query as cursor"));
         };
-        let Planned::Query(plan) = &running.compiled.planned else { unreachable!("it has rows") };
+        let PlannedStatement::Query(plan) = &running.compiled.planned else {
+            unreachable!("a running statement is a query")
+        };
         let entry = CursorEntry {
             name: name.clone(),
             statement: String::new(),
@@ -72,24 +76,24 @@ impl Session {
 
     /// Opens a scan over the result of a statement that has run to completion, such as INSERT with
     /// RETURNING, SHOW or EXPLAIN. A cursor can only read from a plan.
-    async fn scan_result(&mut self, frame: &mut Frame, rows: Rows) -> Result<Rows> {
+    async fn scan_result(&mut self, frame: &mut Frame, rows: NestedRows) -> Result<NestedRows> {
         let kinds = rows.columns.iter().map(|column| column.ty.kind).collect();
-        let mut output = Box::new(Output::new(kinds, self.memory()));
+        let mut output = Box::new(ResultBuffer::new(kinds, self.memory()));
         for row in rows.ready {
             if output.push(&row)? {
-                self.put_away(&mut output)?;
+                self.flush_result_batch(&mut output)?;
             }
         }
         let buffer = Arc::new(self.finish_output(output)?);
         let column = |field: &Field| OutputColumn { name: field.name.clone(), ty: field.ty, source: (0, 0) };
-        let table = RowsTable {
+        let table = TransitionTableRef {
             name: "result".into(),
             number: usize::MAX,
             schema: rows.columns.iter().map(column).collect(),
         };
         let ready = self.prepare_scan(&table)?;
         let transition_tables = std::mem::replace(&mut frame.tables, vec![(table, buffer)]);
-        let opened = self.open_as(frame, 0, &ready, Arc::new([]), true).await;
+        let opened = self.open_statement(frame, 0, &ready, Arc::new([]), true).await;
         frame.tables = transition_tables;
         Ok(opened?.0)
     }
@@ -104,48 +108,49 @@ impl Session {
         }
     }
 
-    /// A routine moves or closes a cursor. One that is older than the outermost statement stays so.
-    pub(super) fn change_cursor(&mut self, name: &str) {
-        let (number, kept) = (self.cursors.number_of(name), self.routines.kept.as_ref());
-        if number.zip(kept).is_none_or(|(number, kept)| number <= kept.last_portal) {
-            self.do_for_good();
+    /// Records that a routine moves or closes a cursor. If the cursor is older than the outermost
+    /// statement, this cannot be undone and disables retries.
+    pub(super) fn record_cursor_change(&mut self, name: &str) {
+        let (number, start_state) = (self.cursors.number_of(name), self.routines.statement_start.as_ref());
+        if number.zip(start_state).is_none_or(|(number, start_state)| number <= start_state.last_portal) {
+            self.mark_unrepeatable();
         }
     }
 
-    /// FETCH and MOVE.
+    /// Executes FETCH or MOVE.
     pub(super) async fn fetch_variable(
         &mut self,
         frame: &mut Frame,
         slot: usize,
-        movement: &Movement,
-        into: Option<&Destination>,
+        direction: &FetchDirection,
+        into: Option<&RowTarget>,
     ) -> Result<()> {
-        use ast::Movement as M;
-        let count = match movement {
-            Movement::Absolute(n)
-            | Movement::Relative(n)
-            | Movement::Forward(Some(n))
-            | Movement::Backward(Some(n)) => {
-                let value = self.plain_value(frame, *n).await?;
+        use ast::CursorDirection as M;
+        let count = match direction {
+            FetchDirection::Absolute(n)
+            | FetchDirection::Relative(n)
+            | FetchDirection::Forward(Some(n))
+            | FetchDirection::Backward(Some(n)) => {
+                let value = self.eval_fragment_datum(frame, *n).await?;
                 let message = "relative or absolute cursor position is null";
                 value.as_i64().ok_or_else(|| SqlError::new(SqlState::NULL_NOT_ALLOWED, message))?
             }
             _ => 1,
         };
-        let movement = match movement {
-            Movement::Next | Movement::Forward(_) => M::Forward(Some(count)),
-            Movement::Prior | Movement::Backward(_) => M::Forward(Some(-count)),
-            Movement::First => M::Absolute(1),
-            Movement::Last => M::Absolute(-1),
-            Movement::Absolute(_) => M::Absolute(count),
-            Movement::Relative(_) => M::Relative(count),
-            Movement::ForwardAll => M::Forward(None),
-            Movement::BackwardAll => M::BackwardAll,
+        let direction = match direction {
+            FetchDirection::Next | FetchDirection::Forward(_) => M::Forward(Some(count)),
+            FetchDirection::Prior | FetchDirection::Backward(_) => M::Forward(Some(-count)),
+            FetchDirection::First => M::Absolute(1),
+            FetchDirection::Last => M::Absolute(-1),
+            FetchDirection::Absolute(_) => M::Absolute(count),
+            FetchDirection::Relative(_) => M::Relative(count),
+            FetchDirection::ForwardAll => M::Forward(None),
+            FetchDirection::BackwardAll => M::BackwardAll,
         };
         let cursor = Ident { name: self.cursor_name(frame, slot)?, position: 0 };
-        self.change_cursor(&cursor.name);
-        let fetch = ast::Fetch { cursor, movement, skip: into.is_none() };
-        let work = Work {
+        self.record_cursor_change(&cursor.name);
+        let fetch = ast::Fetch { cursor, direction, is_move: into.is_none() };
+        let work = StatementToRun {
             is_simple: false,
             statement: Arc::new(Statement::Fetch(fetch.clone())),
             text: "".into(),
@@ -153,7 +158,7 @@ impl Session {
             params: Arc::new([]),
             formats: Arc::new([]),
         };
-        let mut sink = super::statement::Collected::default();
+        let mut sink = super::statement::CollectingSink::default();
         let moved = self.fetch(&fetch, &work, true, &mut sink).await?;
         frame.row_count = moved;
         if let Some(into) = into {
@@ -165,10 +170,10 @@ impl Session {
         Ok(())
     }
 
-    /// CLOSE.
+    /// Executes CLOSE.
     pub(super) fn close_variable(&mut self, frame: &Frame, slot: usize) -> Result<()> {
         let name = self.cursor_name(frame, slot)?;
-        self.change_cursor(&name);
+        self.record_cursor_change(&name);
         self.cursors.close(Some(&name))
     }
 }

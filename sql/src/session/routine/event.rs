@@ -1,18 +1,19 @@
-//! Event triggers at work.
+//! Execution of event triggers.
 
 use std::sync::Arc;
 
-use super::{Key, Routine};
+use super::{CompiledRoutine, RoutineKey};
 use crate::ast::CommandEvent;
-use crate::expr::Called;
-use crate::func::Told;
+use crate::expr::ResolvedRoutine;
+use crate::func::EventTriggerData;
 use crate::plpgsql::event_variables;
 use crate::session::Session;
 use crate::types::{Datum, Oid, Type, TypeKind};
 use crate::{Result, SqlError, SqlState};
 
 impl Session {
-    /// Runs the event triggers that a statement of this tag has for an event.
+    /// Fires the event triggers that match an event and a command tag. `rows` is the data that
+    /// their functions can query.
     pub(in crate::session) async fn fire_event(
         &mut self,
         event: CommandEvent,
@@ -21,32 +22,32 @@ impl Session {
     ) -> Result<()> {
         let (catalog, is_replica) = (self.derived().view.catalog.clone(), self.settings.is_replica());
         let Some(database) = catalog.get(self.database.id) else { return Ok(()) };
-        let told = Arc::new(Told { event, rows });
+        let event_data = Arc::new(EventTriggerData { event, rows });
         for trigger in &database.event_triggers {
             let is_for_tag = trigger.tags.is_empty() || trigger.tags.iter().any(|wanted| wanted == tag);
-            if trigger.event != event || !is_for_tag || !trigger.enabled.runs(is_replica) {
+            if trigger.event != event || !is_for_tag || !trigger.enabled.fires(is_replica) {
                 continue;
             }
             let routine = self.event_routine(trigger.function)?;
             let txn = self.txn.as_deref_mut().expect("a schema change runs in a transaction");
-            txn.txn.begin_part();
-            let mut frame = self.frame(routine, Vec::new(), true);
+            txn.txn.begin_substatement();
+            let mut frame = self.new_frame(routine, Vec::new(), true);
             frame.put(0, Datum::text(event.name()));
             frame.put(1, Datum::text(tag));
-            let around = self.effects.lock().told.replace(told.clone());
-            let done = Box::pin(self.run_inside(&mut frame)).await;
-            self.effects.lock().told = around;
+            let outer_data = self.effects.lock().event_data.replace(event_data.clone());
+            let done = Box::pin(self.run_nested(&mut frame)).await;
+            self.effects.lock().event_data = outer_data;
             done?;
         }
         Ok(())
     }
 
-    /// The function of an event trigger.
-    fn event_routine(&mut self, function: Oid) -> Result<Arc<Routine>> {
-        self.renew_routines();
-        let key = Key { id: function, types: Vec::new(), trigger: 0 };
-        if let Some(known) = self.routines.compiled.get(&key) {
-            return Ok(known.clone());
+    /// Returns the compiled function of an event trigger.
+    fn event_routine(&mut self, function: Oid) -> Result<Arc<CompiledRoutine>> {
+        self.invalidate_stale_routines();
+        let key = RoutineKey { id: function, types: Vec::new(), trigger: 0 };
+        if let Some(cached) = self.routines.compiled.get(&key) {
+            return Ok(cached.clone());
         }
         let view = self.catalog_view();
         let desc = view.catalog.get(function).filter(|desc| desc.routine.is_some()).cloned();
@@ -55,7 +56,7 @@ impl Session {
             SqlError::new(SqlState::UNDEFINED_FUNCTION, message)
         })?;
         let (args, columns, result) = (Vec::new(), Arc::new([]), Type::new(TypeKind::Void));
-        let called = Called { desc, args, result, columns, body: None };
+        let called = ResolvedRoutine { desc, args, result, columns, body: None };
         let routine = self.compile_routine(&called, event_variables())?;
         self.routines.compiled.insert(key, routine.clone());
         Ok(routine)

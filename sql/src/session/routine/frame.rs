@@ -1,98 +1,103 @@
-//! A call at work: its variables, and the steps that need no waiting.
+//! The call frame of a routine, and the synchronous fast path of the interpreter.
+//!
+//! [`Frame::run`] executes the steps that need no waiting, such as jumps and simple assignments, in
+//! a tight loop. It returns to the asynchronous interpreter in `run.rs` for all other steps.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::prepare::Ready;
-use super::rows::{Output, Rows};
-use super::{Routine, Type2};
+use super::prepare::PreparedFragment;
+use super::rows::{NestedRows, ResultBuffer};
+use super::{CompiledRoutine, TypeKey};
 use crate::exec::triggers::TransitionTables;
 use crate::expr::{EvalContext, Program};
-use crate::plpgsql::{Loop, Slot, Step, Target};
+use crate::plpgsql::{AssignTarget, LoopState, Slot, Step};
 use crate::types::{Datum, Field, Type, TypeKind};
 use crate::{Result, SqlError};
 
-/// Jumps backward before others get a turn.
-const TURNS: u32 = 4096;
+/// Number of backward jumps before the interpreter yields to other tasks.
+const JUMPS_PER_YIELD: u32 = 4096;
 
-/// The type that a variable has now.
+/// The run-time type of a variable.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Shape {
+pub struct RuntimeType {
     pub ty: Type,
-    /// Its fields, where it is a row.
+    /// The fields, if it is a row type.
     pub fields: Option<Arc<[Field]>>,
 }
 
-/// A block with handlers.
-pub struct Block {
+/// An active block with an EXCEPTION clause.
+pub struct ExceptionBlock {
     pub handlers: usize,
-    /// The transaction's savepoint that stands for its beginning, by place.
+    /// Position of the savepoint taken on entry to the block.
     pub savepoint: usize,
 }
 
-/// A call.
+/// The state of one routine call.
 pub struct Frame {
-    pub routine: Arc<Routine>,
-    /// Its variables are the parameters.
+    pub routine: Arc<CompiledRoutine>,
+    /// The routine's variables are stored as the parameters of this context.
     pub eval: EvalContext,
-    pub shapes: Vec<Option<Shape>>,
-    /// The next step.
-    pub at: usize,
-    pub loops: Vec<Loop>,
-    pub rows: Vec<Option<Box<Rows>>>,
-    pub blocks: Vec<Block>,
-    /// Errors that are being handled.
+    pub runtime_types: Vec<Option<RuntimeType>>,
+    /// Index of the next step.
+    pub pc: usize,
+    pub loops: Vec<LoopState>,
+    pub rows: Vec<Option<Box<NestedRows>>>,
+    pub blocks: Vec<ExceptionBlock>,
+    /// The stack of errors being handled.
     pub errors: Vec<SqlError>,
-    /// Fragments whose variables have other types than those that the routine keeps ready.
-    pub own: BTreeMap<usize, Arc<Ready>>,
-    /// What puts values into parts of variables: by fragment, and by the types of the whole and of the value.
-    pub parts: BTreeMap<(usize, Type2, Type2), Arc<Program>>,
+    /// Fragments prepared for this call only, because their variable types differ from those cached
+    /// in the routine.
+    pub local_fragments: BTreeMap<usize, Arc<PreparedFragment>>,
+    /// Programs that assign to a field or element of a variable, keyed by fragment, variable type
+    /// and value type.
+    pub part_assignments: BTreeMap<(usize, TypeKey, TypeKey), Arc<Program>>,
     /// Transition tables with their rows.
     pub tables: TransitionTables,
-    pub output: Option<Box<Output>>,
+    pub output: Option<Box<ResultBuffer>>,
     pub returned: Datum,
-    /// What `returned` is, where RETURN has told.
-    pub returned_as: Option<Shape>,
+    /// The type of `returned`, if RETURN supplied one.
+    pub returned_as: Option<RuntimeType>,
     pub row_count: u64,
-    /// It may end transactions.
+    /// If true, the routine may not commit or roll back.
     pub is_atomic: bool,
-    /// What plans depend on beside the catalog, and the generation of settings that it is from.
+    /// The planning environment, and the settings generation that it was computed for.
     pub environment: Arc<str>,
     pub generation: u64,
-    turns: u32,
+    jumps: u32,
 }
 
-/// Why the steps at hand stop.
+/// Why [`Frame::run`] returned.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Pause {
-    /// The next one has to wait.
+pub enum FrameExit {
+    /// The next step needs the asynchronous interpreter.
     Wait,
-    /// Others want a turn.
-    Turn,
-    /// The call is over.
+    /// The routine should yield to other tasks.
+    Yield,
+    /// The routine has returned.
     Done,
 }
 
 impl Frame {
     pub fn new(
-        routine: Arc<Routine>,
+        routine: Arc<CompiledRoutine>,
         eval: EvalContext,
         is_atomic: bool,
         (environment, generation): (Arc<str>, u64),
     ) -> Frame {
         let code = &routine.code;
-        let shape =
-            |slot: &Slot| (!slot.is_record).then(|| Shape { ty: slot.ty, fields: slot.fields.clone() });
+        let runtime_type =
+            |slot: &Slot| (!slot.is_record).then(|| RuntimeType { ty: slot.ty, fields: slot.fields.clone() });
         Frame {
-            shapes: code.slots.iter().map(shape).collect(),
-            loops: (0..code.loops).map(|_| Loop::default()).collect(),
+            runtime_types: code.slots.iter().map(runtime_type).collect(),
+            loops: (0..code.loops).map(|_| LoopState::default()).collect(),
             rows: (0..code.loops).map(|_| None).collect(),
             eval,
-            at: 0,
+            pc: 0,
             blocks: Vec::new(),
             errors: Vec::new(),
-            own: BTreeMap::new(),
-            parts: BTreeMap::new(),
+            local_fragments: BTreeMap::new(),
+            part_assignments: BTreeMap::new(),
             tables: Vec::new(),
             output: None,
             returned: Datum::Null,
@@ -101,7 +106,7 @@ impl Frame {
             is_atomic,
             environment,
             generation,
-            turns: 0,
+            jumps: 0,
             routine,
         }
     }
@@ -110,30 +115,30 @@ impl Frame {
         &self.eval.params[slot]
     }
 
-    /// Gives a variable a value of its type.
+    /// Stores a value that already has the variable's type.
     #[inline(always)]
     pub fn put(&mut self, slot: usize, value: Datum) {
-        // Rows being read may hold the variables as they were when their query began.
+        // Copy on write: an open query may hold the variables as they were when it started.
         Arc::make_mut(&mut self.eval.params)[slot] = value;
     }
 
-    /// The same of one that may refuse it.
+    /// Like [`Frame::put`], but enforces NOT NULL and domain constraints.
     pub fn assign(&mut self, slot: usize, value: Datum) -> Result<()> {
         let variable = &self.routine.code.slots[slot];
         variable.check_null(&value)?;
-        // Others were brought to the domain with their type.
+        // Other values were already checked against the domain by their cast.
         let domain = variable.domain.filter(|_| value.is_null() || variable.fields.is_some());
-        let value = if domain.is_some() { self.eval.text.belonging(value, domain)? } else { value };
+        let value = if domain.is_some() { self.eval.text.check_domain(value, domain)? } else { value };
         self.put(slot, value);
         Ok(())
     }
 
-    /// A record gets rows of a shape.
-    pub fn reshape(&mut self, slot: usize, shape: Shape) {
-        if self.shapes[slot].as_ref() != Some(&shape) {
-            self.shapes[slot] = Some(shape);
-            // Subscripts may have fields of it.
-            self.parts.clear();
+    /// Sets the run-time type of a record variable.
+    pub fn set_runtime_type(&mut self, slot: usize, runtime_type: RuntimeType) {
+        if self.runtime_types[slot].as_ref() != Some(&runtime_type) {
+            self.runtime_types[slot] = Some(runtime_type);
+            // Cached subscript expressions may reference its fields.
+            self.part_assignments.clear();
         }
     }
 
@@ -143,132 +148,136 @@ impl Frame {
         }
     }
 
-    /// What a fragment became, if that still holds.
+    /// Returns the prepared form of a fragment, if it is still valid.
     #[inline(always)]
-    pub fn ready(&self, fragment: usize) -> Option<&Arc<Ready>> {
-        let known = self.own.get(&fragment).or_else(|| self.routine.ready[fragment].get())?;
-        // Where names are looked for, and what constants mean, may be set anew while a routine runs.
-        let is_same =
-            Arc::ptr_eq(&known.environment, &self.environment) || *known.environment == *self.environment;
-        let has_types = || known.records.iter().all(|(slot, shape)| self.shapes[*slot] == *shape);
-        (is_same && has_types()).then_some(known)
+    pub fn prepared(&self, fragment: usize) -> Option<&Arc<PreparedFragment>> {
+        let prepared =
+            self.local_fragments.get(&fragment).or_else(|| self.routine.prepared[fragment].get())?;
+        // The search path and the settings that affect constants can change while a routine runs.
+        let is_same = Arc::ptr_eq(&prepared.environment, &self.environment)
+            || *prepared.environment == *self.environment;
+        let has_types =
+            || prepared.records.iter().all(|(slot, runtime_type)| self.runtime_types[*slot] == *runtime_type);
+        (is_same && has_types()).then_some(prepared)
     }
 
-    /// The program of an expression, if it is one that does not wait and needs no preparation.
+    /// Returns the program of an expression that is already prepared and cannot wait.
     #[inline(always)]
     fn program(&self, fragment: usize) -> Option<&Program> {
-        self.ready(fragment)?
+        self.prepared(fragment)?
             .program
             .as_ref()
             .filter(|program| !program.calls_routines() && program.sequences().is_empty())
     }
 
-    /// The value of such an expression.
+    /// Evaluates an expression synchronously. Returns `None` if that is not possible.
     fn value(&self, fragment: usize) -> Result<Option<Datum>> {
-        self.program(fragment).map_or(Ok(None), |program| at_hand(program.eval_row(&self.eval, &[])))
+        self.program(fragment).map_or(Ok(None), |program| unless_blocked(program.eval_row(&self.eval, &[])))
     }
 
-    /// Gives a variable the value of such an expression; false: it is none.
+    /// Evaluates an expression synchronously and assigns it to a variable. Returns false if that is
+    /// not possible.
     #[inline(always)]
     fn assign_value(&mut self, slot: usize, fragment: usize) -> Result<bool> {
         let Some(program) = self.program(fragment) else { return Ok(false) };
-        // Nothing refuses what is neither NULL nor a row.
-        if let Some(value) = program.of_integers(&self.eval.params) {
+        // No constraint check is needed for a value that is neither NULL nor a row.
+        if let Some(value) = program.try_eval_integer(&self.eval.params) {
             self.put(slot, value);
             return Ok(true);
         }
-        let Some(value) = at_hand(program.eval_row(&self.eval, &[]))? else { return Ok(false) };
+        let Some(value) = unless_blocked(program.eval_row(&self.eval, &[]))? else { return Ok(false) };
         self.assign(slot, value).map(|()| true)
     }
 
-    /// Whether a condition is true, likewise.
+    /// Evaluates a condition synchronously. Returns `None` if that is not possible.
     #[inline(always)]
-    fn holds(&self, fragment: usize) -> Result<Option<bool>> {
+    fn eval_condition(&self, fragment: usize) -> Result<Option<bool>> {
         let program = self.program(fragment).filter(|program| program.ty().kind == TypeKind::Bool);
         let Some(program) = program else { return Ok(None) };
-        match program.of_integers(&self.eval.params) {
-            Some(Datum::Bool(holds)) => Ok(Some(holds)),
-            _ => at_hand(program.is_true(&self.eval, &[])),
+        match program.try_eval_integer(&self.eval.params) {
+            Some(Datum::Bool(is_true)) => Ok(Some(is_true)),
+            _ => unless_blocked(program.is_true(&self.eval, &[])),
         }
     }
 
-    /// Goes on as far as nothing has to be waited for.
-    pub fn run(&mut self) -> Result<Pause> {
+    /// Runs steps until one has to wait, the routine should yield, or it returns.
+    pub fn run(&mut self) -> Result<FrameExit> {
         let routine = self.routine.clone();
         loop {
-            let step = &routine.code.steps[self.at];
+            let step = &routine.code.steps[self.pc];
             match step {
-                Step::Assign(Target::Slot(slot), value) if !routine.code.slots[*slot].is_row() => {
+                Step::Assign(AssignTarget::Slot(slot), value) if !routine.code.slots[*slot].is_row() => {
                     let is_done = self.assign_value(*slot, *value)?;
                     if !is_done {
-                        return Ok(Pause::Wait);
+                        return Ok(FrameExit::Wait);
                     }
                 }
                 Step::Jump(to) => {
-                    if *to <= self.at {
-                        self.turns += 1;
-                        if self.turns == TURNS {
-                            self.turns = 0;
-                            self.at = *to;
-                            return Ok(Pause::Turn);
+                    if *to <= self.pc {
+                        self.jumps += 1;
+                        if self.jumps == JUMPS_PER_YIELD {
+                            self.jumps = 0;
+                            self.pc = *to;
+                            return Ok(FrameExit::Yield);
                         }
                     }
-                    self.at = *to;
+                    self.pc = *to;
                     continue;
                 }
-                Step::Unless(condition, otherwise) => {
-                    let Some(holds) = self.holds(*condition)? else { return Ok(Pause::Wait) };
-                    if !holds {
-                        self.at = *otherwise;
+                Step::JumpUnless(condition, otherwise) => {
+                    let Some(is_true) = self.eval_condition(*condition)? else { return Ok(FrameExit::Wait) };
+                    if !is_true {
+                        self.pc = *otherwise;
                         continue;
                     }
                 }
-                Step::CountOn { number, slot, body } => {
+                Step::ForIntNext { number, slot, body } => {
                     if let Some(next) = self.loops[*number].advance() {
                         self.put(*slot, Datum::Int4(next as i32));
-                        self.at = *body;
-                        self.turns += 1;
-                        if self.turns == TURNS {
-                            self.turns = 0;
-                            return Ok(Pause::Turn);
+                        self.pc = *body;
+                        self.jumps += 1;
+                        if self.jumps == JUMPS_PER_YIELD {
+                            self.jumps = 0;
+                            return Ok(FrameExit::Yield);
                         }
                         continue;
                     }
                 }
-                Step::LoopEnd { number, tells } => {
+                Step::LoopEnd { number, sets_found } => {
                     self.rows[*number] = None;
                     self.loops[*number].items = None;
-                    if *tells {
+                    if *sets_found {
                         self.set_found(self.loops[*number].has_run);
                     }
                 }
                 Step::Return(Some(value)) if !routine.returns_row() && self.output.is_none() => {
-                    let Some(value) = self.value(*value)? else { return Ok(Pause::Wait) };
+                    let Some(value) = self.value(*value)? else { return Ok(FrameExit::Wait) };
                     self.returned = value;
-                    return Ok(Pause::Done);
+                    return Ok(FrameExit::Done);
                 }
                 Step::Result(value) if !routine.returns_row() && !routine.is_set => {
-                    let Some(value) = self.value(*value)? else { return Ok(Pause::Wait) };
+                    let Some(value) = self.value(*value)? else { return Ok(FrameExit::Wait) };
                     self.returned = value;
-                    return Ok(Pause::Done);
+                    return Ok(FrameExit::Done);
                 }
-                _ => return Ok(Pause::Wait),
+                _ => return Ok(FrameExit::Wait),
             }
-            self.at += 1;
+            self.pc += 1;
         }
     }
 }
 
-/// What evaluation came to; `None`: it has to wait after all, as for a sequence that has no value at hand.
-fn at_hand<T>(outcome: Result<T>) -> Result<Option<T>> {
+/// Maps a retryable error to `None`. It means that evaluation has to wait after all, for example
+/// for a sequence value.
+fn unless_blocked<T>(outcome: Result<T>) -> Result<Option<T>> {
     match outcome {
         Err(error) if error.fields().retryable => Ok(None),
         outcome => outcome.map(Some),
     }
 }
 
-impl Routine {
-    /// Whether it returns rows of several columns.
+impl CompiledRoutine {
+    /// Returns whether the result is a row type.
     pub fn returns_row(&self) -> bool {
         self.result.kind.repr() == crate::types::Repr::Record
     }

@@ -1,9 +1,13 @@
-//! Users' routines at work.
+//! Execution of user-defined routines: SQL and PL/pgSQL functions, procedures, triggers and DO
+//! blocks. [`crate::plpgsql`] compiles their bodies.
 //!
-//! A routine runs on the session that the statement around it belongs to, in the same transaction: a plan that calls
-//! routines is given the session ([`Context::session`](crate::exec::Context)), and lends it the transaction for each call.
-//! Statements inside are part of the one around them: where one loses a conflict, that one starts over as a whole
-//! ([`cairn_txn::Txn::enter_statement`]). Each locks its tables itself, as no plan knows them before.
+//! A routine runs in the session and transaction of the calling statement. A plan that calls
+//! routines receives the session ([`Context::session`](crate::exec::Context)) and lends it the
+//! transaction for each call.
+//!
+//! Nested statements are part of the outermost statement: if one loses a conflict, the outermost
+//! statement is retried as a whole ([`cairn_txn::Txn::enter_statement`]). Each nested statement
+//! locks its own tables, because the outer plan does not know them.
 
 mod call;
 mod cursors;
@@ -18,97 +22,99 @@ mod value;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, Weak};
 
-use cairn_txn::{Around, Savepoint};
+use cairn_txn::{OuterStatement, Savepoint};
 
 use crate::SqlState;
 use crate::catalog::TableDesc;
 use crate::ddl::SchemaChanges;
 use crate::expr::Program;
-use crate::plpgsql::Code;
+use crate::plpgsql::RoutineCode;
 use crate::types::{Field, Oid, Type, TypeKind};
 
-use super::constraints::Timing;
+use super::constraints::ConstraintTiming;
 use super::notice_queue::NoticeQueue;
-use crate::settings::{Modes, Saved};
-use prepare::Ready;
-pub(super) use statement::Collected;
+use crate::settings::{SavedSettings, TxnModes};
+use prepare::PreparedFragment;
+pub(super) use statement::CollectingSink;
 
-/// How deep statements may run inside of others: each level takes some of the stack, which grows for them.
+/// Maximum nesting depth of statements. Each level uses stack, which grows on demand.
 pub const MAX_DEPTH: u32 = 400;
 
-/// What a session keeps for the routines that it has run.
+/// A session's cache of compiled routines, and the state of the routines that are running.
 #[derive(Default)]
-pub struct Routines {
-    /// Catalog version and environment that they were compiled for.
+pub struct RoutineState {
+    /// The catalog version and environment for which the cached routines were compiled.
     version: u64,
     environment: Option<Arc<str>>,
-    compiled: BTreeMap<Key, Arc<Routine>>,
+    compiled: BTreeMap<RoutineKey, Arc<CompiledRoutine>>,
     /// By source type, target type, domain, and the role whose privileges were checked.
-    casts: BTreeMap<(Type2, Type2, Oid, Oid), Arc<Program>>,
-    /// How deep the running statement is inside of others.
+    casts: BTreeMap<(TypeKey, TypeKey, Oid, Oid), Arc<Program>>,
+    /// Nesting depth of the running statement; 0 at top level.
     depth: u32,
-    /// Of a procedure called by itself: the statement around what it does.
-    around: Option<Around>,
-    /// What the outermost statement has found, once it has run a routine or is a schema change.
-    kept: Option<Box<Kept>>,
-    /// How many transactions procedures have ended.
-    ended: u64,
+    /// For a top-level CALL or DO, the statement that encloses the procedure's statements.
+    enclosing_statement: Option<OuterStatement>,
+    /// The session state at the start of the outermost statement. Saved once it calls a routine, or
+    /// if it is DDL.
+    statement_start: Option<Box<StatementStartState>>,
+    /// Number of transactions that procedures have committed or rolled back.
+    ended_transactions: u64,
     /// Notices that have not reached the outermost statement's sink.
     pub notices: NoticeQueue,
-    /// What they take, where there are any.
-    bytes_of_notices: usize,
-    /// The tables of statements around that change rows.
+    /// Size of the queued notices. Valid only if the queue is not empty.
+    notice_bytes: usize,
+    /// The tables of enclosing data-modifying statements.
     pub in_use: Vec<Arc<TableDesc>>,
-    /// Where the queries read whose rows routines are reading.
-    views: Vec<Weak<Savepoint>>,
+    /// The read points of the queries that routines have open.
+    read_points: Vec<Weak<Savepoint>>,
 }
 
-/// What routines may change beside rows: a statement that begins anew after a conflict goes back to it.
-struct Kept {
+/// The session state, other than rows, that routines can change. A statement retry restores it.
+struct StatementStartState {
     changes: SchemaChanges,
-    settings: Saved,
-    modes: Modes,
-    timing: Timing,
-    /// Number of the portal or cursor that came last.
+    settings: SavedSettings,
+    modes: TxnModes,
+    timing: ConstraintTiming,
+    /// Number of the last portal or cursor created before the statement.
     last_portal: u64,
-    /// One of those was moved or closed since, or prepared statements have changed, which cannot be undone.
-    is_final: bool,
+    /// Set if an older cursor was moved or closed, or a prepared statement changed. That cannot be
+    /// undone.
+    is_unrepeatable: bool,
 }
 
-/// A type, ordered.
-type Type2 = (TypeKind, i32);
+/// A type and its typmod, in a form that can be a map key.
+type TypeKey = (TypeKind, i32);
 
-/// What a routine is compiled for.
+/// Cache key of a compiled routine.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Key {
+struct RoutineKey {
     id: Oid,
-    /// Types that the call determines: of polymorphic arguments, and of columns.
+    /// Types that the call determines: those of polymorphic arguments and of result columns.
     types: Vec<TypeKind>,
-    /// The trigger that runs it: each may have other transition tables.
+    /// The calling trigger, or 0. Each trigger may have different transition tables.
     trigger: Oid,
 }
 
-/// A compiled routine.
-struct Routine {
-    /// What it was compiled from.
+struct CompiledRoutine {
+    /// The routine's descriptor; `None` for a DO block.
     desc: Option<Arc<TableDesc>>,
-    code: Code,
-    /// What became of its fragments.
-    ready: Vec<OnceLock<Arc<Ready>>>,
-    /// What it is called in the context of errors.
-    shown: String,
+    code: RoutineCode,
+    /// The prepared form of each fragment, filled in on first use.
+    prepared: Vec<OnceLock<Arc<PreparedFragment>>>,
+    /// The routine's name in the CONTEXT of errors.
+    context_name: String,
     is_set: bool,
     is_trigger: bool,
-    /// Statements see what the one around does, and change nothing.
+    /// True for a STABLE or IMMUTABLE routine. Its statements use the calling statement's snapshot
+    /// and cannot write.
     is_frozen: bool,
-    /// Type of the result, and its columns where it is a row.
+    /// The result type. `columns` holds its fields if it is a row type.
     result: Type,
     columns: Arc<[Field]>,
-    /// Slots of arguments that come out.
+    /// Slots of the output arguments.
     outputs: Vec<usize>,
 }
 
-/// States that only routines give.
+/// SQLSTATEs that only routines raise.
 const NO_DATA_FOUND: SqlState = SqlState(*b"P0002");
 const TOO_MANY_ROWS: SqlState = SqlState(*b"P0003");
-const INVALID_END: SqlState = SqlState(*b"2D000");
+const INVALID_TRANSACTION_TERMINATION: SqlState = SqlState(*b"2D000");

@@ -1,4 +1,7 @@
-//! From the fragments of a routine to programs and plans.
+//! Compiles and caches routines, and prepares their SQL fragments.
+//!
+//! As in PostgreSQL, a fragment is prepared when it first runs. A simple expression becomes a
+//! program; anything else becomes a plan with the routine's variables as parameters.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,36 +9,37 @@ use std::sync::Arc;
 use cairn_txn::Savepoint;
 use parking_lot::Mutex;
 
-use super::frame::{Frame, Shape};
-use super::{Key, Routine, Routines};
+use super::frame::{Frame, RuntimeType};
+use super::{CompiledRoutine, RoutineKey, RoutineState};
 use crate::ast::{Distinct, Expr, Query, QueryBody, Select, SelectItem, Statement};
 use crate::bind::Binder;
 use crate::catalog::cache::CatalogView;
-use crate::catalog::routine::{CalledRoutine, is_open};
+use crate::catalog::routine::{CalledRoutine, is_polymorphic_arg};
 use crate::catalog::{TableDesc, TriggerDesc};
-use crate::expr::{Called, Program, Scalar};
+use crate::expr::{Program, ResolvedRoutine, Scalar};
 use crate::func::Volatility;
-use crate::parse::{self, BodyExpression};
-use crate::plan::variables::{RowsTable, Variable, Variables};
+use crate::parse::{self, PlpgsqlExpr};
+use crate::plan::variables::{TransitionTableRef, Variable, Variables};
 use crate::plan::{self, with_limits};
-use crate::plpgsql::sql::value_of;
+use crate::plpgsql::sql::as_simple_expression;
 use crate::plpgsql::{Slot, compile_called, compile_inline, trigger_variables};
 use crate::session::Session;
 use crate::session::plan_cache::Compiled;
 use crate::types::{Oid, Type, TypeKind};
 use crate::{Result, SqlError};
 
-/// A fragment that can run.
-pub struct Ready {
-    /// The program, where it is an expression that needs no plan.
+/// A fragment that is ready to run.
+pub struct PreparedFragment {
+    /// The program, for an expression that needs no plan.
     pub program: Option<Program>,
-    /// Else the statement and its newest plan.
+    /// Otherwise, the statement and its latest plan.
     pub statement: Option<(Statement, Mutex<Arc<Compiled>>)>,
-    /// Of a statement of EXECUTE: the types of its parameters. Others have the variables for that.
-    pub given: Option<Vec<Option<Type>>>,
-    /// Records that it uses, with the types that they had.
-    pub records: Vec<(usize, Option<Shape>)>,
-    /// What it was made in: search path, role, settings that the planner reads.
+    /// The parameter types of a dynamic (EXECUTE) statement. Static statements use the variables as
+    /// parameters.
+    pub param_types: Option<Vec<Option<Type>>>,
+    /// The record variables that it uses, with their types when it was prepared.
+    pub records: Vec<(usize, Option<RuntimeType>)>,
+    /// The environment that it was prepared in: search path, role and planner settings.
     pub environment: Arc<str>,
 }
 
@@ -45,11 +49,11 @@ impl Session {
         CatalogView { catalog: view.catalog.clone(), search_path: view.search_path.clone() }
     }
 
-    /// Forgets what was compiled for another catalog or other settings.
-    pub(super) fn renew_routines(&mut self) {
+    /// Clears the cached routines if the catalog version or the environment has changed.
+    pub(super) fn invalidate_stale_routines(&mut self) {
         let (version, environment) = (self.derived().version, self.derived().environment.clone());
         let routines = &mut self.routines;
-        let same = routines.environment.as_ref().is_some_and(|known| Arc::ptr_eq(known, &environment));
+        let same = routines.environment.as_ref().is_some_and(|cached| Arc::ptr_eq(cached, &environment));
         if !same || routines.version != version {
             (routines.version, routines.environment) = (version, Some(environment));
             routines.compiled = BTreeMap::new();
@@ -57,43 +61,43 @@ impl Session {
         }
     }
 
-    /// A routine as it is called.
-    pub(super) fn routine(&mut self, called: &Called) -> Result<Arc<Routine>> {
-        self.renew_routines();
+    /// Returns the compiled routine for a call, using the cache.
+    pub(super) fn compiled_routine(&mut self, called: &ResolvedRoutine) -> Result<Arc<CompiledRoutine>> {
+        self.invalidate_stale_routines();
         let described = called.routine();
-        let is_open = described.inputs().any(|arg| is_open(arg.ty.kind));
+        let is_open = described.inputs().any(|arg| is_polymorphic_arg(arg.ty.kind));
         let mut types: Vec<TypeKind> = Vec::new();
         if is_open {
             types.extend(called.args.iter().map(|ty| ty.kind));
         }
         if described.result.ty.kind == TypeKind::Record && described.outputs().next().is_none() {
-            // They are what the statement says.
+            // The result columns come from the statement's column definition list.
             types.extend(called.columns.iter().map(|column| column.ty.kind));
         }
-        let key = Key { id: called.desc.id(), types, trigger: 0 };
-        // A plan that runs still may know an older definition.
-        let is_same = |known: &Routine| {
-            known.desc.as_ref().map(|desc| desc.version) == Some(called.descriptor().version)
+        let key = RoutineKey { id: called.desc.id(), types, trigger: 0 };
+        // A plan that is still running may reference an older definition.
+        let is_same = |cached: &CompiledRoutine| {
+            cached.desc.as_ref().map(|desc| desc.version) == Some(called.descriptor().version)
         };
-        if let Some(known) = self.routines.compiled.get(&key).filter(|known| is_same(known)) {
-            return Ok(known.clone());
+        if let Some(cached) = self.routines.compiled.get(&key).filter(|cached| is_same(cached)) {
+            return Ok(cached.clone());
         }
         let routine = self.compile_routine(called, Vec::new())?;
         self.routines.compiled.insert(key, routine.clone());
         Ok(routine)
     }
 
-    /// The function of a table's trigger.
+    /// Returns the compiled function of a table's trigger.
     pub(super) fn trigger_routine(
         &mut self,
         trigger: &TriggerDesc,
         table: &Arc<TableDesc>,
-    ) -> Result<Arc<Routine>> {
-        self.renew_routines();
+    ) -> Result<Arc<CompiledRoutine>> {
+        self.invalidate_stale_routines();
         let function = trigger.function;
-        let key = Key { id: function, types: Vec::new(), trigger: trigger.id };
-        if let Some(known) = self.routines.compiled.get(&key) {
-            return Ok(known.clone());
+        let key = RoutineKey { id: function, types: Vec::new(), trigger: trigger.id };
+        if let Some(cached) = self.routines.compiled.get(&key) {
+            return Ok(cached.clone());
         }
         let view = self.catalog_view();
         let desc = view.catalog.get(function).filter(|desc| desc.routine.is_some()).cloned();
@@ -101,7 +105,7 @@ impl Session {
             let message = format!("function with OID {function} does not exist");
             SqlError::new(crate::SqlState::UNDEFINED_FUNCTION, message)
         })?;
-        let called = Called {
+        let called = ResolvedRoutine {
             desc: desc.clone(),
             args: Vec::new(),
             result: Type::new(table.row_type()),
@@ -117,38 +121,42 @@ impl Session {
     ///
     /// The routine's own role and search path apply. Otherwise a caller could substitute a domain
     /// whose constraint then runs with the owner's privileges.
-    fn declaration_context(&mut self, called: &Called) -> Result<(CatalogView, plan::PlanSettings)> {
+    fn declaration_context(&mut self, called: &ResolvedRoutine) -> Result<(CatalogView, plan::PlanSettings)> {
         let (routine, saved) = (called.routine(), self.settings.save());
         let path = routine.settings.iter().rfind(|(name, _)| name.eq_ignore_ascii_case("search_path"));
         if let Some((name, value)) = path {
             self.settings.set(name, Some(value.as_str()), true)?;
         }
-        let caller = routine.is_definer.then(|| self.act_as(called.descriptor().owner));
+        let caller = routine.is_definer.then(|| self.switch_role(called.descriptor().owner));
         let context = (self.catalog_view(), self.plan_settings());
         if let Some(caller) = caller {
-            self.act_again(caller);
+            self.restore_role(caller);
         }
         self.settings.restore(&saved);
         Ok(context)
     }
 
-    pub(super) fn compile_routine(&mut self, called: &Called, others: Vec<Slot>) -> Result<Arc<Routine>> {
+    pub(super) fn compile_routine(
+        &mut self,
+        called: &ResolvedRoutine,
+        others: Vec<Slot>,
+    ) -> Result<Arc<CompiledRoutine>> {
         let (desc, described) = (called.shared_descriptor(), called.routine());
         let (view, settings) = self.declaration_context(called)?;
         let code = with_limits(|| compile_called(&Binder::new(&view, &settings, &[]), called, others));
         let code = code.map_err(|mut error| {
-            // It would point into the wrong text.
+            // The position refers to the routine body, not to the client's statement.
             error.fields_mut().position = None;
             error
         })?;
         let outputs =
-            described.args.iter().enumerate().filter(|(_, arg)| arg.mode.comes_out() && !code.is_sql);
+            described.args.iter().enumerate().filter(|(_, arg)| arg.mode.is_output() && !code.is_sql);
         let outputs = outputs.map(|(slot, _)| slot).collect();
-        let shown = code.shown(called, &settings.text);
-        Ok(Arc::new(Routine {
-            ready: code.fragments.iter().map(|_| Default::default()).collect(),
+        let context_name = code.context_name(called, &settings.text);
+        Ok(Arc::new(CompiledRoutine {
+            prepared: code.fragments.iter().map(|_| Default::default()).collect(),
             code,
-            shown,
+            context_name,
             is_set: described.result.is_set,
             is_trigger: described.is_trigger(),
             is_frozen: described.volatility != Volatility::Volatile,
@@ -159,15 +167,15 @@ impl Session {
         }))
     }
 
-    /// The body of a DO.
-    pub(super) fn inline_routine(&mut self, source: &str) -> Result<Arc<Routine>> {
+    /// Compiles the body of a DO block.
+    pub(super) fn inline_routine(&mut self, source: &str) -> Result<Arc<CompiledRoutine>> {
         let (view, settings) = (self.catalog_view(), self.plan_settings());
         let code = with_limits(|| compile_inline(&Binder::new(&view, &settings, &[]), source))?;
-        Ok(Arc::new(Routine {
+        Ok(Arc::new(CompiledRoutine {
             desc: None,
-            ready: code.fragments.iter().map(|_| Default::default()).collect(),
+            prepared: code.fragments.iter().map(|_| Default::default()).collect(),
             code,
-            shown: "PL/pgSQL function inline_code_block".into(),
+            context_name: "PL/pgSQL function inline_code_block".into(),
             is_set: false,
             is_trigger: false,
             is_frozen: false,
@@ -177,48 +185,48 @@ impl Session {
         }))
     }
 
-    /// The names in reach of a fragment, with the types that variables have now.
+    /// Returns the variables visible in `scope`, with their current types.
     pub(super) fn variables(&self, frame: &Frame, scope: usize) -> Variables {
         let code = &frame.routine.code;
-        let shape = |slot: usize| match &frame.shapes[slot] {
+        let shape = |slot: usize| match &frame.runtime_types[slot] {
             Some(shape) => (shape.ty, shape.fields.clone()),
             None => (code.slots[slot].ty, None),
         };
         let is_trigger = frame.routine.is_trigger;
         Variables {
             tables: frame.tables.iter().map(|(table, _)| table.clone()).collect(),
-            from_zero: code.slots.iter().position(|slot| is_trigger && &*slot.name == "tg_argv"),
+            zero_based_slot: code.slots.iter().position(|slot| is_trigger && &*slot.name == "tg_argv"),
             ..code.variables(scope, shape)
         }
     }
 
-    /// Makes a fragment ready for the types that variables have now.
+    /// Prepares a fragment for the current types of the variables.
     pub(super) async fn prepare_fragment(
         &mut self,
         frame: &mut Frame,
         fragment: usize,
-    ) -> Result<Arc<Ready>> {
-        if let Some(ready) = frame.ready(fragment) {
-            return Ok(ready.clone());
+    ) -> Result<Arc<PreparedFragment>> {
+        if let Some(prepared) = frame.prepared(fragment) {
+            return Ok(prepared.clone());
         }
         let version = self.derived().version;
-        let mut made = with_limits(|| self.make_ready(frame, fragment));
-        if made.is_err() {
-            // What is not there may have been made by another node just now.
-            Box::pin(self.node.catch_up(&self.cancel)).await?;
+        let mut built = with_limits(|| self.build_prepared_fragment(frame, fragment));
+        if built.is_err() {
+            // A missing object may just have been created on another node.
+            Box::pin(self.node.refresh_catalog(&self.cancel)).await?;
             if self.derived().version != version {
-                made = with_limits(|| self.make_ready(frame, fragment));
+                built = with_limits(|| self.build_prepared_fragment(frame, fragment));
             }
         }
-        let fragment_of = &frame.routine.code.fragments[fragment];
-        let ready = Arc::new(made.map_err(|error| fragment_of.explain(error))?);
-        if frame.routine.ready[fragment].set(ready.clone()).is_err() {
-            frame.own.insert(fragment, ready.clone());
+        let source = &frame.routine.code.fragments[fragment];
+        let prepared = Arc::new(built.map_err(|error| source.annotate_error(error))?);
+        if frame.routine.prepared[fragment].set(prepared.clone()).is_err() {
+            frame.local_fragments.insert(fragment, prepared.clone());
         }
-        Ok(ready)
+        Ok(prepared)
     }
 
-    fn make_ready(&mut self, frame: &Frame, number: usize) -> Result<Ready> {
+    fn build_prepared_fragment(&mut self, frame: &Frame, number: usize) -> Result<PreparedFragment> {
         let fragment = &frame.routine.code.fragments[number];
         let variables = Arc::new(self.variables(frame, fragment.scope));
         let lower = fragment.text.to_ascii_lowercase();
@@ -228,159 +236,186 @@ impl Session {
         let mut records: Vec<_> = Vec::new();
         for variable in variables.all.iter().filter(is_used) {
             if !records.iter().any(|(slot, _)| *slot == variable.slot) {
-                records.push((variable.slot, frame.shapes[variable.slot].clone()));
+                records.push((variable.slot, frame.runtime_types[variable.slot].clone()));
             }
         }
         let (view, environment) = (self.catalog_view(), self.derived().environment.clone());
-        let settings = self.plan_settings().inside(Some(variables.clone()));
+        let settings = self.plan_settings().with_variables(Some(variables.clone()));
         let mut statement = if fragment.is_statement {
             let parsed = parse::parse_one(&fragment.text)?;
             parsed
                 .ok_or_else(|| SqlError::new(crate::SqlState::SYNTAX_ERROR, "syntax error at end of input"))?
                 .statement
         } else {
-            match parse::parse_body_expression(&fragment.text)? {
-                BodyExpression::Expr(expr) => select(expr),
-                BodyExpression::Query(statement) => statement,
+            match parse::parse_plpgsql_expr(&fragment.text)? {
+                PlpgsqlExpr::Expr(expr) => select(expr),
+                PlpgsqlExpr::Query(statement) => statement,
             }
         };
         if let Statement::Query(query) = &mut statement {
-            query.is_cursor = code.is_of_cursor(number);
+            query.is_cursor = code.is_cursor_query(number);
         }
-        // What is a value by itself needs no plan.
+        // A simple expression needs no plan.
         let is_value = !fragment.is_statement || frame.routine.code.is_sql && !frame.routine.returns_row();
-        if let Some(expr) = value_of(&statement).filter(|_| is_value) {
-            // The last statement of a function in SQL gives its result.
+        if let Some(expr) = as_simple_expression(&statement).filter(|_| is_value) {
+            // The last statement of a SQL function produces its result.
             let is_result = fragment.is_statement && number + 1 == code.fragments.len();
-            let to = if is_result { Some((frame.routine.result, None)) } else { fragment.to };
+            let to = if is_result { Some((frame.routine.result, None)) } else { fragment.target_type };
             let mut binder = Binder::new(&view, &settings, &variables.types);
-            if let Some(value) = binder.value(expr, to)? {
-                self.check_rights(&binder.needs)?;
+            if let Some(value) = binder.bind_simple_expr(expr, to)? {
+                self.check_privileges(&binder.required_privileges)?;
                 let program = Some(Program::compile(&value)?);
-                return Ok(Ready { program, statement: None, given: None, records, environment });
+                return Ok(PreparedFragment {
+                    program,
+                    statement: None,
+                    param_types: None,
+                    records,
+                    environment,
+                });
             }
         }
-        let compiled = Mutex::new(self.plan_inside(&statement, Some(variables), &[])?);
-        Ok(Ready { program: None, statement: Some((statement, compiled)), given: None, records, environment })
-    }
-
-    /// A statement of EXECUTE, whose parameters have these types.
-    pub(super) fn prepare_dynamic(&mut self, statement: Statement, types: &[Option<Type>]) -> Result<Ready> {
-        let compiled = Mutex::new(self.plan_inside(&statement, None, types)?);
-        let (given, environment) = (Some(types.to_vec()), self.derived().environment.clone());
-        Ok(Ready {
+        let compiled = Mutex::new(self.plan_nested(&statement, Some(variables), &[])?);
+        Ok(PreparedFragment {
             program: None,
             statement: Some((statement, compiled)),
-            given,
+            param_types: None,
+            records,
+            environment,
+        })
+    }
+
+    /// Prepares a dynamic (EXECUTE) statement with the given parameter types.
+    pub(super) fn prepare_dynamic(
+        &mut self,
+        statement: Statement,
+        types: &[Option<Type>],
+    ) -> Result<PreparedFragment> {
+        let compiled = Mutex::new(self.plan_nested(&statement, None, types)?);
+        let (param_types, environment) = (Some(types.to_vec()), self.derived().environment.clone());
+        Ok(PreparedFragment {
+            program: None,
+            statement: Some((statement, compiled)),
+            param_types,
             records: Vec::new(),
             environment,
         })
     }
 
     /// Plans a scan of all rows of `table`, whose name must not need quoting.
-    pub(super) fn prepare_scan(&mut self, table: &RowsTable) -> Result<Ready> {
+    pub(super) fn prepare_scan(&mut self, table: &TransitionTableRef) -> Result<PreparedFragment> {
         let text = format!("TABLE {}", table.name);
         let statement = parse::parse_one(&text)?.expect("the text is not empty").statement;
         let variables = Arc::new(Variables { tables: vec![table.clone()], ..Variables::default() });
-        let compiled = Mutex::new(self.plan_inside(&statement, Some(variables), &[])?);
+        let compiled = Mutex::new(self.plan_nested(&statement, Some(variables), &[])?);
         let environment = self.derived().environment.clone();
-        Ok(Ready {
+        Ok(PreparedFragment {
             program: None,
             statement: Some((statement, compiled)),
-            given: None,
+            param_types: None,
             records: Vec::new(),
             environment,
         })
     }
 
-    /// Plans a statement anew, as its tables have changed or grown.
-    pub(super) fn plan_again(&mut self, frame: &Frame, scope: usize, ready: &Ready) -> Result<Arc<Compiled>> {
-        let (statement, newest) = ready.statement.as_ref().expect("it is no program");
-        let compiled = match &ready.given {
-            Some(types) => self.plan_inside(statement, None, types)?,
-            None => self.plan_inside(statement, Some(Arc::new(self.variables(frame, scope))), &[])?,
+    /// Replans a statement whose tables have changed or grown.
+    pub(super) fn replan_fragment(
+        &mut self,
+        frame: &Frame,
+        scope: usize,
+        prepared: &PreparedFragment,
+    ) -> Result<Arc<Compiled>> {
+        let (statement, newest) = prepared.statement.as_ref().expect("the fragment is a statement");
+        let compiled = match &prepared.param_types {
+            Some(types) => self.plan_nested(statement, None, types)?,
+            None => self.plan_nested(statement, Some(Arc::new(self.variables(frame, scope))), &[])?,
         };
         *newest.lock() = compiled.clone();
         Ok(compiled)
     }
 
-    /// Plans a statement whose parameters are `variables`, or else of the types `given`.
-    fn plan_inside(
+    /// Plans a nested statement. Its parameters are `variables` if given, and otherwise have the
+    /// types in `param_types`.
+    fn plan_nested(
         &mut self,
         statement: &Statement,
         variables: Option<Arc<Variables>>,
-        given: &[Option<Type>],
+        param_types: &[Option<Type>],
     ) -> Result<Arc<Compiled>> {
-        let types = variables.as_ref().map_or(given, |variables| &variables.types[..]);
+        let types = variables.as_ref().map_or(param_types, |variables| &variables.types[..]);
         let view = self.catalog_view();
-        let settings = self.plan_settings().inside(variables.clone());
+        let settings = self.plan_settings().with_variables(variables.clone());
         with_limits(|| {
             let planned = plan::plan(statement, &view, types, &settings)?;
             Ok(Arc::new(Compiled::new(planned, view.catalog.version)?))
         })
     }
 
-    /// The program that makes a value of one type one of another; `None`: it is one already.
-    pub(super) fn cast(&mut self, from: Type, to: Type, domain: Option<Oid>) -> Result<Option<Arc<Program>>> {
-        // What a constant in a row does not say is read as a text.
+    /// Returns the program that casts between two types, or `None` if no cast is needed.
+    pub(super) fn cast_program(
+        &mut self,
+        from: Type,
+        to: Type,
+        domain: Option<Oid>,
+    ) -> Result<Option<Arc<Program>>> {
+        // An untyped literal in a row is treated as text.
         let from = if from.kind == TypeKind::Unknown { Type::new(TypeKind::Text) } else { from };
         if from.kind == to.kind && (to.modifier < 0 || from == to) && domain.is_none() {
             return Ok(None);
         }
         let key =
             ((from.kind, from.modifier), (to.kind, to.modifier), domain.unwrap_or(0), self.current_role());
-        if let Some(known) = self.routines.casts.get(&key) {
-            return Ok(Some(known.clone()));
+        if let Some(cached) = self.routines.casts.get(&key) {
+            return Ok(Some(cached.clone()));
         }
         let (view, settings) = (self.catalog_view(), self.plan_settings());
         let mut binder = Binder::new(&view, &settings, &[]);
-        let value = binder.converted_value(Scalar::Column { index: 0, ty: from }, to, domain)?;
-        self.check_rights(&binder.needs)?;
+        let value = binder.coerce_to_declared_type(Scalar::Column { index: 0, ty: from }, to, domain)?;
+        self.check_privileges(&binder.required_privileges)?;
         let program = Arc::new(Program::compile(&value)?);
         self.routines.casts.insert(key, program.clone());
         Ok(Some(program))
     }
 }
 
-impl Routines {
-    /// Whether statements run inside of another one.
-    pub fn is_inside(&self) -> bool {
+impl RoutineState {
+    /// Returns whether the running statement is nested in another one.
+    pub fn is_nested(&self) -> bool {
         self.depth > 0
     }
 
-    /// What they were compiled for, beside the catalog.
+    /// Returns the environment for which the cached routines were compiled.
     pub fn environment(&self) -> Option<&Arc<str>> {
         self.environment.as_ref()
     }
 
-    /// Whether they have done what cannot be undone, so that the outermost statement cannot begin anew.
-    pub fn is_final(&self) -> bool {
-        self.kept.as_ref().is_some_and(|kept| kept.is_final)
+    /// Returns whether a routine did something that rules out retrying the outermost statement.
+    pub fn is_unrepeatable(&self) -> bool {
+        self.statement_start.as_ref().is_some_and(|kept| kept.is_unrepeatable)
     }
 
-    /// Nothing that they have done is to be undone any more: a transaction has ended, or another statement begins.
-    pub fn forget_kept(&mut self) {
-        self.kept = None;
+    /// Drops the saved statement state, at transaction end or at the start of the next statement.
+    pub fn clear_statement_start(&mut self) {
+        self.statement_start = None;
     }
 
-    /// A query reads there from now on, as long as what is returned is kept.
-    pub fn read_at(&mut self, point: Savepoint) -> Arc<Savepoint> {
-        while self.views.last().is_some_and(|view| view.strong_count() == 0) {
-            self.views.pop();
+    /// Registers a query's read point for as long as the returned handle exists.
+    pub fn register_read_point(&mut self, point: Savepoint) -> Arc<Savepoint> {
+        while self.read_points.last().is_some_and(|view| view.strong_count() == 0) {
+            self.read_points.pop();
         }
         let point = Arc::new(point);
-        self.views.push(Arc::downgrade(&point));
+        self.read_points.push(Arc::downgrade(&point));
         point
     }
 
-    /// Where queries read.
-    pub fn views(&mut self) -> Vec<Savepoint> {
-        self.views.retain(|view| view.strong_count() > 0);
-        self.views.iter().filter_map(|view| view.upgrade().map(|point| *point)).collect()
+    /// Returns the read points that are still in use.
+    pub fn read_points(&mut self) -> Vec<Savepoint> {
+        self.read_points.retain(|view| view.strong_count() > 0);
+        self.read_points.iter().filter_map(|view| view.upgrade().map(|point| *point)).collect()
     }
 }
 
-/// `SELECT expression`
+/// Builds `SELECT expr`.
 fn select(expr: Expr) -> Statement {
     let position = expr.position;
     let select = Select {

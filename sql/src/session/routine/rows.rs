@@ -1,4 +1,5 @@
-//! Rows that statements of a routine return, and those that the routine itself does.
+//! Row streams inside routines: the results of nested statements, and the buffered result of a
+//! set-returning routine.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -7,59 +8,61 @@ use cairn_txn::Savepoint;
 
 use crate::Result;
 use crate::batch::{BATCH_ROWS, Batch, Column};
-use crate::exec::Memory;
-use crate::exec::spill::Buffer;
+use crate::exec::MemoryAccount;
+use crate::exec::spill::RowBuffer;
 use crate::plan::OutputColumn;
 use crate::session::Session;
-use crate::session::portal::Running;
+use crate::session::portal::RunningQuery;
 use crate::types::{Datum, Field, TypeKind};
 
-/// The rows of a query, being read.
-pub struct Rows {
+/// The result of a nested statement that is being read.
+pub struct NestedRows {
     pub columns: Arc<[Field]>,
-    /// Its plan; none: all that is left is `ready`.
-    pub running: Option<Box<Running>>,
+    /// The running query. If `None`, all remaining rows are already buffered.
+    pub running: Option<Box<RunningQuery>>,
     pub ready: VecDeque<Vec<Datum>>,
-    /// The name of the cursor that a loop goes over.
+    /// The cursor name, for a cursor FOR loop.
     pub cursor: Option<String>,
-    /// What was left when a transaction ended, and which batch of it comes next.
-    pub held: Option<(Buffer, usize)>,
-    /// The statement that errors of reading on name.
-    pub told: Option<Arc<str>>,
-    /// Up to where its plan sees the transaction's own writes, for as long as somebody may read on.
+    /// The rows materialized when a procedure ended its transaction, and the index of the next
+    /// batch.
+    pub held: Option<(RowBuffer, usize)>,
+    /// The statement text, for the CONTEXT of errors during reading.
+    pub statement_text: Option<Arc<str>>,
+    /// Keeps the query's read point registered while rows can still be read.
     pub _point: Option<Arc<Savepoint>>,
 }
 
-/// The rows that a routine returns.
-pub struct Output {
+/// Collects the rows of a set-returning routine.
+pub struct ResultBuffer {
     pub kinds: Arc<[TypeKind]>,
     columns: Vec<Column>,
     rows: usize,
-    buffer: Buffer,
-    pub memory: Memory,
+    buffer: RowBuffer,
+    pub memory: MemoryAccount,
 }
 
-impl Rows {
-    pub fn none() -> Rows {
-        Rows {
+impl NestedRows {
+    pub fn empty() -> NestedRows {
+        NestedRows {
             columns: Arc::new([]),
             running: None,
             ready: VecDeque::new(),
             cursor: None,
             held: None,
-            told: None,
+            statement_text: None,
             _point: None,
         }
     }
 }
 
-impl Output {
-    pub fn new(kinds: Arc<[TypeKind]>, memory: Memory) -> Output {
+impl ResultBuffer {
+    pub fn new(kinds: Arc<[TypeKind]>, memory: MemoryAccount) -> ResultBuffer {
         let columns = columns(&kinds);
-        Output { columns, rows: 0, buffer: Buffer::new(kinds.clone()), kinds, memory }
+        ResultBuffer { columns, rows: 0, buffer: RowBuffer::new(kinds.clone()), kinds, memory }
     }
 
-    /// Adds a row; true: it is time to [`Session::put_away`].
+    /// Adds a row. Returns true if the batch is full and the caller must call
+    /// [`Session::flush_result_batch`].
     pub fn push(&mut self, row: &[Datum]) -> Result<bool> {
         crate::memory::check_row_copy(row)?;
         self.columns.iter_mut().zip(row).for_each(|(column, value)| column.push(value));
@@ -72,14 +75,14 @@ fn columns(kinds: &[TypeKind]) -> Vec<Column> {
     kinds.iter().map(|kind| Column::new(*kind, 16)).collect()
 }
 
-/// The columns of a plan as fields of its rows.
+/// Converts a plan's output columns to row fields.
 pub fn fields(columns: &[OutputColumn]) -> Arc<[Field]> {
     columns.iter().map(|column| Field::new(column.name.clone(), column.ty)).collect()
 }
 
 impl Session {
-    /// Puts the rows that a routine has returned so far to the others.
-    pub(super) fn put_away(&mut self, output: &mut Output) -> Result<()> {
+    /// Moves the current batch of result rows into the buffer, which may spill to disk.
+    pub(super) fn flush_result_batch(&mut self, output: &mut ResultBuffer) -> Result<()> {
         if output.rows == 0 {
             return Ok(());
         }
@@ -91,9 +94,9 @@ impl Session {
         output.buffer.push(batch, &txn.context(&self.node, &mut eval, &output.memory, &self.cancel))
     }
 
-    /// All rows that a routine has returned.
-    pub(super) fn finish_output(&mut self, mut output: Box<Output>) -> Result<Buffer> {
-        self.put_away(&mut output)?;
+    /// Returns all result rows of a routine.
+    pub(super) fn finish_output(&mut self, mut output: Box<ResultBuffer>) -> Result<RowBuffer> {
+        self.flush_result_batch(&mut output)?;
         Ok(output.buffer)
     }
 }

@@ -1,180 +1,188 @@
-//! Running a routine's steps.
+//! The asynchronous interpreter for routine bodies, the counterpart of PostgreSQL's `pl_exec.c`. It
+//! executes the steps that [`Frame::run`] cannot run synchronously, and handles exceptions.
 
 use std::pin::Pin;
 use std::sync::Arc;
 
 use super::call::check_fields;
 use super::cursors::bound_name;
-use super::frame::{Block, Frame, Pause, Shape};
-use super::rows::{Output, Rows};
-use super::value::Typed;
-use super::{INVALID_END, NO_DATA_FOUND, TOO_MANY_ROWS};
+use super::frame::{ExceptionBlock, Frame, FrameExit, RuntimeType};
+use super::rows::{NestedRows, ResultBuffer};
+use super::value::TypedValue;
+use super::{INVALID_TRANSACTION_TERMINATION, NO_DATA_FOUND, TOO_MANY_ROWS};
 use crate::ast::Statement;
 use crate::catalog::routine::CalledRoutine;
-use crate::error::Fields;
-use crate::expr::Called;
+use crate::error::ErrorFields;
+use crate::expr::ResolvedRoutine;
 use crate::interrupt;
-use crate::plan::{Planned, Utility, with_stack};
+use crate::plan::{PlannedStatement, Utility, with_stack};
 use crate::plpgsql::{
-    Code, Destination, Diagnostic, Level, Loop, Raise, Source, Step, Target, call_targets, case_not_found,
-    no_return, nothing_to_go_over, raised_again,
+    AssignTarget, Diagnostic, LoopState, QuerySource, Raise, RaiseLevel, RoutineCode, RowTarget, Step,
+    call_targets, case_not_found, foreach_null_error, no_return, reraise,
 };
 use crate::session::{Session, Severity};
 use crate::types::{Array, Datum, Field, Repr, Type, TypeKind, text_of};
 use crate::{Result, SqlError, SqlState};
 
 impl Session {
-    /// Runs a call to its end.
+    /// Runs a frame until the routine returns.
     pub(super) async fn run_frame(&mut self, frame: &mut Frame) -> Result<()> {
         loop {
             if frame.generation != self.settings.generation() {
-                self.refresh(frame);
+                self.refresh_frame(frame);
             }
             let stopped = match frame.run() {
-                Ok(Pause::Done) => return Ok(()),
-                Ok(Pause::Turn) => {
+                Ok(FrameExit::Done) => return Ok(()),
+                Ok(FrameExit::Yield) => {
                     self.node.db().store().env().runtime.yield_now().await;
                     match self.cancel.is_canceled() {
                         true => Err(cairn_txn::TxnError::Canceled.into()),
                         false => Ok(false),
                     }
                 }
-                Ok(Pause::Wait) => with_room(Box::pin(self.take_step(frame))).await,
+                Ok(FrameExit::Wait) => with_growing_stack(Box::pin(self.execute_step(frame))).await,
                 Err(error) => Err(error),
             };
             match stopped {
                 Ok(true) => return Ok(()),
                 Ok(false) => {}
-                Err(error) => Box::pin(self.handle(frame, error)).await?,
+                Err(error) => Box::pin(self.handle_exception(frame, error)).await?,
             }
         }
     }
 
-    /// Goes on with the handler of an error, or fails with it.
-    async fn handle(&mut self, frame: &mut Frame, error: SqlError) -> Result<()> {
-        let error = frame.routine.code.placed(error, &frame.routine.shown, frame.at);
-        // A conflict is for the whole statement around to begin again, and a session that must end does not go on.
-        let may_go_on = !error.fields().retryable && error.state() != SqlState::ADMIN_SHUTDOWN;
-        while let Some(block) = frame.blocks.pop().filter(|_| may_go_on) {
+    /// Jumps to the innermost matching exception handler, after rolling back its block. Returns the
+    /// error if there is none.
+    async fn handle_exception(&mut self, frame: &mut Frame, error: SqlError) -> Result<()> {
+        let error = frame.routine.code.add_error_context(error, &frame.routine.context_name, frame.pc);
+        // Two errors cannot be caught: a conflict must retry the outermost statement, and a
+        // terminated session must not continue.
+        let is_catchable = !error.fields().retryable && error.state() != SqlState::ADMIN_SHUTDOWN;
+        while let Some(block) = frame.blocks.pop().filter(|_| is_catchable) {
             let handlers = &frame.routine.code.handlers[block.handlers];
-            let found =
-                handlers.all.iter().find(|(conditions, _)| conditions.iter().any(|c| c.takes(error.state())));
+            let found = handlers
+                .clauses
+                .iter()
+                .find(|(conditions, _)| conditions.iter().any(|c| c.matches(error.state())));
             let Some((_, at)) = found else { continue };
             let (at, state, message) = (*at, handlers.state, handlers.message);
-            self.drop_effects().await;
-            self.go_back_to(block.savepoint).await?;
-            self.forget_marks(block.savepoint);
-            self.refresh(frame);
+            self.discard_effects().await;
+            self.rollback_to_position(block.savepoint).await?;
+            self.release_savepoints_from(block.savepoint);
+            self.refresh_frame(frame);
             if error.state() == SqlState::QUERY_CANCELED {
                 interrupt::postpone_cancel();
             }
             frame.put(state, Datum::text(error.state().as_str()));
             frame.put(message, Datum::text(error.message()));
             frame.errors.push(error);
-            frame.at = at;
+            frame.pc = at;
             return Ok(());
         }
         Err(error)
     }
 
-    /// Takes the step at hand, which may wait; true: the call is over.
-    async fn take_step(&mut self, frame: &mut Frame) -> Result<bool> {
+    /// Executes the current step, which may wait. Returns true if the routine has returned.
+    async fn execute_step(&mut self, frame: &mut Frame) -> Result<bool> {
         let routine = frame.routine.clone();
         let code = &routine.code;
-        match &code.steps[frame.at] {
+        match &code.steps[frame.pc] {
             Step::Assign(target, value) => {
-                let typed = self.value(frame, *value).await?;
+                let typed = self.eval_fragment(frame, *value).await?;
                 self.assign(frame, target, typed).await?;
             }
             Step::Initialize(slot, value) => match value {
                 Some(value) => {
-                    let typed = self.value(frame, *value).await?;
-                    self.assign(frame, &Target::Slot(*slot), typed).await?;
+                    let typed = self.eval_fragment(frame, *value).await?;
+                    self.assign(frame, &AssignTarget::Slot(*slot), typed).await?;
                 }
                 None => {
                     if code.slots[*slot].is_record {
-                        frame.shapes[*slot] = None;
+                        frame.runtime_types[*slot] = None;
                     }
                     frame.put(*slot, Datum::Null);
                 }
             },
-            Step::Unless(condition, otherwise) => {
-                let value = self.plain_value(frame, *condition).await?;
+            Step::JumpUnless(condition, otherwise) => {
+                let value = self.eval_fragment_datum(frame, *condition).await?;
                 if !matches!(value, Datum::Bool(true)) {
-                    frame.at = *otherwise;
+                    frame.pc = *otherwise;
                     return Ok(false);
                 }
             }
-            Step::Count { number, slot, from, to, by, reverse, end } => {
-                let (from, to) = (self.plain_value(frame, *from).await?, self.plain_value(frame, *to).await?);
+            Step::ForIntStart { number, slot, from, to, by, reverse, end } => {
+                let (from, to) = (
+                    self.eval_fragment_datum(frame, *from).await?,
+                    self.eval_fragment_datum(frame, *to).await?,
+                );
                 let by = match by {
-                    Some(by) => self.plain_value(frame, *by).await?,
+                    Some(by) => self.eval_fragment_datum(frame, *by).await?,
                     None => Datum::Int4(1),
                 };
-                let (counting, first) = Loop::count([from, to, by], *reverse)?;
+                let (counting, first) = LoopState::for_integers([from, to, by], *reverse)?;
                 frame.loops[*number] = counting;
                 match first {
                     Some(first) => frame.put(*slot, Datum::Int4(first as i32)),
                     None => {
-                        frame.at = *end;
+                        frame.pc = *end;
                         return Ok(false);
                     }
                 }
             }
-            Step::Each { number, array, slice } => {
-                let typed = self.value(frame, *array).await?;
+            Step::ForeachStart { number, array, slice } => {
+                let typed = self.eval_fragment(frame, *array).await?;
                 let items = match typed.value {
                     Datum::Array(array) => slices(&array, *slice)?,
-                    Datum::Null => return Err(nothing_to_go_over()),
+                    Datum::Null => return Err(foreach_null_error()),
                     _ => {
-                        let shown = self.derived().text.type_name(typed.shape.ty);
+                        let shown = self.derived().text.type_name(typed.runtime_type.ty);
                         let message = format!("FOREACH expression must yield an array, not type {shown}");
                         return Err(SqlError::new(SqlState::DATATYPE_MISMATCH, message));
                     }
                 };
-                let whole = typed.shape.ty;
+                let whole = typed.runtime_type.ty;
                 let element = match whole.kind.element().filter(|_| *slice == 0) {
                     Some(element) => Type::new(element),
                     None => whole,
                 };
-                frame.loops[*number] = Loop::over(items, element);
+                frame.loops[*number] = LoopState::for_elements(items, element);
             }
-            Step::EachOn { number, into, end } => {
+            Step::ForeachNext { number, into, end } => {
                 let items = &mut frame.loops[*number].items;
                 let next = items.as_mut().and_then(|(items, ty)| Some((items.next()?, *ty)));
                 let Some((value, ty)) = next else {
-                    frame.at = *end;
+                    frame.pc = *end;
                     return Ok(false);
                 };
                 frame.loops[*number].has_run = true;
                 self.assign_element(frame, into, value, ty).await?;
             }
-            Step::Rows { number, source } => {
+            Step::ForRowsStart { number, source } => {
                 let (mut rows, _) = self.open_source(frame, source, false).await?;
-                if let Source::Bound(slot, _) = source {
+                if let QuerySource::Bound(slot, _) = source {
                     let name = bound_name(frame, *slot);
                     frame.put(*slot, Datum::text(name.as_str()));
                     rows.cursor = Some(name);
                 }
                 frame.rows[*number] = Some(Box::new(rows));
-                frame.loops[*number] = Loop::default();
+                frame.loops[*number] = LoopState::default();
             }
-            Step::RowsOn { number, into, end } => {
-                let mut rows = frame.rows[*number].take().expect("it was opened");
+            Step::ForRowsNext { number, into, end } => {
+                let mut rows = frame.rows[*number].take().expect("the loop's query is open");
                 let mut row = self.next_row(&mut rows).await;
                 let columns = rows.columns.clone();
                 if let (Some(name), Ok(row)) = (&rows.cursor, &mut row) {
                     let plan = rows.running.as_ref().and_then(|running| running.compiled.planned.query());
-                    // Behind its columns a row of a cursor has where it stands.
+                    // A cursor row has its primary keys after the visible columns.
                     let keys = row.as_mut().map(|row| row.split_off(columns.len().min(row.len())));
-                    self.cursors.stand(name, plan.cloned().zip(keys));
+                    self.cursors.set_loop_row(name, plan.cloned().zip(keys));
                 }
                 frame.rows[*number] = Some(rows);
                 let Some(row) = row? else {
                     if !frame.loops[*number].has_run {
                         self.assign_row(frame, into, &columns, None).await?;
                     }
-                    frame.at = *end;
+                    frame.pc = *end;
                     return Ok(false);
                 };
                 frame.loops[*number].has_run = true;
@@ -189,12 +197,12 @@ impl Session {
                 return Ok(true);
             }
             Step::End => {
-                let is_fine = code.is_sql
+                let may_omit_return = code.is_sql
                     || routine.is_set
                     || !routine.outputs.is_empty()
                     || routine.result.kind == TypeKind::Void
                     || routine.desc.is_none();
-                if !is_fine {
+                if !may_omit_return {
                     let what = if routine.is_trigger { "trigger procedure" } else { "function" };
                     return Err(no_return(what));
                 }
@@ -205,7 +213,7 @@ impl Session {
                 let row = match value {
                     None => routine.outputs.iter().map(|slot| frame.get(*slot).clone()).collect(),
                     Some(value) => {
-                        let typed = self.value(frame, *value).await?;
+                        let typed = self.eval_fragment(frame, *value).await?;
                         self.returned_row(frame, typed).await?
                     }
                 };
@@ -228,7 +236,7 @@ impl Session {
             Step::Sql(statement, into) => {
                 let (mut rows, count) = self.run_fragment(frame, *statement).await?;
                 match into {
-                    Some((into, strict)) => self.take_row(frame, rows, into, *strict, true).await?,
+                    Some((into, strict)) => self.assign_into(frame, rows, into, *strict, true).await?,
                     None if rows.columns.is_empty() || code.is_sql => {
                         while self.next_row(&mut rows).await?.is_some() {}
                         frame.row_count = count;
@@ -253,10 +261,10 @@ impl Session {
                 frame.set_found(count > 0);
             }
             Step::Execute(command, using, into) => {
-                let source = Source::Dynamic(*command, using.clone());
+                let source = QuerySource::Dynamic(*command, using.clone());
                 let (mut rows, count) = self.open_source(frame, &source, false).await?;
                 match into {
-                    Some((into, strict)) => self.take_row(frame, rows, into, *strict, false).await?,
+                    Some((into, strict)) => self.assign_into(frame, rows, into, *strict, false).await?,
                     None => {
                         let mut read = 0;
                         while self.next_row(&mut rows).await?.is_some() {
@@ -266,7 +274,7 @@ impl Session {
                     }
                 }
             }
-            Step::Call(statement) => self.call_inside(frame, *statement).await?,
+            Step::Call(statement) => self.run_nested_call(frame, *statement).await?,
             Step::EndTransaction { commit, chain } => {
                 if frame.is_atomic || !frame.blocks.is_empty() {
                     let message = match frame.blocks.is_empty() {
@@ -274,42 +282,43 @@ impl Session {
                         false if *commit => "cannot commit while a subtransaction is active",
                         false => "cannot roll back while a subtransaction is active",
                     };
-                    return Err(SqlError::new(INVALID_END, message));
+                    return Err(SqlError::new(INVALID_TRANSACTION_TERMINATION, message));
                 }
-                self.hold_rows(frame).await?;
-                self.end_inside(*commit, *chain).await?;
-                self.refresh(frame);
+                self.materialize_loops(frame).await?;
+                self.end_procedure_transaction(*commit, *chain).await?;
+                self.refresh_frame(frame);
             }
             Step::Raise(raise) => self.raise(frame, raise).await?,
             Step::Assert(..) if self.settings.is_off("plpgsql.check_asserts") => {}
             Step::Assert(condition, message) => {
-                let value = self.plain_value(frame, *condition).await?;
+                let value = self.eval_fragment_datum(frame, *condition).await?;
                 if !matches!(value, Datum::Bool(true)) {
                     let message = match message {
-                        Some(message) => self.plain_value(frame, *message).await?,
+                        Some(message) => self.eval_fragment_datum(frame, *message).await?,
                         None => Datum::Null,
                     };
                     let message = message.as_str().unwrap_or("assertion failed").to_owned();
                     return Err(SqlError::new(SqlState(*b"P0004"), message));
                 }
             }
-            Step::Enter(handlers) => {
-                self.give_up_points(None);
-                // The block takes back what it announces itself.
-                let announced = std::mem::take(&mut self.effects.lock().announced);
-                self.note_announced(announced)?;
-                let savepoint = self.mark("");
-                frame.blocks.push(Block { handlers: *handlers, savepoint });
+            Step::EnterBlock(handlers) => {
+                self.prune_read_points(None);
+                // Queue earlier notifications before the savepoint, so that a rollback of the block
+                // discards only its own.
+                let notifications = std::mem::take(&mut self.effects.lock().notifications);
+                self.queue_notifications(notifications)?;
+                let savepoint = self.push_savepoint("");
+                frame.blocks.push(ExceptionBlock { handlers: *handlers, savepoint });
             }
-            Step::Leave { blocks, handled } => {
+            Step::LeaveBlocks { blocks, handled } => {
                 for _ in 0..*blocks {
-                    let block = frame.blocks.pop().expect("it was entered");
-                    self.forget_marks(block.savepoint);
+                    let block = frame.blocks.pop().expect("the block was entered");
+                    self.release_savepoints_from(block.savepoint);
                 }
                 let left = frame.errors.len().saturating_sub(*handled);
                 frame.errors.truncate(left);
             }
-            Step::Handled => {
+            Step::EndHandler => {
                 frame.errors.pop();
             }
             Step::CaseNotFound => return Err(case_not_found()),
@@ -325,110 +334,116 @@ impl Session {
                 }
             }
             Step::Result(statement) => {
-                self.result_of(frame, *statement).await?;
+                self.run_result_statement(frame, *statement).await?;
                 return Ok(true);
             }
-            Step::Jump(_) | Step::CountOn { .. } | Step::LoopEnd { .. } => {
-                unreachable!("these do not wait")
+            Step::Jump(_) | Step::ForIntNext { .. } | Step::LoopEnd { .. } => {
+                unreachable!("handled by the synchronous fast path")
             }
         }
-        frame.at += 1;
+        frame.pc += 1;
         Ok(false)
     }
 
-    async fn run_fragment(&mut self, frame: &mut Frame, fragment: usize) -> Result<(Rows, u64)> {
-        let ready = self.prepare_fragment(frame, fragment).await?;
+    async fn run_fragment(&mut self, frame: &mut Frame, fragment: usize) -> Result<(NestedRows, u64)> {
+        let prepared = self.prepare_fragment(frame, fragment).await?;
         let routine = frame.routine.clone();
-        let Some(program) = &ready.program else {
+        let Some(program) = &prepared.program else {
             let params = frame.eval.params.clone();
             let scope = routine.code.fragments[fragment].scope;
-            let opened = self.open_rows(frame, scope, &ready, params).await;
+            let opened = self.open_rows(frame, scope, &prepared, params).await;
             if routine.code.is_sql {
                 return opened;
             }
             let text = &routine.code.fragments[fragment].text;
-            let (rows, count) = opened.map_err(|error| in_statement(error, text))?;
-            return Ok((Rows { told: Some(text.clone()), ..rows }, count));
+            let (rows, count) = opened.map_err(|error| add_statement_context(error, text))?;
+            return Ok((NestedRows { statement_text: Some(text.clone()), ..rows }, count));
         };
-        // A statement of a function in SQL whose value nobody wants, or everybody.
+        // A statement of a SQL function that was compiled as a simple expression.
         let ty = program.ty();
-        let value = self.plain_value(frame, fragment).await?;
+        let value = self.eval_fragment_datum(frame, fragment).await?;
         let columns = [Field::new(String::new(), ty)].into();
-        Ok((Rows { columns, ready: [vec![value]].into(), ..Rows::none() }, 1))
+        Ok((NestedRows { columns, ready: [vec![value]].into(), ..NestedRows::empty() }, 1))
     }
 
-    /// Opens what rows come from.
+    /// Opens a row source: a query, a bound cursor or a dynamic statement. Also returns its row
+    /// count, if known.
     pub(super) async fn open_source(
         &mut self,
         frame: &mut Frame,
-        source: &Source,
+        source: &QuerySource,
         is_cursor: bool,
-    ) -> Result<(Rows, u64)> {
+    ) -> Result<(NestedRows, u64)> {
         match source {
-            Source::Query(query) => self.open_query(frame, *query, is_cursor).await,
-            Source::Bound(slot, args) => {
+            QuerySource::Query(query) => self.open_query(frame, *query, is_cursor).await,
+            QuerySource::Bound(slot, args) => {
                 for (param, value) in args {
-                    let typed = self.value(frame, *value).await?;
-                    self.assign(frame, &Target::Slot(*param), typed).await?;
+                    let typed = self.eval_fragment(frame, *value).await?;
+                    self.assign(frame, &AssignTarget::Slot(*param), typed).await?;
                 }
                 let routine = frame.routine.clone();
                 let bound = routine.code.cursors.iter().find(|(other, _)| other == slot);
-                self.open_query(frame, bound.expect("it is bound").1.query, is_cursor).await
+                self.open_query(frame, bound.expect("the cursor variable is bound").1.query, is_cursor).await
             }
-            Source::Dynamic(command, using) => {
-                let text = self.plain_value(frame, *command).await?;
+            QuerySource::Dynamic(command, using) => {
+                let text = self.eval_fragment_datum(frame, *command).await?;
                 let Datum::Text(text) = text else {
                     let message = "query string argument of EXECUTE is null";
                     return Err(SqlError::new(SqlState::NULL_NOT_ALLOWED, message));
                 };
                 let (mut params, mut types) = (Vec::new(), Vec::new());
                 for value in using {
-                    let typed = self.value(frame, *value).await?;
-                    types.push(Some(typed.shape.ty));
+                    let typed = self.eval_fragment(frame, *value).await?;
+                    types.push(Some(typed.runtime_type.ty));
                     params.push(typed.value);
                 }
                 let params: Arc<[Datum]> = params.into();
                 let statements = with_stack(|| crate::parse::parse(&text));
-                let mut statements = statements.map_err(|error| in_statement(error, &text))?;
+                let mut statements = statements.map_err(|error| add_statement_context(error, &text))?;
                 let last = statements.pop();
                 for parsed in statements {
-                    let ready = self.prepare_dynamic(parsed.statement, &types)?;
-                    let opened = self.open_as(frame, 0, &ready, params.clone(), false).await;
-                    let (mut rows, _) = opened.map_err(|error| in_statement(error, &text))?;
+                    let prepared = self.prepare_dynamic(parsed.statement, &types)?;
+                    let opened = self.open_statement(frame, 0, &prepared, params.clone(), false).await;
+                    let (mut rows, _) = opened.map_err(|error| add_statement_context(error, &text))?;
                     while self.next_row(&mut rows).await?.is_some() {}
                 }
-                let Some(mut last) = last else { return Ok((Rows::none(), 0)) };
+                let Some(mut last) = last else { return Ok((NestedRows::empty(), 0)) };
                 if let (true, Statement::Query(query)) = (is_cursor, &mut last.statement) {
                     query.is_cursor = true;
                 }
-                let ready = self.prepare_dynamic(last.statement, &types);
-                let ready = ready.map_err(|error| in_statement(error, &text))?;
-                let opened = self.open_as(frame, 0, &ready, params, is_cursor).await;
-                opened.map_err(|error| in_statement(error, &text))
+                let prepared = self.prepare_dynamic(last.statement, &types);
+                let prepared = prepared.map_err(|error| add_statement_context(error, &text))?;
+                let opened = self.open_statement(frame, 0, &prepared, params, is_cursor).await;
+                opened.map_err(|error| add_statement_context(error, &text))
             }
         }
     }
 
-    async fn open_query(&mut self, frame: &mut Frame, query: usize, is_cursor: bool) -> Result<(Rows, u64)> {
-        let ready = self.prepare_fragment(frame, query).await?;
-        if ready.program.is_some() {
+    async fn open_query(
+        &mut self,
+        frame: &mut Frame,
+        query: usize,
+        is_cursor: bool,
+    ) -> Result<(NestedRows, u64)> {
+        let prepared = self.prepare_fragment(frame, query).await?;
+        if prepared.program.is_some() {
             return self.run_fragment(frame, query).await;
         }
         let params = frame.eval.params.clone();
         let routine = frame.routine.clone();
         let fragment = &routine.code.fragments[query];
-        let opened = self.open_as(frame, fragment.scope, &ready, params, is_cursor).await;
-        opened.map_err(|error| in_statement(error, &fragment.text))
+        let opened = self.open_statement(frame, fragment.scope, &prepared, params, is_cursor).await;
+        opened.map_err(|error| add_statement_context(error, &fragment.text))
     }
 
-    /// INTO.
-    async fn take_row(
+    /// Assigns the first row to the targets of INTO.
+    async fn assign_into(
         &mut self,
         frame: &mut Frame,
-        mut rows: Rows,
-        into: &Destination,
+        mut rows: NestedRows,
+        into: &RowTarget,
         strict: bool,
-        tells: bool,
+        sets_found: bool,
     ) -> Result<()> {
         let row = self.next_row(&mut rows).await?;
         let found = row.is_some();
@@ -442,26 +457,26 @@ impl Session {
         let columns = rows.columns.clone();
         self.assign_row(frame, into, &columns, row).await?;
         frame.row_count = u64::from(found);
-        if tells {
+        if sets_found {
             frame.set_found(found);
         }
         Ok(())
     }
 
-    /// RETURN with a value.
+    /// Executes RETURN with a value.
     async fn return_value(&mut self, frame: &mut Frame, value: usize) -> Result<()> {
-        let typed = self.value(frame, value).await?;
+        let typed = self.eval_fragment(frame, value).await?;
         if frame.routine.returns_row() {
-            frame.returned_as = Some(typed.shape);
+            frame.returned_as = Some(typed.runtime_type);
             frame.returned = typed.value;
             return Ok(());
         }
         let to = frame.routine.result;
-        frame.returned = self.converted(typed.shape.ty, to, None, typed.value).await?;
+        frame.returned = self.cast_value(typed.runtime_type.ty, to, None, typed.value).await?;
         Ok(())
     }
 
-    /// What the arguments that come out make.
+    /// Builds the result from the output arguments.
     fn return_outputs(&mut self, frame: &mut Frame) -> Result<()> {
         let routine = frame.routine.clone();
         frame.returned = match routine.outputs.as_slice() {
@@ -476,60 +491,60 @@ impl Session {
         Ok(())
     }
 
-    /// The columns of a row that RETURN NEXT has as one value.
-    async fn returned_row(&mut self, frame: &mut Frame, typed: Typed) -> Result<Vec<Datum>> {
+    /// Splits the value of RETURN NEXT into result columns.
+    async fn returned_row(&mut self, frame: &mut Frame, typed: TypedValue) -> Result<Vec<Datum>> {
         let columns = frame.routine.columns.clone();
         if !frame.routine.returns_row() {
-            let value = self.converted(typed.shape.ty, columns[0].ty, None, typed.value).await?;
+            let value = self.cast_value(typed.runtime_type.ty, columns[0].ty, None, typed.value).await?;
             return Ok(vec![value]);
         }
         let row: Vec<Datum> = match &typed.value {
             Datum::Record(record) => record.fields.iter().map(|(_, value)| value.clone()).collect(),
             _ => return Ok(vec![Datum::Null; columns.len()]),
         };
-        let given = typed.shape.fields.unwrap_or_else(|| columns.clone());
-        self.check_structure(&columns, &given, "wrong record type supplied in RETURN NEXT")?;
-        self.convert_row(&columns, &given, row).await
+        let actual = typed.runtime_type.fields.unwrap_or_else(|| columns.clone());
+        self.check_structure(&columns, &actual, "wrong record type supplied in RETURN NEXT")?;
+        self.convert_row(&columns, &actual, row).await
     }
 
     pub(super) async fn convert_row(
         &mut self,
         to: &[Field],
-        given: &[Field],
+        actual: &[Field],
         mut row: Vec<Datum>,
     ) -> Result<Vec<Datum>> {
-        for ((value, to), from) in row.iter_mut().zip(to).zip(given) {
+        for ((value, to), from) in row.iter_mut().zip(to).zip(actual) {
             if to.ty != from.ty {
-                *value = self.converted(from.ty, to.ty, None, std::mem::replace(value, Datum::Null)).await?;
+                *value = self.cast_value(from.ty, to.ty, None, std::mem::replace(value, Datum::Null)).await?;
             }
         }
         Ok(row)
     }
 
-    /// Fails where rows have other columns than the result.
+    /// Fails if the columns in `actual` do not match those in `expected`.
     pub(super) fn check_structure(
         &mut self,
-        wanted: &[Field],
-        given: &[Field],
+        expected: &[Field],
+        actual: &[Field],
         message: &'static str,
     ) -> Result<()> {
         let text = self.derived().text.clone();
-        let refused =
+        let mismatch =
             |detail: String| Err(SqlError::new(SqlState::DATATYPE_MISMATCH, message).detail(detail));
-        if !wanted.is_empty() && wanted.len() != given.len() {
-            let (given, wanted) = (given.len(), wanted.len());
-            return refused(format!(
-                "Number of returned columns ({given}) does not match expected column count ({wanted})."
+        if !expected.is_empty() && expected.len() != actual.len() {
+            let (actual, expected) = (actual.len(), expected.len());
+            return mismatch(format!(
+                "Number of returned columns ({actual}) does not match expected column count ({expected})."
             ));
         }
-        for (n, (wanted, given)) in wanted.iter().zip(given).enumerate() {
-            let same = wanted.ty.kind == given.ty.kind;
-            let is_row = wanted.ty.kind.repr() == Repr::Record && given.ty.kind.repr() == Repr::Record;
+        for (n, (expected, actual)) in expected.iter().zip(actual).enumerate() {
+            let same = expected.ty.kind == actual.ty.kind;
+            let is_row = expected.ty.kind.repr() == Repr::Record && actual.ty.kind.repr() == Repr::Record;
             if !same && !is_row {
-                return refused(format!(
+                return mismatch(format!(
                     "Returned type {} does not match expected type {} in column {}.",
-                    text.type_name(given.ty),
-                    text.type_name(wanted.ty),
+                    text.type_name(actual.ty),
+                    text.type_name(expected.ty),
                     n + 1
                 ));
             }
@@ -540,27 +555,28 @@ impl Session {
     pub(super) fn add_row(&mut self, frame: &mut Frame, row: &[Datum]) -> Result<()> {
         let memory = || self.memory();
         let output =
-            frame.output.get_or_insert_with(|| Box::new(Output::new(frame.routine.kinds(), memory())));
+            frame.output.get_or_insert_with(|| Box::new(ResultBuffer::new(frame.routine.kinds(), memory())));
         if output.push(row)? {
             let mut output = frame.output.take().expect("just used");
-            self.put_away(&mut output)?;
+            self.flush_result_batch(&mut output)?;
             frame.output = Some(output);
         }
         Ok(())
     }
 
-    /// The last statement of a function in SQL.
-    async fn result_of(&mut self, frame: &mut Frame, statement: usize) -> Result<()> {
+    /// Runs the last statement of a SQL function and stores its result.
+    async fn run_result_statement(&mut self, frame: &mut Frame, statement: usize) -> Result<()> {
         let routine = frame.routine.clone();
         let (mut rows, _) = self.run_fragment(frame, statement).await?;
-        let (given, wanted) = (rows.columns.clone(), routine.columns.clone());
-        // A row that comes as one value is taken as it is.
-        let is_whole = routine.returns_row() && given.len() == 1 && given[0].ty.kind.repr() == Repr::Record;
-        if !is_whole && !wanted.is_empty() && given.len() != wanted.len() {
-            // A table that it reads has other columns than when it was made.
+        let (actual, expected) = (rows.columns.clone(), routine.columns.clone());
+        // A row returned as a single record value is used as it is.
+        let is_record_value =
+            routine.returns_row() && actual.len() == 1 && actual[0].ty.kind.repr() == Repr::Record;
+        if !is_record_value && !expected.is_empty() && actual.len() != expected.len() {
+            // The columns of a table that it reads have changed since the function was created.
             let result = self.derived().text.type_name(routine.result);
             let message = format!("return type mismatch in function declared to return {result}");
-            let detail = match given.len() < wanted.len() {
+            let detail = match actual.len() < expected.len() {
                 true => "Final statement returns too few columns.",
                 false => "Final statement returns too many columns.",
             };
@@ -568,17 +584,17 @@ impl Session {
         }
         let mut first = true;
         while let Some(row) = self.next_row(&mut rows).await? {
-            let whole = if is_whole { row[0].clone() } else { Datum::Null };
-            let is_missing = is_whole && whole.is_null();
-            let row = match (is_whole, &whole) {
+            let whole = if is_record_value { row[0].clone() } else { Datum::Null };
+            let is_missing = is_record_value && whole.is_null();
+            let row = match (is_record_value, &whole) {
                 (true, Datum::Record(record)) => {
-                    if !wanted.is_empty() {
-                        check_fields(&wanted, record)?;
+                    if !expected.is_empty() {
+                        check_fields(&expected, record)?;
                     }
                     record.fields.iter().map(|(_, value)| value.clone()).collect()
                 }
-                (true, _) => vec![Datum::Null; wanted.len()],
-                _ => self.convert_row(&wanted, &given, row).await?,
+                (true, _) => vec![Datum::Null; expected.len()],
+                _ => self.convert_row(&expected, &actual, row).await?,
             };
             if routine.is_set {
                 self.add_row(frame, &row)?;
@@ -587,10 +603,10 @@ impl Session {
             if first {
                 frame.returned = match routine.returns_row() {
                     true if is_missing => Datum::Null,
-                    // Nothing but the value itself says what it consists of.
-                    true if is_whole && wanted.is_empty() => whole,
+                    // Only the value itself describes its fields.
+                    true if is_record_value && expected.is_empty() => whole,
                     true => {
-                        let kinds = if wanted.is_empty() { &given } else { &wanted };
+                        let kinds = if expected.is_empty() { &actual } else { &expected };
                         Datum::record(kinds.iter().map(|field| field.ty.kind).zip(row).collect())
                             .checked_nesting()?
                     }
@@ -606,126 +622,138 @@ impl Session {
         Ok(())
     }
 
-    /// CALL within a procedure.
-    async fn call_inside(&mut self, frame: &mut Frame, statement: usize) -> Result<()> {
-        let ready = self.prepare_fragment(frame, statement).await?;
-        let (_, compiled) = ready.statement.as_ref().expect("it is a statement");
+    /// Executes CALL inside a routine.
+    async fn run_nested_call(&mut self, frame: &mut Frame, statement: usize) -> Result<()> {
+        let prepared = self.prepare_fragment(frame, statement).await?;
+        let (_, compiled) = prepared.statement.as_ref().expect("CALL is a statement");
         let compiled = compiled.lock().clone();
-        let Planned::Utility(utility) = &compiled.planned else { unreachable!("CALL is one") };
-        let Utility::Call { called, args, .. } = &**utility else { unreachable!("CALL is one") };
+        let PlannedStatement::Utility(utility) = &compiled.planned else {
+            unreachable!("CALL is a utility statement")
+        };
+        let Utility::Call { called, args, .. } = &**utility else { unreachable!("expected CALL") };
         let values = self.procedure_arguments(&mut frame.eval, args).await?;
-        let called: Arc<Called> = called.clone();
+        let called: Arc<ResolvedRoutine> = called.clone();
         let targets = out_targets(&frame.routine.code, statement, &called)?;
-        // What a handler may have to take back must not be committed.
+        // The callee must not commit work that an exception handler may have to roll back.
         let is_atomic = frame.is_atomic || !frame.blocks.is_empty();
         let ends = |step: &Step| matches!(step, Step::EndTransaction { .. } | Step::Call(_));
-        if !is_atomic && self.routine(&called)?.code.steps.iter().any(ends) {
-            self.hold_rows(frame).await?;
+        if !is_atomic && self.compiled_routine(&called)?.code.steps.iter().any(ends) {
+            self.materialize_loops(frame).await?;
         }
         let returned = self.call_procedure(called.clone(), values, is_atomic).await?;
-        self.refresh(frame);
-        // What comes out goes to the variables that stand in its place.
+        self.refresh_frame(frame);
+        // Assign the output values to the variables passed for them.
         let Datum::Record(record) = returned else { return Ok(()) };
         for ((kind, value), target) in record.fields.iter().zip(&targets) {
-            let shape = Shape { ty: Type::new(*kind), fields: None };
-            self.assign(frame, target, Typed { value: value.clone(), shape }).await?;
+            let runtime_type = RuntimeType { ty: Type::new(*kind), fields: None };
+            self.assign(frame, target, TypedValue { value: value.clone(), runtime_type }).await?;
         }
         Ok(())
     }
 
-    /// Gives an element of an array to the variables of FOREACH.
+    /// Assigns an array element to the targets of FOREACH.
     async fn assign_element(
         &mut self,
         frame: &mut Frame,
-        into: &Destination,
+        into: &RowTarget,
         value: Datum,
         ty: Type,
     ) -> Result<()> {
         let fields: Option<Arc<[Field]>> = self.derived().text.fields(ty.kind).map(Arc::from);
         match (into, fields, value) {
-            (Destination::List(targets), _, value) if targets.len() == 1 => {
-                self.assign(frame, &targets[0], Typed { value, shape: Shape { ty, fields: None } }).await
+            (RowTarget::List(targets), _, value) if targets.len() == 1 => {
+                self.assign(
+                    frame,
+                    &targets[0],
+                    TypedValue { value, runtime_type: RuntimeType { ty, fields: None } },
+                )
+                .await
             }
             (_, Some(columns), Datum::Record(record)) => {
                 let row = record.fields.iter().map(|(_, value)| value.clone()).collect();
                 self.assign_row(frame, into, &columns, Some(row)).await
             }
             (_, Some(columns), _) => self.assign_row(frame, into, &columns, None).await,
-            (Destination::Row(_), None, _) => {
+            (RowTarget::Row(_), None, _) => {
                 let message = "cannot assign non-composite value to a record variable";
                 Err(SqlError::new(SqlState::DATATYPE_MISMATCH, message))
             }
-            (Destination::List(_), None, value) => {
+            (RowTarget::List(_), None, value) => {
                 let columns: Arc<[Field]> = Arc::from([Field::new(String::new(), ty)]);
                 self.assign_row(frame, into, &columns, Some(vec![value])).await
             }
         }
     }
 
-    /// RAISE.
+    /// Executes RAISE.
     async fn raise(&mut self, frame: &mut Frame, raise: &Raise) -> Result<()> {
-        if raise.is_again {
-            return Err(raised_again(&frame.errors));
+        if raise.is_reraise {
+            return Err(reraise(&frame.errors));
         }
         let mut texts = Vec::new();
         for fragment in raise.fragments() {
-            let Typed { value, shape } = self.value(frame, fragment).await?;
-            texts.push(interrupt::catch(|| Ok(text_of(&value, shape.ty, &frame.eval.text)))?);
+            let TypedValue { value, runtime_type } = self.eval_fragment(frame, fragment).await?;
+            texts.push(interrupt::catch(|| Ok(text_of(&value, runtime_type.ty, &frame.eval.text)))?);
         }
-        let raised = raise.raised(texts)?;
-        if raise.level == Level::Exception {
+        let raised = raise.build_report(texts)?;
+        if raise.level == RaiseLevel::Exception {
             return Err(raised);
         }
         let severity = match raise.level {
-            Level::Info => Severity::Info,
-            Level::Warning => Severity::Warning,
-            Level::Notice => Severity::Notice,
-            // Clients are not told of them by default, and the node's log is no place for them.
+            RaiseLevel::Info => Severity::Info,
+            RaiseLevel::Warning => Severity::Warning,
+            RaiseLevel::Notice => Severity::Notice,
+            // DEBUG and LOG messages are dropped: clients do not get them by default, and they do
+            // not belong in the node's log.
             _ => return Ok(()),
         };
-        if !self.wants(severity) {
+        if !self.wants_notice(severity) {
             return Ok(());
         }
-        let (line, what) = frame.routine.code.lines[frame.at];
-        let raised = raised.context(format!("{} line {line} at {what}", frame.routine.shown));
+        let (line, what) = frame.routine.code.lines[frame.pc];
+        let raised = raised.context(format!("{} line {line} at {what}", frame.routine.context_name));
         // The notice stays queued until the outermost statement returns rows or ends.
         let fields = raised.fields();
         let texts = [&fields.detail, &fields.hint, &fields.context].into_iter().flatten();
-        let bytes = size_of::<Fields>() + fields.message.len() + texts.map(String::len).sum::<usize>();
-        let waiting = if self.routines.notices.is_empty() { 0 } else { self.routines.bytes_of_notices };
-        if waiting + bytes > MOST_BYTES_OF_NOTICES {
+        let bytes = size_of::<ErrorFields>() + fields.message.len() + texts.map(String::len).sum::<usize>();
+        let queued_bytes = if self.routines.notices.is_empty() { 0 } else { self.routines.notice_bytes };
+        if queued_bytes + bytes > MAX_NOTICE_BYTES {
             return Err(SqlError::new(SqlState::OUT_OF_MEMORY, "out of memory")
-                .detail("The statement has raised more notices than are kept until it is through."));
+                .detail("The statement raised more notices than can be queued for the client."));
         }
-        self.routines.bytes_of_notices = waiting + bytes;
+        self.routines.notice_bytes = queued_bytes + bytes;
         self.routines.notices.push(severity, raised);
         Ok(())
     }
 }
 
-/// Bytes of notices that wait for the client at most.
-const MOST_BYTES_OF_NOTICES: usize = 128 << 20;
+/// Maximum total size of the queued notices.
+const MAX_NOTICE_BYTES: usize = 128 << 20;
 
-/// Stack that there is at least where a step is taken, for all that does not call further routines.
-const ROOM: usize = crate::plan::STACK;
-/// How much is added where less is left.
-const MORE: usize = 2 * ROOM;
+/// Stack space guaranteed to each step. It is enough for anything except calling further routines.
+const STACK_RED_ZONE: usize = crate::plan::PLANNER_STACK_BYTES;
+/// Size of a new stack segment.
+const STACK_GROWTH: usize = 2 * STACK_RED_ZONE;
 
-/// Waits for what may have statements inside of others, each level of which takes some of the stack.
-async fn with_room<F: Future>(mut future: Pin<Box<F>>) -> F::Output {
-    std::future::poll_fn(move |cx| stacker::maybe_grow(ROOM, MORE, || future.as_mut().poll(cx))).await
+/// Polls a future that may run nested statements, and grows the stack if needed.
+async fn with_growing_stack<F: Future>(mut future: Pin<Box<F>>) -> F::Output {
+    std::future::poll_fn(move |cx| {
+        stacker::maybe_grow(STACK_RED_ZONE, STACK_GROWTH, || future.as_mut().poll(cx))
+    })
+    .await
 }
 
-/// Whether a fragment changes rows or returns some, so that FOUND tells of it.
+/// Returns whether a fragment is a query or modifies rows, and so sets FOUND.
 fn is_query(frame: &Frame, fragment: usize) -> bool {
-    let ready = frame.ready(fragment).and_then(|ready| ready.statement.as_ref());
-    ready.is_some_and(|(_, compiled)| matches!(compiled.lock().planned, Planned::Query(_)))
+    let prepared = frame.prepared(fragment).and_then(|prepared| prepared.statement.as_ref());
+    prepared.is_some_and(|(_, compiled)| matches!(compiled.lock().planned, PlannedStatement::Query(_)))
 }
 
-/// An error of a statement says so, unless it points into its text.
-pub(super) fn in_statement(mut error: SqlError, text: &str) -> SqlError {
+/// Attaches a statement's text to an error: as the internal query if the error has a position,
+/// otherwise as context.
+pub(super) fn add_statement_context(mut error: SqlError, text: &str) -> SqlError {
     if let Some(position) = error.fields_mut().position.take() {
-        error.fields_mut().inner = Some((position, text.to_owned()));
+        error.fields_mut().internal_query = Some((position, text.to_owned()));
         return error;
     }
     if error.fields().retryable {
@@ -739,18 +767,18 @@ pub(super) fn in_statement(mut error: SqlError, text: &str) -> SqlError {
     error.context(context)
 }
 
-fn diagnostic(frame: &Frame, stacked: bool, item: Diagnostic) -> Result<Typed> {
-    let text = |value: &str| Typed {
+fn diagnostic(frame: &Frame, stacked: bool, item: Diagnostic) -> Result<TypedValue> {
+    let text = |value: &str| TypedValue {
         value: Datum::text(value),
-        shape: Shape { ty: Type::new(TypeKind::Text), fields: None },
+        runtime_type: RuntimeType { ty: Type::new(TypeKind::Text), fields: None },
     };
     if item == Diagnostic::RowCount {
-        let shape = Shape { ty: Type::new(TypeKind::Int8), fields: None };
-        return Ok(Typed { value: Datum::Int8(frame.row_count as i64), shape });
+        let runtime_type = RuntimeType { ty: Type::new(TypeKind::Int8), fields: None };
+        return Ok(TypedValue { value: Datum::Int8(frame.row_count as i64), runtime_type });
     }
     if !stacked {
-        let (line, what) = frame.routine.code.lines[frame.at];
-        return Ok(text(&format!("{} line {line} at {what}", frame.routine.shown)));
+        let (line, what) = frame.routine.code.lines[frame.pc];
+        return Ok(text(&format!("{} line {line} at {what}", frame.routine.context_name)));
     }
     let Some(error) = frame.errors.last() else {
         let message = "GET STACKED DIAGNOSTICS cannot be used outside an exception handler";
@@ -768,13 +796,13 @@ fn diagnostic(frame: &Frame, stacked: bool, item: Diagnostic) -> Result<Typed> {
         Diagnostic::Schema => &fields.schema,
         Diagnostic::Detail => &fields.detail,
         Diagnostic::Hint => &fields.hint,
-        Diagnostic::RowCount => unreachable!("told above"),
+        Diagnostic::RowCount => unreachable!("handled above"),
     };
     Ok(text(value.as_deref().unwrap_or("")))
 }
 
-/// The variables that take what comes out of a procedure.
-fn out_targets(code: &Code, statement: usize, called: &Called) -> Result<Vec<Target>> {
+/// Returns the variables that receive a procedure's output arguments.
+fn out_targets(code: &RoutineCode, statement: usize, called: &ResolvedRoutine) -> Result<Vec<AssignTarget>> {
     let fragment = &code.fragments[statement];
     let mut targets = Vec::new();
     for (n, path) in call_targets(&fragment.text, called.routine())? {
@@ -788,7 +816,7 @@ fn out_targets(code: &Code, statement: usize, called: &Called) -> Result<Vec<Tar
             );
             return Err(SqlError::new(SqlState::SYNTAX_ERROR, message));
         };
-        if let Target::Slot(slot) = &target
+        if let AssignTarget::Slot(slot) = &target
             && code.slots[*slot].is_constant
         {
             let message = format!("variable \"{}\" is declared CONSTANT", code.slots[*slot].name);
@@ -799,7 +827,8 @@ fn out_targets(code: &Code, statement: usize, called: &Called) -> Result<Vec<Tar
     Ok(targets)
 }
 
-/// What FOREACH goes over: elements, or arrays of so many of the last dimensions.
+/// Returns the items that FOREACH iterates over: the elements, or with SLICE the subarrays of the
+/// last `slice` dimensions.
 fn slices(array: &Array, slice: usize) -> Result<Vec<Datum>> {
     if slice == 0 {
         return Ok(array.items.clone());
@@ -811,6 +840,6 @@ fn slices(array: &Array, slice: usize) -> Result<Vec<Datum>> {
     };
     let inner = &shape[outer..];
     let size: usize = inner.iter().map(|dimension| dimension.length as usize).product();
-    let part = |items: &[Datum]| Datum::Array(Array::shaped(array.element, items.to_vec(), inner).into());
+    let part = |items: &[Datum]| Datum::Array(Array::with_shape(array.element, items.to_vec(), inner).into());
     Ok(array.items.chunks(size).map(part).collect())
 }

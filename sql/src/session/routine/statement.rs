@@ -1,121 +1,131 @@
-//! Statements inside of others.
+//! Executes the SQL statements inside a routine and reads their rows. This is the counterpart of
+//! PostgreSQL's SPI.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use cairn_kv::seam::BoxFuture;
+use cairn_kv::env::BoxFuture;
 
 use super::frame::Frame;
-use super::prepare::Ready;
-use super::rows::{Output, Rows, fields};
-use super::run::in_statement;
+use super::prepare::PreparedFragment;
+use super::rows::{NestedRows, ResultBuffer, fields};
+use super::run::add_statement_context;
 use crate::ast::{Execute, Statement};
 use crate::catalog::TableDesc;
 use crate::copy::Format;
-use crate::exec::{Memory, Meters};
+use crate::exec::{ExecState, MemoryAccount};
 use crate::expr::EvalContext;
-use crate::plan::{OutputColumn, Planned, Utility};
+use crate::plan::{OutputColumn, PlannedStatement, Utility};
 use crate::session::fill::QueryInputs;
 use crate::session::plan_cache::Compiled;
-use crate::session::portal::{Running, utility_of};
-use crate::session::run::read_only;
-use crate::session::{ResultSink, Session, Severity, Work};
+use crate::session::portal::{RunningQuery, utility_of};
+use crate::session::run::read_only_error;
+use crate::session::{ResultSink, Session, Severity, StatementToRun};
 use crate::types::{Datum, Field, TextContext, Type};
 use crate::{Result, SqlError, SqlState};
 
-/// What a statement has given.
+/// The result of a nested utility statement.
 #[derive(Default)]
-pub struct Outcome {
+pub struct UtilityResult {
     pub columns: Option<Arc<[Field]>>,
     pub rows: Vec<Vec<Datum>>,
-    /// Rows returned or changed.
+    /// Number of rows returned or changed.
     pub count: u64,
 }
 
 impl Session {
-    /// Opens a statement's rows. Those of a change are all there then, and `count` tells how many it has changed.
+    /// Starts a nested statement. A data-modifying statement runs to completion, and the count is
+    /// then the number of rows that it changed.
     pub(super) async fn open_rows(
         &mut self,
         frame: &mut Frame,
         scope: usize,
-        ready: &Ready,
+        prepared_fragment: &PreparedFragment,
         params: Arc<[Datum]>,
-    ) -> Result<(Rows, u64)> {
-        self.open_as(frame, scope, ready, params, false).await
+    ) -> Result<(NestedRows, u64)> {
+        self.open_statement(frame, scope, prepared_fragment, params, false).await
     }
 
-    /// The same; `is_cursor`: the rows are wanted later, if at all.
-    pub(super) async fn open_as(
+    /// Like [`Session::open_rows`]. With `is_cursor`, the rows are fetched later, if at all.
+    pub(super) async fn open_statement(
         &mut self,
         frame: &mut Frame,
         scope: usize,
-        ready: &Ready,
+        prepared_fragment: &PreparedFragment,
         params: Arc<[Datum]>,
         is_cursor: bool,
-    ) -> Result<(Rows, u64)> {
-        let (statement, compiled) = ready.statement.as_ref().expect("it is no program");
+    ) -> Result<(NestedRows, u64)> {
+        let (statement, compiled) =
+            prepared_fragment.statement.as_ref().expect("the fragment is a statement");
         let mut compiled = compiled.lock().clone();
-        if !self.is_of_size(&compiled) {
-            compiled = self.plan_again(frame, scope, ready)?;
+        if !self.has_current_estimates(&compiled) {
+            compiled = self.replan_fragment(frame, scope, prepared_fragment)?;
         }
-        if let Planned::Utility(utility) = &compiled.planned {
+        if let PlannedStatement::Utility(utility) = &compiled.planned {
             match &**utility {
                 Utility::CreateTable(new) if new.query.is_some() && new.view.is_none() => {
-                    return Ok((Rows::none(), self.create_table_as(frame, scope, ready, params).await?));
+                    return Ok((
+                        NestedRows::empty(),
+                        self.create_table_as(frame, scope, prepared_fragment, params).await?,
+                    ));
                 }
                 Utility::Execute(execute) if is_cursor => return self.open_prepared(frame, execute).await,
                 _ => {}
             }
         }
         if let Some(query) = compiled.planned.query() {
-            self.check_rights(&query.needs)?;
+            self.check_privileges(&query.required_privileges)?;
         }
-        if let Planned::Utility(utility) = &compiled.planned {
-            let outcome = self.run_inner_utility(utility, statement, &compiled, params).await?;
-            // It may have changed what the variables' functions see.
-            self.refresh(frame);
+        if let PlannedStatement::Utility(utility) = &compiled.planned {
+            let outcome = self.run_nested_utility(utility, statement, &compiled, params).await?;
+            // The statement may have changed settings or objects that the routine's expressions
+            // use.
+            self.refresh_frame(frame);
             let columns = outcome.columns.unwrap_or_else(|| Arc::new([]));
-            return Ok((Rows { columns, ready: outcome.rows.into(), ..Rows::none() }, outcome.count));
+            return Ok((
+                NestedRows { columns, ready: outcome.rows.into(), ..NestedRows::empty() },
+                outcome.count,
+            ));
         }
         loop {
             let executable = compiled.query.as_ref().expect("a query");
             if self.lock_tables(executable, compiled.version, true).await? {
                 break;
             }
-            compiled = self.plan_again(frame, scope, ready)?;
+            compiled = self.replan_fragment(frame, scope, prepared_fragment)?;
             let planned = compiled.planned.query();
-            planned.map_or(Ok(()), |query| self.check_rights(&query.needs))?;
+            planned.map_or(Ok(()), |query| self.check_privileges(&query.required_privileges))?;
         }
         let executable = compiled.query.as_ref().expect("a query");
         let plan = executable.plan.clone();
         if plan.changes_rows || plan.locks_rows {
-            let verb = crate::session::run::verb(&plan);
+            let verb = crate::session::run::query_command_name(&plan);
             if frame.routine.is_frozen {
                 let message = format!("{verb} is not allowed in a non-volatile function");
                 return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));
             }
             if self.txn.as_ref().is_some_and(|txn| txn.options.read_only) {
-                return Err(read_only(verb));
+                return Err(read_only_error(verb));
             }
         }
         if plan.as_of.is_some() {
             return Err(SqlError::unsupported("AS OF SYSTEM TIME in a function"));
         }
         let mut eval = self.eval_context(params, plan.slots);
-        self.place_cursors(&plan, &mut eval)?;
+        self.bind_current_of(&plan, &mut eval)?;
         eval.statement_time = frame.eval.statement_time;
         let txn = self.txn.as_deref_mut().expect("routines run in transactions");
         txn.txn.begin_statement().await?;
         let columns = fields(&plan.columns);
         if let Some(direct) = executable.direct.as_ref().filter(|_| !is_cursor) {
-            let (memory, mut found) = (Memory::new(usize::MAX), VecDeque::new());
+            let (memory, mut found) = (MemoryAccount::new(usize::MAX), VecDeque::new());
             let mut cx = txn.context(&self.node, &mut eval, &memory, &self.cancel);
             let mut output = |row: &[Datum]| found.push_back(row.to_vec());
             let count = direct.run(&mut cx, false, &mut self.scratch, &mut output).await?;
             self.apply_effects().await?;
-            return Ok((Rows { columns, ready: found, ..Rows::none() }, count));
+            return Ok((NestedRows { columns, ready: found, ..NestedRows::empty() }, count));
         }
-        let mut running = Box::new(Running {
+        let mut running = Box::new(RunningQuery {
             operator: executable.root.open(&transition_tables(frame)),
             compiled: compiled.clone(),
             eval,
@@ -128,39 +138,39 @@ impl Session {
             view: None,
         });
         if !plan.changes_rows {
-            // A long loop would have the transaction keep ever more points.
-            self.give_up_points(None);
+            // Without this, a long loop would accumulate read points in the transaction.
+            self.prune_read_points(None);
             let txn = self.txn.as_deref_mut().expect("routines run in transactions");
             let view = txn.txn.view().await?;
             running.view = Some(view);
-            let _point = Some(self.routines.read_at(view.point()));
-            return Ok((Rows { columns, running: Some(running), _point, ..Rows::none() }, 0));
+            let _point = Some(self.routines.register_read_point(view.point()));
+            return Ok((NestedRows { columns, running: Some(running), _point, ..NestedRows::empty() }, 0));
         }
-        // Changes run to their end.
+        // A data-modifying statement runs to completion.
         let (mut count, mut rows) = (0, VecDeque::new());
-        while let Some(batch) = self.step(&mut running).await? {
+        while let Some(batch) = self.next_checked_batch(&mut running).await? {
             count += batch.len() as u64;
             if plan.returns_rows {
                 rows.extend((0..batch.len()).map(|i| batch.row(i)));
             }
         }
         self.apply_effects().await?;
-        Ok((Rows { columns, ready: rows, ..Rows::none() }, count))
+        Ok((NestedRows { columns, ready: rows, ..NestedRows::empty() }, count))
     }
 
-    /// Opens the statement that EXECUTE names for a cursor.
+    /// Opens a cursor over the prepared statement that EXECUTE names.
     fn open_prepared<'a>(
         &'a mut self,
         frame: &'a mut Frame,
         execute: &'a Execute,
-    ) -> BoxFuture<'a, Result<(Rows, u64)>> {
+    ) -> BoxFuture<'a, Result<(NestedRows, u64)>> {
         Box::pin(async move {
-            let (prepared, compiled) = self.executed(execute).await?;
+            let (prepared, compiled) = self.resolve_execute(execute).await?;
             let params = self.execute_arguments(execute, &compiled, &prepared.types).await?;
-            let statement = prepared.statement.as_deref().expect("it has a plan").clone();
+            let statement = prepared.statement.as_deref().expect("a planned statement is not empty").clone();
             let types: Vec<_> = prepared.types.iter().copied().map(Some).collect();
-            let ready = self.prepare_dynamic(statement, &types)?;
-            self.open_as(frame, 0, &ready, params, true).await
+            let prepared_fragment = self.prepare_dynamic(statement, &types)?;
+            self.open_statement(frame, 0, &prepared_fragment, params, true).await
         })
     }
 
@@ -170,24 +180,26 @@ impl Session {
         &'a mut self,
         frame: &'a mut Frame,
         scope: usize,
-        ready: &'a Ready,
+        prepared_fragment: &'a PreparedFragment,
         params: Arc<[Datum]>,
     ) -> BoxFuture<'a, Result<u64>> {
         Box::pin(async move {
-            self.node.catch_up(&self.cancel).await?;
-            let compiled = self.plan_again(frame, scope, ready)?;
-            self.check_rights(&compiled.planned.query().expect("CREATE TABLE AS has a query").needs)?;
+            self.node.refresh_catalog(&self.cancel).await?;
+            let compiled = self.replan_fragment(frame, scope, prepared_fragment)?;
+            self.check_privileges(
+                &compiled.planned.query().expect("CREATE TABLE AS has a query").required_privileges,
+            )?;
             let utility = utility_of(&compiled).expect("CREATE TABLE AS is a utility statement");
             let inputs = QueryInputs { params, meters: transition_tables(frame) };
-            let tag = self.change_schema(utility, &inputs, &mut Collected::default()).await?;
+            let tag = self.run_blocking_ddl(utility, &inputs, &mut CollectingSink::default()).await?;
             let count = tag.strip_prefix("SELECT ").and_then(|count| count.parse().ok());
-            self.refresh(frame);
+            self.refresh_frame(frame);
             Ok(count.unwrap_or(0))
         })
     }
 
-    /// The next row.
-    pub(super) async fn next_row(&mut self, rows: &mut Rows) -> Result<Option<Vec<Datum>>> {
+    /// Returns the next row of a nested statement, or `None` at the end.
+    pub(super) async fn next_row(&mut self, rows: &mut NestedRows) -> Result<Option<Vec<Datum>>> {
         loop {
             if let Some(row) = rows.ready.pop_front() {
                 return Ok(Some(row));
@@ -202,12 +214,12 @@ impl Session {
                 continue;
             }
             let Some(running) = &mut rows.running else { return Ok(None) };
-            let view = running.view.expect("it was opened with one");
-            let left = self.txn.as_deref_mut().expect("routines run in transactions").txn.enter(view);
-            let batch = self.step(running).await;
-            self.txn.as_deref_mut().expect("reading does not end it").txn.leave(left);
-            let batch = batch.map_err(|error| match &rows.told {
-                Some(text) => in_statement(error, text),
+            let view = running.view.expect("an open query has a read view");
+            let saved = self.txn.as_deref_mut().expect("routines run in transactions").txn.enter_view(view);
+            let batch = self.next_checked_batch(running).await;
+            self.txn.as_deref_mut().expect("a read does not end the transaction").txn.leave_view(saved);
+            let batch = batch.map_err(|error| match &rows.statement_text {
+                Some(text) => add_statement_context(error, text),
                 None => error,
             });
             match batch? {
@@ -220,44 +232,44 @@ impl Session {
         }
     }
 
-    /// The transaction ends: what has been opened keeps its rows.
-    pub(super) async fn hold_rows(&mut self, frame: &mut Frame) -> Result<()> {
+    /// Materializes the remaining rows of the frame's open loops before the transaction ends.
+    pub(super) async fn materialize_loops(&mut self, frame: &mut Frame) -> Result<()> {
         for n in 0..frame.rows.len() {
-            // A loop that commits in each round has been held since the first.
+            // A loop that commits in every iteration was already materialized in the first.
             let Some(mut rows) = frame.rows[n].take_if(|rows| rows.running.is_some()) else { continue };
             let kinds = rows.columns.iter().map(|column| column.ty.kind).collect();
-            let mut left = Box::new(Output::new(kinds, self.memory()));
+            let mut saved = Box::new(ResultBuffer::new(kinds, self.memory()));
             while let Some(row) = self.next_row(&mut rows).await? {
-                if left.push(&row)? {
-                    self.put_away(&mut left)?;
+                if saved.push(&row)? {
+                    self.flush_result_batch(&mut saved)?;
                 }
             }
-            rows.held = Some((self.finish_output(left)?, 0));
+            rows.held = Some((self.finish_output(saved)?, 0));
             frame.rows[n] = Some(rows);
         }
         Ok(())
     }
 
-    /// Functions see settings and names as they are now.
-    pub(super) fn refresh(&mut self, frame: &mut Frame) {
+    /// Updates a frame to the session's current settings and catalog.
+    pub(super) fn refresh_frame(&mut self, frame: &mut Frame) {
         let EvalContext { session, text, .. } = self.eval_context(Arc::new([]), 0);
         (frame.eval.session, frame.eval.text) = (session, text);
         let derived = self.derived();
         (frame.environment, frame.generation) = (derived.environment.clone(), derived.generation);
     }
 
-    fn run_inner_utility<'a>(
+    fn run_nested_utility<'a>(
         &'a mut self,
         utility: &'a Utility,
         statement: &'a Statement,
         compiled: &'a Arc<Compiled>,
         params: Arc<[Datum]>,
-    ) -> BoxFuture<'a, Result<Outcome>> {
-        Box::pin(self.run_utility_inside(utility, statement, compiled, params))
+    ) -> BoxFuture<'a, Result<UtilityResult>> {
+        Box::pin(self.execute_nested_utility(utility, statement, compiled, params))
     }
 
-    /// Fails where a table is made of other columns or indexes now that a statement around is changing: what that one still
-    /// writes would be lost.
+    /// Fails if DDL has changed the columns or indexes of a table that an enclosing statement is
+    /// modifying. That statement's remaining writes would be lost.
     fn check_in_use(&mut self, utility: &Utility) -> Result<()> {
         if self.routines.in_use.is_empty() {
             return Ok(());
@@ -273,7 +285,7 @@ impl Session {
             columns(now) == columns(before) && indexes(now) == indexes(before)
         };
         let Some(table) = self.routines.in_use.iter().find(|table| !is_same(table)) else { return Ok(()) };
-        let verb = match crate::session::utility::verb(utility) {
+        let verb = match crate::session::utility::ddl_command_tag(utility) {
             "TRUNCATE TABLE" => "TRUNCATE",
             verb => verb,
         };
@@ -284,15 +296,15 @@ impl Session {
         Err(SqlError::new(SqlState::OBJECT_IN_USE, message))
     }
 
-    async fn run_utility_inside(
+    async fn execute_nested_utility(
         &mut self,
         utility: &Utility,
         statement: &Statement,
         compiled: &Arc<Compiled>,
         params: Arc<[Datum]>,
-    ) -> Result<Outcome> {
+    ) -> Result<UtilityResult> {
         use Utility as U;
-        let refused = match utility {
+        let forbidden = match utility {
             U::Begin(_)
             | U::Commit { .. }
             | U::Rollback { .. }
@@ -311,17 +323,17 @@ impl Session {
             U::Discard(_) => Some("DISCARD"),
             _ => None,
         };
-        if let Some(what) = refused {
+        if let Some(what) = forbidden {
             let message = format!("{what} cannot be executed from a function");
             return Err(SqlError::new(SqlState::ACTIVE_TRANSACTION, message));
         }
         match utility {
-            U::Fetch(fetch) => self.change_cursor(&fetch.cursor.name),
-            U::Close(Some(cursor)) => self.change_cursor(&cursor.name),
-            U::Close(None) | U::Prepare { .. } | U::Deallocate(_) => self.do_for_good(),
+            U::Fetch(fetch) => self.record_cursor_change(&fetch.cursor.name),
+            U::Close(Some(cursor)) => self.record_cursor_change(&cursor.name),
+            U::Close(None) | U::Prepare { .. } | U::Deallocate(_) => self.mark_unrepeatable(),
             _ => {}
         }
-        let work = Work {
+        let work = StatementToRun {
             is_simple: false,
             statement: Arc::new(statement.clone()),
             text: "".into(),
@@ -329,38 +341,42 @@ impl Session {
             params,
             formats: Arc::new([]),
         };
-        let mut sink = Collected::default();
+        let mut sink = CollectingSink::default();
         self.run_utility(work, &mut sink, false).await?;
         self.check_in_use(utility)?;
         let count = sink.tag.rsplit(' ').next().and_then(|count| count.parse().ok());
-        Ok(Outcome { columns: sink.columns, count: count.unwrap_or(sink.rows.len() as u64), rows: sink.rows })
+        Ok(UtilityResult {
+            columns: sink.columns,
+            count: count.unwrap_or(sink.rows.len() as u64),
+            rows: sink.rows,
+        })
     }
 }
 
 /// Makes a trigger's transition tables available to the operators of a plan.
-fn transition_tables(frame: &Frame) -> Meters {
+fn transition_tables(frame: &Frame) -> ExecState {
     let tables = frame.tables.iter();
-    tables.fold(Meters::default(), |meters, (table, rows)| meters.with_rows(table.number, rows.clone()))
+    tables.fold(ExecState::default(), |meters, (table, rows)| meters.with_rows(table.number, rows.clone()))
 }
 
-/// What a utility statement would have sent to the client.
+/// A [`ResultSink`] that collects a statement's output in memory.
 #[derive(Default)]
-pub struct Collected {
+pub struct CollectingSink {
     pub columns: Option<Arc<[Field]>>,
     pub rows: Vec<Vec<Datum>>,
     notices: Vec<(Severity, SqlError)>,
     tag: String,
 }
 
-impl Collected {
-    /// Passes on what the client is told beside.
-    pub fn pass_notices(&mut self, sink: &mut dyn ResultSink) {
+impl CollectingSink {
+    /// Forwards the collected notices to `sink`.
+    pub fn forward_notices(&mut self, sink: &mut dyn ResultSink) {
         self.notices.drain(..).for_each(|(severity, notice)| sink.notice(severity, &notice));
     }
 }
 
-impl ResultSink for Collected {
-    fn text_context(&mut self, _: &Arc<TextContext>) {}
+impl ResultSink for CollectingSink {
+    fn set_text_context(&mut self, _: &Arc<TextContext>) {}
 
     fn row_description(&mut self, columns: &[OutputColumn], _: &[Format]) {
         self.columns = Some(fields(columns));

@@ -1,40 +1,40 @@
-//! Expressions of a routine, and what takes their values.
+//! Evaluates the expressions of a routine and assigns values to its variables.
 
 use std::sync::Arc;
 
-use super::Routine;
-use super::frame::{Frame, Shape};
-use super::prepare::Ready;
+use super::CompiledRoutine;
+use super::frame::{Frame, RuntimeType};
+use super::prepare::PreparedFragment;
 use crate::bind::Binder;
-use crate::expr::course::{Course, Wanted};
+use crate::expr::memo::{EvalMemo, EvalRequest};
 use crate::expr::{EvalContext, Program, SessionView};
 use crate::plan::PlanSettings;
-use crate::plpgsql::{Destination, Target};
+use crate::plpgsql::{AssignTarget, RowTarget};
 use crate::session::Session;
 use crate::types::{Datum, Field, Repr, Type, TypeKind};
 use crate::{Result, SqlError, SqlState};
 
-/// How often an expression is tried that lacks sequence values.
-const TRIES: u32 = 10;
+/// Maximum number of retries of an expression that ran out of sequence values.
+const MAX_RETRIES: u32 = 10;
 
-/// A value with its type.
-pub struct Typed {
+/// A value with its run-time type.
+pub struct TypedValue {
     pub value: Datum,
-    pub shape: Shape,
+    pub runtime_type: RuntimeType,
 }
 
 impl Session {
-    /// The value of an expression.
-    pub(super) async fn value(&mut self, frame: &mut Frame, fragment: usize) -> Result<Typed> {
-        let ready = self.prepare_fragment(frame, fragment).await?;
-        if let Some(program) = &ready.program {
+    /// Evaluates an expression fragment.
+    pub(super) async fn eval_fragment(&mut self, frame: &mut Frame, fragment: usize) -> Result<TypedValue> {
+        let prepared = self.prepare_fragment(frame, fragment).await?;
+        if let Some(program) = &prepared.program {
             let value = self.run_program(&mut frame.eval, program, &[]).await?;
-            let shape = self.shape_of(frame, &ready, program.ty(), &value);
-            return Ok(Typed { value, shape });
+            let runtime_type = self.runtime_type_of(frame, &prepared, program.ty(), &value);
+            return Ok(TypedValue { value, runtime_type });
         }
         let scope = frame.routine.code.fragments[fragment].scope;
         let params = frame.eval.params.clone();
-        let (mut rows, _) = Box::pin(self.open_rows(frame, scope, &ready, params)).await?;
+        let (mut rows, _) = Box::pin(self.open_rows(frame, scope, &prepared, params)).await?;
         let row = Box::pin(self.next_row(&mut rows)).await?;
         if row.is_some() && Box::pin(self.next_row(&mut rows)).await?.is_some() {
             let text = &frame.routine.code.fragments[fragment].text;
@@ -48,24 +48,24 @@ impl Session {
             return Err(SqlError::new(SqlState::SYNTAX_ERROR, message));
         };
         let value = row.and_then(|mut row| row.pop()).unwrap_or(Datum::Null);
-        match frame.routine.code.fragments[fragment].to {
+        match frame.routine.code.fragments[fragment].target_type {
             Some((to, domain)) => {
-                let value = self.converted(column.ty, to, domain, value).await?;
-                Ok(Typed { value, shape: Shape { ty: to, fields: None } })
+                let value = self.cast_value(column.ty, to, domain, value).await?;
+                Ok(TypedValue { value, runtime_type: RuntimeType { ty: to, fields: None } })
             }
             None => {
-                let shape = self.shape_of(frame, &ready, column.ty, &value);
-                Ok(Typed { value, shape })
+                let runtime_type = self.runtime_type_of(frame, &prepared, column.ty, &value);
+                Ok(TypedValue { value, runtime_type })
             }
         }
     }
 
-    /// The same where the type is the one that the expression was given.
-    pub(super) async fn plain_value(&mut self, frame: &mut Frame, fragment: usize) -> Result<Datum> {
-        Ok(self.value(frame, fragment).await?.value)
+    /// Evaluates a fragment whose result type was fixed at compile time.
+    pub(super) async fn eval_fragment_datum(&mut self, frame: &mut Frame, fragment: usize) -> Result<Datum> {
+        Ok(self.eval_fragment(frame, fragment).await?.value)
     }
 
-    /// The value of an expression without tables.
+    /// Evaluates a compiled expression that reads no tables.
     pub(super) async fn run_program(
         &mut self,
         eval: &mut EvalContext,
@@ -73,31 +73,34 @@ impl Session {
         row: &[Datum],
     ) -> Result<Datum> {
         let mut tries = 0;
-        let course = program.calls_routines().then(|| Arc::new(Course::default()));
-        if course.is_some() {
-            // Also what is STABLE sees what the statements before this one have done.
+        let memo = program.calls_routines().then(|| Arc::new(EvalMemo::default()));
+        if memo.is_some() {
+            // Start a new statement, so that even STABLE functions see the writes of earlier
+            // statements.
             let txn = self.txn.as_deref_mut().expect("routines run in transactions");
             txn.txn.begin_statement().await?;
         }
         loop {
             eval.reserve_sequences(program.sequences(), 1).await?;
-            if let Some(course) = &course {
-                course.begin();
+            if let Some(memo) = &memo {
+                memo.rewind();
             }
-            eval.course = course.clone();
+            eval.memo = memo.clone();
             let value = program.eval_row(eval, row);
-            eval.course = None;
-            if let Some(course) = &course
-                && let Some(wanted) = course.wanted()
+            eval.memo = None;
+            if let Some(memo) = &memo
+                && let Some(wanted) = memo.take_request()
             {
-                let Wanted::Routine(called, args) = wanted else { unreachable!("it has no subqueries") };
-                course.meet(self.call_function(called, args).await?);
+                let EvalRequest::Routine(called, args) = wanted else {
+                    unreachable!("a simple expression has no subqueries")
+                };
+                memo.save(self.call_function(called, args).await?);
                 continue;
             }
             match value {
-                Err(error) if error.fields().retryable && tries < TRIES => {
+                Err(error) if error.fields().retryable && tries < MAX_RETRIES => {
                     tries += 1;
-                    if !Box::pin(self.fetch_values(tries)).await? {
+                    if !Box::pin(self.reserve_missing_values(tries)).await? {
                         return Err(error);
                     }
                 }
@@ -106,9 +109,9 @@ impl Session {
         }
     }
 
-    /// Fetches the sequence values that an expression lacked; false: that was not it.
-    async fn fetch_values(&mut self, tries: u32) -> Result<bool> {
-        let wanted = std::mem::take(&mut self.effects.lock().wanted);
+    /// Reserves the sequence values that an expression lacked. Returns false if it lacked none.
+    async fn reserve_missing_values(&mut self, tries: u32) -> Result<bool> {
+        let wanted = std::mem::take(&mut self.effects.lock().missing_sequences);
         let view = self.derived().view.clone();
         for sequence in &wanted {
             view.reserve_sequence(*sequence, 1 << (tries - 1)).await?;
@@ -116,16 +119,22 @@ impl Session {
         Ok(!wanted.is_empty())
     }
 
-    /// What a value is, with its fields if it is a row.
-    fn shape_of(&mut self, frame: &Frame, ready: &Ready, ty: Type, value: &Datum) -> Shape {
+    /// Returns the run-time type of a value, including its fields if it is a row.
+    fn runtime_type_of(
+        &mut self,
+        frame: &Frame,
+        prepared: &PreparedFragment,
+        ty: Type,
+        value: &Datum,
+    ) -> RuntimeType {
         if ty.kind.repr() != Repr::Record {
-            return Shape { ty, fields: None };
+            return RuntimeType { ty, fields: None };
         }
         let named = self.derived().text.fields(ty.kind).map(Arc::from);
-        let of_variable = || match ready.records.as_slice() {
-            [(slot, Some(shape))] if shape.ty == ty => {
+        let of_variable = || match prepared.records.as_slice() {
+            [(slot, Some(runtime_type))] if runtime_type.ty == ty => {
                 let same = matches!((value, frame.get(*slot)), (Datum::Record(a), Datum::Record(b)) if a.fields.len() == b.fields.len());
-                shape.fields.clone().filter(|_| same)
+                runtime_type.fields.clone().filter(|_| same)
             }
             _ => None,
         };
@@ -138,11 +147,11 @@ impl Session {
             }
             _ => None,
         };
-        Shape { ty, fields: named.or_else(of_variable).or_else(by_number) }
+        RuntimeType { ty, fields: named.or_else(of_variable).or_else(by_number) }
     }
 
-    /// A value brought to another type, as assignments do.
-    pub(super) async fn converted(
+    /// Casts a value as an assignment does.
+    pub(super) async fn cast_value(
         &mut self,
         from: Type,
         to: Type,
@@ -152,18 +161,23 @@ impl Session {
         if to.kind.repr() == Repr::Record || from.kind.repr() == Repr::Record && to.kind == from.kind {
             return Ok(value);
         }
-        let Some(program) = self.cast(from, to, domain)? else { return Ok(value) };
+        let Some(program) = self.cast_program(from, to, domain)? else { return Ok(value) };
         let mut eval = self.eval_context(Arc::new([]), 0);
         self.run_program(&mut eval, &program, &[value]).await
     }
 
-    /// Gives something a value.
-    pub(super) async fn assign(&mut self, frame: &mut Frame, target: &Target, typed: Typed) -> Result<()> {
+    /// Assigns a value to a variable, a field or an element.
+    pub(super) async fn assign(
+        &mut self,
+        frame: &mut Frame,
+        target: &AssignTarget,
+        typed: TypedValue,
+    ) -> Result<()> {
         match target {
-            Target::Slot(slot) => {
+            AssignTarget::Slot(slot) => {
                 let variable = frame.routine.code.slots[*slot].clone();
                 if variable.is_record {
-                    frame.reshape(*slot, typed.shape);
+                    frame.set_runtime_type(*slot, typed.runtime_type);
                     return frame.assign(*slot, typed.value);
                 }
                 if let Some(fields) = &variable.fields {
@@ -171,8 +185,8 @@ impl Session {
                         Datum::Record(record) => {
                             let row: Vec<Datum> =
                                 record.fields.iter().map(|(_, value)| value.clone()).collect();
-                            let given = typed.shape.fields.unwrap_or_else(|| fields.clone());
-                            self.row_as(fields, &given, row).await?
+                            let actual = typed.runtime_type.fields.unwrap_or_else(|| fields.clone());
+                            self.cast_row(fields, &actual, row).await?
                         }
                         Datum::Null => Datum::Null,
                         _ => {
@@ -182,61 +196,68 @@ impl Session {
                     };
                     return frame.assign(*slot, value);
                 }
-                let value = self.converted(typed.shape.ty, variable.ty, variable.domain, typed.value).await?;
+                let value =
+                    self.cast_value(typed.runtime_type.ty, variable.ty, variable.domain, typed.value).await?;
                 frame.assign(*slot, value)
             }
-            Target::Field(slot, name) => {
+            AssignTarget::Field(slot, name) => {
                 let variable = &frame.routine.code.slots[*slot].name.clone();
-                let Some(fields) = frame.shapes[*slot].as_ref().and_then(|shape| shape.fields.clone()) else {
+                let Some(fields) =
+                    frame.runtime_types[*slot].as_ref().and_then(|runtime_type| runtime_type.fields.clone())
+                else {
                     return Err(not_assigned(variable));
                 };
-                let Some(at) = fields.iter().position(|field| *field.name == **name) else {
+                let Some(index) = fields.iter().position(|field| *field.name == **name) else {
                     let message = format!("record \"{variable}\" has no field \"{name}\"");
                     return Err(SqlError::new(SqlState::UNDEFINED_COLUMN, message));
                 };
-                let value = self.converted(typed.shape.ty, fields[at].ty, None, typed.value).await?;
+                let value =
+                    self.cast_value(typed.runtime_type.ty, fields[index].ty, None, typed.value).await?;
                 let mut row: Vec<(TypeKind, Datum)> = match frame.get(*slot) {
                     Datum::Record(record) => record.fields.clone(),
                     _ => Vec::new(),
                 };
-                // Its type may have got more since it was made.
+                // The row type may have gained fields since this value was built.
                 let known = row.len();
                 row.extend(fields.iter().skip(known).map(|field| (field.ty.kind, Datum::Null)));
-                row[at].1 = value;
+                row[index].1 = value;
                 frame.assign(*slot, Datum::record(row).checked_nesting()?)
             }
-            Target::Part(base, part) => {
+            AssignTarget::Part(base, part) => {
                 let (whole, ty) = match &**base {
-                    Target::Field(slot, name) => {
-                        let fields = frame.shapes[*slot].as_ref().and_then(|shape| shape.fields.as_ref());
-                        let at = fields.and_then(|all| all.iter().position(|field| *field.name == **name));
-                        let Some((fields, at)) = fields.zip(at) else {
-                            // Setting the field says what is wrong.
+                    AssignTarget::Field(slot, name) => {
+                        let fields = frame.runtime_types[*slot]
+                            .as_ref()
+                            .and_then(|runtime_type| runtime_type.fields.as_ref());
+                        let index = fields.and_then(|all| all.iter().position(|field| *field.name == **name));
+                        let Some((fields, index)) = fields.zip(index) else {
+                            // Let the plain field assignment report the error.
                             return Box::pin(self.assign(frame, base, typed)).await;
                         };
                         let whole = match frame.get(*slot) {
                             Datum::Record(record) => {
-                                record.fields.get(at).map_or(Datum::Null, |(_, value)| value.clone())
+                                record.fields.get(index).map_or(Datum::Null, |(_, value)| value.clone())
                             }
                             _ => Datum::Null,
                         };
-                        (whole, fields[at].ty)
+                        (whole, fields[index].ty)
                     }
-                    Target::Slot(slot) => {
-                        let ty = frame.shapes[*slot].as_ref().map(|shape| shape.ty);
+                    AssignTarget::Slot(slot) => {
+                        let ty = frame.runtime_types[*slot].as_ref().map(|runtime_type| runtime_type.ty);
                         (frame.get(*slot).clone(), ty.unwrap_or(frame.routine.code.slots[*slot].ty))
                     }
-                    Target::Part(..) => unreachable!("a part is one of a variable or field"),
+                    AssignTarget::Part(..) => unreachable!("the base of a part is a variable or a field"),
                 };
-                let program = self.part_program(frame, *part, ty, typed.shape.ty)?;
+                let program = self.part_program(frame, *part, ty, typed.runtime_type.ty)?;
                 let value = self.run_program(&mut frame.eval, &program, &[whole, typed.value]).await?;
-                let shape = Shape { ty, fields: None };
-                Box::pin(self.assign(frame, base, Typed { value, shape })).await
+                let runtime_type = RuntimeType { ty, fields: None };
+                Box::pin(self.assign(frame, base, TypedValue { value, runtime_type })).await
             }
         }
     }
 
-    /// The program that puts a value into a part of a variable or field, over both of them.
+    /// Returns the program that assigns to an element or subfield. Its inputs are the containing
+    /// value and the new value.
     fn part_program(
         &mut self,
         frame: &mut Frame,
@@ -245,33 +266,38 @@ impl Session {
         value: Type,
     ) -> Result<Arc<Program>> {
         let key = (part, (whole.kind, whole.modifier), (value.kind, value.modifier));
-        if let Some(known) = frame.parts.get(&key) {
+        if let Some(known) = frame.part_assignments.get(&key) {
             return Ok(known.clone());
         }
         let fragment = &frame.routine.code.fragments[part];
         let variables = Arc::new(self.variables(frame, fragment.scope));
         let view = self.catalog_view();
         let settings = PlanSettings { variables: Some(variables.clone()), ..self.plan_settings() };
-        let target = crate::parse::parse_part(&fragment.text)?;
+        let target = crate::parse::parse_assignment_target(&fragment.text)?;
         let mut binder = Binder::new(&view, &settings, &variables.types);
-        let value = binder.part_of_variable(&target, whole, value).map_err(|mut error| {
-            // It is not the statement's.
+        let value = binder.bind_variable_indirection(&target, whole, value).map_err(|mut error| {
+            // The position does not refer to the client's statement.
             error.fields_mut().position = None;
             error
         })?;
-        self.check_rights(&binder.needs)?;
+        self.check_privileges(&binder.required_privileges)?;
         let program = Arc::new(Program::compile(&value)?);
-        frame.parts.insert(key, program.clone());
+        frame.part_assignments.insert(key, program.clone());
         Ok(program)
     }
 
-    /// The columns of a row as a row of another type.
-    pub(super) async fn row_as(&mut self, to: &[Field], given: &[Field], row: Vec<Datum>) -> Result<Datum> {
+    /// Converts a row to a record with the fields `to`. Missing columns become NULL.
+    pub(super) async fn cast_row(
+        &mut self,
+        to: &[Field],
+        actual: &[Field],
+        row: Vec<Datum>,
+    ) -> Result<Datum> {
         let mut fields = Vec::with_capacity(to.len());
-        let mut values = row.into_iter().zip(given);
+        let mut values = row.into_iter().zip(actual);
         for field in to {
             let value = match values.next() {
-                Some((value, from)) => self.converted(from.ty, field.ty, None, value).await?,
+                Some((value, from)) => self.cast_value(from.ty, field.ty, None, value).await?,
                 None => Datum::Null,
             };
             fields.push((field.ty.kind, value));
@@ -279,41 +305,41 @@ impl Session {
         Datum::record(fields).checked_nesting()
     }
 
-    /// Gives variables the columns of a row; no row: NULL.
+    /// Assigns a row to the targets of INTO or a loop. `None` assigns NULLs.
     pub(super) async fn assign_row(
         &mut self,
         frame: &mut Frame,
-        into: &Destination,
+        into: &RowTarget,
         columns: &Arc<[Field]>,
         row: Option<Vec<Datum>>,
     ) -> Result<()> {
         match into {
-            Destination::Row(slot) => {
+            RowTarget::Row(slot) => {
                 let variable = frame.routine.code.slots[*slot].clone();
                 let Some(fields) = &variable.fields else {
                     let ty = Type::new(TypeKind::Record);
-                    frame.reshape(*slot, Shape { ty, fields: Some(columns.clone()) });
+                    frame.set_runtime_type(*slot, RuntimeType { ty, fields: Some(columns.clone()) });
                     let row = row.unwrap_or_else(|| vec![Datum::Null; columns.len()]);
                     let values = columns.iter().map(|field| field.ty.kind).zip(row).collect();
                     frame.put(*slot, Datum::record(values).checked_nesting()?);
                     return Ok(());
                 };
                 let value = match row {
-                    Some(row) => self.row_as(fields, columns, row).await?,
+                    Some(row) => self.cast_row(fields, columns, row).await?,
                     None => Datum::Null,
                 };
                 frame.assign(*slot, value)
             }
-            Destination::List(targets) => {
+            RowTarget::List(targets) => {
                 let mut row = row.unwrap_or_default().into_iter().zip(columns.iter());
                 for target in targets {
                     let (value, ty) = match row.next() {
                         Some((value, column)) => (value, column.ty),
                         None => (Datum::Null, Type::new(TypeKind::Unknown)),
                     };
-                    let typed = Typed { value, shape: Shape { ty, fields: None } };
-                    if typed.value.is_null() && matches!(target, Target::Slot(_)) {
-                        let Target::Slot(slot) = target else { unreachable!("it is one") };
+                    let typed = TypedValue { value, runtime_type: RuntimeType { ty, fields: None } };
+                    if typed.value.is_null() && matches!(target, AssignTarget::Slot(_)) {
+                        let AssignTarget::Slot(slot) = target else { unreachable!("checked above") };
                         frame.assign(*slot, Datum::Null)?;
                         continue;
                     }
@@ -331,8 +357,8 @@ pub fn not_assigned(name: &str) -> SqlError {
         .detail(detail)
 }
 
-impl Routine {
-    /// Types of the columns of its rows.
+impl CompiledRoutine {
+    /// Returns the types of the result columns.
     pub fn kinds(&self) -> Arc<[TypeKind]> {
         self.columns.iter().map(|field| field.ty.kind).collect()
     }

@@ -1,4 +1,4 @@
-//! `cairn_internal.descriptors`: what tables, sequences and types are, and were.
+//! `cairn_internal.descriptors`: the current and past definitions of tables, sequences and types.
 
 use std::sync::Arc;
 
@@ -8,13 +8,13 @@ use cairn_kv::mvcc::{self, Version};
 use cairn_kv::{Timestamp, encoding};
 use cairn_raft::log_reader::{self, ReplicaInfo};
 
-use super::objects::{Objects, storage};
-use super::ranges::complete_until;
-use super::{ROWS, number, text, time};
+use super::objects::{StoreObjects, storage_error};
+use super::ranges::closed_timestamp;
+use super::{BATCH_ROWS, number, text, time};
 use crate::Result;
-use crate::catalog::key_text::part_of_key;
+use crate::catalog::key_text::format_key_column;
 use crate::catalog::system::Row;
-use crate::catalog::system::inspect::{Inspected, StoreRows, Wanted};
+use crate::catalog::system::inspect::{ColumnFilters, InspectedStore, StoreRows};
 use crate::catalog::{IndexDesc, TableDesc, TypeForm, codec};
 use crate::expr::readable::readable;
 use crate::func::quote_literal;
@@ -27,19 +27,20 @@ table! {
 
 struct Descriptors {
     engine: SharedEngine,
-    objects: Objects,
-    /// The first and the end key of each range, and until when it is complete.
+    objects: StoreObjects,
+    /// The start key, end key and closed timestamp of each range.
     ranges: Vec<(Bytes, Bytes, Timestamp)>,
-    /// Where to go on; none: at the end.
+    /// The key at which the next batch starts; `None` at the end.
     start: Option<Bytes>,
 }
 
-fn open(inspected: &Inspected, _: &Wanted) -> Result<Box<dyn StoreRows>> {
+fn open(inspected: &InspectedStore, _: &ColumnFilters) -> Result<Box<dyn StoreRows>> {
     let start = Some(Bytes::copy_from_slice(&key::index_prefix(ids::DESCRIPTORS)));
-    let objects = Objects::read(&*inspected.engine)?;
-    let replicas = log_reader::replicas(Arc::clone(&inspected.log), &*inspected.engine).map_err(storage)?;
+    let objects = StoreObjects::read(&*inspected.engine)?;
+    let replicas =
+        log_reader::replicas(Arc::clone(&inspected.log), &*inspected.engine).map_err(storage_error)?;
     let range = |replica: ReplicaInfo| {
-        let complete = complete_until(inspected, &replica);
+        let complete = closed_timestamp(inspected, &replica);
         (replica.descriptor.start, replica.descriptor.end, complete)
     };
     let ranges = replicas.into_values().map(range).collect();
@@ -47,7 +48,7 @@ fn open(inspected: &Inspected, _: &Wanted) -> Result<Box<dyn StoreRows>> {
 }
 
 impl StoreRows for Descriptors {
-    fn more(&mut self, rows: &mut Vec<Row>) -> Result<bool> {
+    fn next_batch(&mut self, rows: &mut Vec<Row>) -> Result<bool> {
         let Some(start) = self.start.take() else { return Ok(false) };
         let (end, mut outcome) = (key::index_end(ids::DESCRIPTORS), Ok(()));
         let rest = mvcc::versions(&*self.engine, &start, &end, &mut |version| {
@@ -55,19 +56,20 @@ impl StoreRows for Descriptors {
                 Ok(row) => rows.push(row),
                 Err(error) => outcome = Err(error),
             }
-            rows.len() < ROWS && outcome.is_ok()
+            rows.len() < BATCH_ROWS && outcome.is_ok()
         });
-        self.start = rest.map_err(storage)?;
+        self.start = rest.map_err(storage_error)?;
         outcome.map(|()| self.start.is_some())
     }
 }
 
-fn row(version: &Version, objects: &Objects, ranges: &[(Bytes, Bytes, Timestamp)]) -> Result<Row> {
+fn row(version: &Version, objects: &StoreObjects, ranges: &[(Bytes, Bytes, Timestamp)]) -> Result<Row> {
     let table = version.value.as_deref().map(codec::decode).transpose()?;
-    // One without a name stands for what was there from the beginning.
+    // A descriptor without a name marks a built-in object as dropped.
     let table = table.filter(|table| !table.name.is_empty());
-    let id = encoding::take_i64(&mut &version.key[key::PREFIX_LEN..]).map_err(storage)?.unwrap_or_default();
-    let kind = table.as_ref().map(|table| table.kind.word());
+    let id =
+        encoding::take_i64(&mut &version.key[key::PREFIX_LEN..]).map_err(storage_error)?.unwrap_or_default();
+    let kind = table.as_ref().map(|table| table.kind.noun());
     Ok(vec![
         Datum::Oid(id as u32),
         text(table.as_ref().map(|table| objects.name_of(table)).as_deref()),
@@ -76,17 +78,18 @@ fn row(version: &Version, objects: &Objects, ranges: &[(Bytes, Bytes, Timestamp)
         time(version.ts),
         time(version.superseded_at.unwrap_or(Timestamp::ZERO)),
         Datum::Bool(table.is_none()),
-        // What it may lack is of the present.
+        // The closed timestamp is meaningful only for the current version.
         table
             .as_ref()
             .filter(|_| version.superseded_at.is_none())
-            .map_or(Datum::Null, |table| complete(table, ranges)),
+            .map_or(Datum::Null, |table| table_closed_timestamp(table, ranges)),
         text(table.as_ref().map(|table| definition(table, objects.context())).as_deref()),
     ])
 }
 
-/// Until when the store has all rows and index entries of a table; NULL: it has none of them.
-fn complete(table: &TableDesc, ranges: &[(Bytes, Bytes, Timestamp)]) -> Datum {
+/// Returns the time up to which the store has all rows and index entries of a table, or NULL if it
+/// has none of its ranges.
+fn table_closed_timestamp(table: &TableDesc, ranges: &[(Bytes, Bytes, Timestamp)]) -> Datum {
     let has = |id: Oid, (start, end, _): &&(Bytes, Bytes, Timestamp)| {
         start[..] < key::index_end(id)[..] && (end.is_empty() || end[..] > key::index_prefix(id)[..])
     };
@@ -97,7 +100,7 @@ fn complete(table: &TableDesc, ranges: &[(Bytes, Bytes, Timestamp)]) -> Datum {
     time(table.indexes.iter().flat_map(of_index).min().unwrap_or_default())
 }
 
-/// Columns and indexes, or what a type consists of, in SQL's words.
+/// Formats a table's columns and indexes, or a type's definition, as SQL.
 fn definition(table: &TableDesc, context: &TextContext) -> String {
     let mut parts: Vec<String> = Vec::new();
     match table.definition.as_ref().map(|definition| &definition.form) {
@@ -112,7 +115,7 @@ fn definition(table: &TableDesc, context: &TextContext) -> String {
                 domain.checks.iter().map(|check| format!("CHECK {}", readable(&check.condition, context))),
             );
         }
-        Some(TypeForm::Range { of: kind, .. } | TypeForm::Multirange(kind)) => {
+        Some(TypeForm::Range { subtype: kind, .. } | TypeForm::Multirange(kind)) => {
             parts.push(format_type((*kind).into()));
         }
         None => {}
@@ -125,7 +128,8 @@ fn definition(table: &TableDesc, context: &TextContext) -> String {
         parts.push(format!("{} {}{default}{not_null}", column.name, context.type_name(column.ty)));
     }
     for index in table.indexes.iter().filter(|index| !index.name.is_empty()) {
-        let columns: Vec<String> = index.columns.iter().map(|part| part_of_key(table, part, false)).collect();
+        let columns: Vec<String> =
+            index.columns.iter().map(|part| format_key_column(table, part, false)).collect();
         let kind = match index {
             _ if index.primary_key => "PRIMARY KEY",
             _ if index.unique => "UNIQUE",

@@ -1,9 +1,9 @@
-//! Rows as JSON, with their columns' names.
+//! Formats rows as JSON objects for the `cairn_internal` views.
 
 use crate::types::json::write_string;
 use crate::types::{Datum, TextContext, Type, TypeKind, write_text};
 
-/// Columns and their values as an object.
+/// Formats column names and values as a JSON object.
 pub fn object<'a>(
     context: &TextContext,
     columns: impl Iterator<Item = (&'a str, &'a Datum, Type)>,
@@ -15,13 +15,13 @@ pub fn object<'a>(
         }
         write_string(name, &mut out);
         out.extend_from_slice(b": ");
-        put(value, ty, context, &mut out);
+        write_value(value, ty, context, &mut out);
     }
     out.push(b'}');
     String::from_utf8(out).expect("text forms are UTF-8")
 }
 
-fn put(value: &Datum, ty: Type, context: &TextContext, out: &mut Vec<u8>) {
+fn write_value(value: &Datum, ty: Type, context: &TextContext, out: &mut Vec<u8>) {
     match value {
         Datum::Null => out.extend_from_slice(b"null"),
         Datum::Bool(value) => out.extend_from_slice(if *value { b"true" } else { b"false" }),
@@ -30,11 +30,11 @@ fn put(value: &Datum, ty: Type, context: &TextContext, out: &mut Vec<u8>) {
         Datum::Jsonb(_) => write_text(value, ty, context, out),
         Datum::Array(array) => {
             out.push(b'[');
-            for (position, item) in array.parts().iter().enumerate() {
+            for (position, item) in array.outer_items().iter().enumerate() {
                 if position > 0 {
                     out.extend_from_slice(b", ");
                 }
-                put(item, Type::new(array.element), context, out);
+                write_value(item, Type::new(array.element), context, out);
             }
             out.push(b']');
         }
@@ -42,7 +42,7 @@ fn put(value: &Datum, ty: Type, context: &TextContext, out: &mut Vec<u8>) {
             let mut text = Vec::new();
             write_text(value, ty, context, &mut text);
             let text = String::from_utf8(text).expect("text forms are UTF-8");
-            // Neither infinity nor NaN are numbers to JSON.
+            // JSON has no numbers for infinity and NaN.
             let is_number = matches!(value, Datum::Float4(_) | Datum::Float8(_) | Datum::Numeric(_))
                 && text.ends_with(|last: char| last.is_ascii_digit());
             if is_number { out.extend_from_slice(text.as_bytes()) } else { write_string(&text, out) }

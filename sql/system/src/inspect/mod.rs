@@ -1,23 +1,24 @@
-//! `cairn_internal`: what lies in a node's store, as tables, for those who look for the reason of something.
+//! The `cairn_internal` schema: debugging views over the raw contents of a node's store.
 //!
-//! A live node has them, and a stopped one whose directory `cairn debug open` serves. They read the store as it is, beside
-//! the transaction: rows that are locked, removed or not committed are what is looked for. What a query gets is no
-//! snapshot, and on a live node it may lack what was collected while it ran. They are read some rows at a time, away from
-//! the threads that serve others, and begin where conditions on table, index and key say.
+//! They are available on a live node, and on a stopped store opened with `cairn debug open`. They
+//! read the store directly, outside the transaction, so that they can show locked, deleted and
+//! uncommitted rows. The result is not a snapshot: on a live node it may miss data that was garbage
+//! collected during the query. Rows are read in batches, off the threads that serve other sessions.
+//! Conditions on table, index and key restrict the scan.
 //!
-//! Clients' catalogs do not list them (`pg_class` and its like): tools would take them for the user's. `cairn_internal.tables`
-//! does.
+//! The views are not listed in `pg_class` or similar catalogs, because tools would take them for
+//! user tables. `cairn_internal.tables` lists them.
 
 use cairn_kv::Timestamp;
 
-use self::objects::Named;
+use self::objects::KeyDescription;
 use crate::Result;
 use crate::catalog::system::inspect::StoreRows;
 use crate::catalog::system::{Row, SystemView};
 use crate::types::Datum;
 use crate::types::datetime::EPOCH_UNIX_MICROS;
 
-/// Declares a file's table, whose rows its function `open` finds.
+/// Declares the view of a submodule. The submodule's `open` function produces its rows.
 macro_rules! table {
     ($name:literal $oid:literal { $($column:literal $kind:ident),* $(,)? }) => {
         pub static VIEW: crate::catalog::system::SystemView = crate::catalog::system::SystemView {
@@ -42,10 +43,10 @@ mod replicas;
 mod tables;
 mod versions;
 
-/// Rows that are handed on together, or few more.
-const ROWS: usize = 1024;
+/// Target number of rows per batch. A batch may slightly exceed it.
+const BATCH_ROWS: usize = 1024;
 
-/// The tables, each with what it holds.
+/// All views, with their descriptions.
 static TABLES: &[(&SystemView, &str)] = &[
     (&versions::VIEW, "Versions of rows and index entries, those of the past too, as long as they are kept."),
     (&log_writes::VIEW, "Rows and index entries that entries of the log write: who wrote them."),
@@ -66,17 +67,17 @@ pub fn views() -> impl Iterator<Item = &'static SystemView> {
     TABLES.iter().map(|(view, _)| *view)
 }
 
-/// Rows that are there at once.
-struct All(Vec<Row>);
+/// Rows that are already in memory.
+struct InMemoryRows(Vec<Row>);
 
-impl StoreRows for All {
-    fn more(&mut self, rows: &mut Vec<Row>) -> Result<bool> {
+impl StoreRows for InMemoryRows {
+    fn next_batch(&mut self, rows: &mut Vec<Row>) -> Result<bool> {
         rows.append(&mut self.0);
         Ok(false)
     }
 }
 
-/// A time; none: NULL.
+/// Converts a timestamp to a datum. Zero becomes NULL.
 fn time(ts: Timestamp) -> Datum {
     match ts {
         Timestamp::ZERO => Datum::Null,
@@ -85,15 +86,16 @@ fn time(ts: Timestamp) -> Datum {
     }
 }
 
-/// A timestamp as exactly as the hybrid clock has it: two commits of one microsecond differ in it.
+/// Formats a timestamp with full HLC precision, which distinguishes commits in the same
+/// microsecond.
 fn hlc(ts: Timestamp) -> Datum {
     if ts.is_zero() { Datum::Null } else { Datum::text(ts.to_string()) }
 }
 
-/// Table, index and columns of a key; no columns: all of the table.
-fn place(named: &Named) -> [Datum; 3] {
-    let key = Some(&*named.key).filter(|key| !key.is_empty());
-    [text(named.table.as_deref()), text(named.index.as_deref()), text(key)]
+/// Returns the table, index and key columns of a row. The key is NULL if the whole table is meant.
+fn key_columns(described: &KeyDescription) -> [Datum; 3] {
+    let key = Some(&*described.key).filter(|key| !key.is_empty());
+    [text(described.table.as_deref()), text(described.index.as_deref()), text(key)]
 }
 
 fn text(value: Option<&str>) -> Datum {

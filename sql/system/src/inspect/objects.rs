@@ -1,7 +1,7 @@
-//! What keys and values in a store mean: which table and index they belong to, and their columns.
+//! Decodes raw keys and values of a store into table names, index names and column values.
 //!
-//! Read from the store itself, with the descriptors of the past: so also what belongs to a table that was dropped, or to
-//! an index that TRUNCATE has replaced, has its name.
+//! The descriptors are read from the store itself, including old versions. Keys of dropped tables,
+//! and of indexes that TRUNCATE has replaced, can therefore still be decoded.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,33 +13,35 @@ use cairn_kv::engine::Engine;
 use cairn_kv::{mvcc, version};
 
 use super::json;
-use crate::catalog::system::inspect::Wanted;
+use crate::catalog::system::inspect::ColumnFilters;
 use crate::catalog::{Catalog, TableDesc, codec, oids};
-use crate::storage::entry::{IndexLayout, TableLayout};
+use crate::storage::layout::{IndexLayout, TableLayout};
 use crate::storage::row::KeyColumn;
 use crate::storage::{DATA, NAME_LOCK, OBJECT_LOCK, ids, key};
-use crate::types::{Datum, Labels, ObjectNames, Oid, TextContext, Type, TypeKind, parse_text, write_text};
+use crate::types::{
+    Datum, EnumLabels, ObjectNames, Oid, TextContext, Type, TypeKind, parse_text, write_text,
+};
 use crate::{Result, SqlError};
 
-/// The objects of a store.
-pub struct Objects {
-    indexes: BTreeMap<Oid, Index>,
-    /// Everything that has a name, by OID: what it lies in, and the name.
+/// The schema objects found in a store.
+pub struct StoreObjects {
+    indexes: BTreeMap<Oid, StoreIndex>,
+    /// For each named object: the OID of its schema or database, and its name.
     names: BTreeMap<Oid, (Oid, String)>,
-    /// The users' types.
+    /// User-defined types.
     types: BTreeMap<Oid, Arc<TableDesc>>,
-    /// How values and definitions are shown.
+    /// The context for formatting values and definitions.
     context: TextContext,
 }
 
-/// The names that values and definitions refer to.
-struct Names {
+/// Resolves the OIDs that values and definitions refer to.
+struct StoreNames {
     objects: BTreeMap<Oid, String>,
     types: BTreeMap<Oid, Arc<TableDesc>>,
 }
 
-/// Nothing is looked up by name.
-impl ObjectNames for Names {
+/// Lookups by name are not supported.
+impl ObjectNames for StoreNames {
     fn relation_name(&self, oid: Oid) -> Option<String> {
         self.objects.get(&oid).cloned()
     }
@@ -72,31 +74,31 @@ impl ObjectNames for Names {
         self.types.get(&oid).and_then(|_| self.objects.get(&oid).cloned())
     }
 
-    fn labels(&self, oid: Oid) -> Option<&Labels> {
+    fn labels(&self, oid: Oid) -> Option<&EnumLabels> {
         self.types.get(&oid)?.labels()
     }
 }
 
-/// An index by the newest descriptor that has it.
-struct Index {
+/// An index, as of the newest descriptor that contains it.
+struct StoreIndex {
     table: Arc<TableDesc>,
     layout: Arc<TableLayout>,
-    /// In `table`.
+    /// Position in `table.indexes`.
     position: usize,
 }
 
-/// A key in words.
+/// A key in readable form.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Named {
-    /// The table; none: a key of something else.
+pub struct KeyDescription {
+    /// `None` if the key does not belong to a table.
     pub table: Option<String>,
-    /// The index, where it has a name.
+    /// `None` if the index has no name.
     pub index: Option<String>,
-    /// Its columns.
+    /// The key's column values.
     pub key: String,
 }
 
-impl fmt::Display for Named {
+impl fmt::Display for KeyDescription {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (&self.table, &self.index) {
             (None, _) => f.write_str(&self.key),
@@ -106,7 +108,7 @@ impl fmt::Display for Named {
     }
 }
 
-/// Tables that SQL does not know, by the ids of their keys.
+/// Names of the internal system tables, by index id. They are not visible in SQL.
 const SYSTEM: [(Oid, &str); 8] = [
     (ids::ROLES, "system.roles"),
     (ids::DESCRIPTORS, "system.descriptors"),
@@ -118,13 +120,13 @@ const SYSTEM: [(Oid, &str); 8] = [
     (ids::TABLE_STATISTICS, "system.table_statistics"),
 ];
 
-impl Objects {
-    /// Reads the objects of a store.
-    pub fn read(engine: &dyn Engine) -> Result<Objects> {
+impl StoreObjects {
+    /// Reads all descriptor versions in a store.
+    pub fn read(engine: &dyn Engine) -> Result<StoreObjects> {
         crate::system::install();
         let initial = Catalog::default();
         let named = |object: &Arc<TableDesc>| (object.id, (object.schema, object.name.clone()));
-        let mut objects = Objects {
+        let mut objects = StoreObjects {
             indexes: BTreeMap::new(),
             names: initial.all().map(named).collect(),
             types: BTreeMap::new(),
@@ -138,20 +140,19 @@ impl Objects {
             }
             outcome.is_ok()
         })
-        .map_err(storage)?;
+        .map_err(storage_error)?;
         outcome?;
-        let named = objects.names.iter().map(|(id, (within, name))| (*id, objects.qualified(*within, name)));
-        let names = Names { objects: named.collect(), types: std::mem::take(&mut objects.types) };
+        let named = objects.names.iter().map(|(id, (parent, name))| (*id, objects.qualified(*parent, name)));
+        let names = StoreNames { objects: named.collect(), types: std::mem::take(&mut objects.types) };
         objects.context.names = Some(Arc::new(names));
         Ok(objects)
     }
 
-    /// How values and definitions are shown.
     pub fn context(&self) -> &TextContext {
         &self.context
     }
 
-    /// Newer versions come before older ones.
+    /// Adds a descriptor version. Newer versions must be added first.
     fn add(&mut self, table: TableDesc) {
         if !table.name.is_empty() {
             self.names.entry(table.id).or_insert_with(|| (table.schema, table.name.clone()));
@@ -161,7 +162,7 @@ impl Objects {
             self.types.entry(table.id).or_insert_with(|| Arc::clone(&table));
         }
         for (position, index) in table.indexes.iter().enumerate() {
-            self.indexes.entry(index.id).or_insert_with(|| Index {
+            self.indexes.entry(index.id).or_insert_with(|| StoreIndex {
                 table: Arc::clone(&table),
                 layout: Arc::clone(layout.get_or_init(|| Arc::new(TableLayout::new(&table)))),
                 position,
@@ -169,53 +170,57 @@ impl Objects {
         }
     }
 
-    /// A key in words.
-    pub fn name(&self, key: &[u8]) -> Named {
+    pub fn describe_key(&self, key: &[u8]) -> KeyDescription {
         let Some((space, id, rest)) = split(key) else {
-            return Named { key: version::escape(key), ..Named::default() };
+            return KeyDescription { key: version::escape(key), ..KeyDescription::default() };
         };
         match space {
             DATA => match self.indexes.get(&id) {
-                Some(index) => index.name(self.name_of(&index.table), rest, &self.context),
+                Some(index) => index.describe_key(self.name_of(&index.table), rest, &self.context),
                 None => {
                     let table =
                         SYSTEM.iter().find(|(system, _)| *system == id).map(|(_, name)| (*name).to_owned());
                     let key = key::describe_key(key);
                     let columns = key.splitn(4, '/').nth(3).unwrap_or_default().to_owned();
-                    Named { table: Some(table.unwrap_or_else(|| id.to_string())), index: None, key: columns }
+                    KeyDescription {
+                        table: Some(table.unwrap_or_else(|| id.to_string())),
+                        index: None,
+                        key: columns,
+                    }
                 }
             },
             OBJECT_LOCK => {
                 let named = self.names.get(&id);
-                let table = named.map_or(id.to_string(), |(within, name)| self.qualified(*within, name));
-                Named { table: Some(table), ..Named::default() }
+                let table = named.map_or(id.to_string(), |(parent, name)| self.qualified(*parent, name));
+                KeyDescription { table: Some(table), ..KeyDescription::default() }
             }
-            _ => Named { key: key::describe_key(key), ..Named::default() },
+            _ => KeyDescription { key: key::describe_key(key), ..KeyDescription::default() },
         }
     }
 
-    /// Where a range begins or ends: `accounts/7` among rows, `accounts@by_owner/smith` in another index, without columns at the
-    /// beginning of either, and `behind accounts@by_owner` where one has ended and none begins.
-    pub fn bound(&self, key: &[u8]) -> String {
+    /// Formats a range bound: `accounts/7` in a primary index, and `accounts@by_owner/smith` in a
+    /// secondary one. The start of an index has no column values. A bound between two indexes is
+    /// `behind accounts@by_owner`.
+    pub fn format_bound(&self, key: &[u8]) -> String {
         if let Some((DATA, id, rest)) = split(key)
             && let Some((found, index)) = self.indexes.range(..=id).next_back()
         {
-            let mut place = self.name_of(&index.table);
+            let mut prefix = self.name_of(&index.table);
             if index.position > 0 {
-                place = format!("{place}@{}", index.table.indexes[index.position].name);
+                prefix = format!("{prefix}@{}", index.table.indexes[index.position].name);
             }
             match (*found == id, rest.is_empty()) {
-                (true, true) => return format!("{place}/"),
-                (true, false) => return format!("{place}/{}", self.name(key).key),
-                (false, true) => return format!("behind {place}"),
+                (true, true) => return format!("{prefix}/"),
+                (true, false) => return format!("{prefix}/{}", self.describe_key(key).key),
+                (false, true) => return format!("behind {prefix}"),
                 (false, false) => {}
             }
         }
-        let named = self.name(key);
+        let named = self.describe_key(key);
         format!("{}/{}", named.table.unwrap_or_default(), named.key)
     }
 
-    /// The row, or the index entry, that a key and its value are; none: something else.
+    /// Formats a row or index entry as JSON. Returns `None` for other keys.
     pub fn row(&self, key: &[u8], value: &[u8]) -> Result<Option<String>> {
         let Some((DATA, id, rest)) = split(key) else { return Ok(None) };
         if id == ids::DESCRIPTORS {
@@ -225,9 +230,9 @@ impl Objects {
         self.indexes.get(&id).map(|index| index.row(rest, value, &self.context)).transpose()
     }
 
-    /// The spans of keys in which all lie that a query wants, ascending.
-    pub fn spans(&self, wanted: &Wanted) -> Vec<(Bytes, Bytes)> {
-        let (table, index) = (wanted.text("table_name"), wanted.text("index_name"));
+    /// Returns the key spans that cover all rows matching `filters`, in ascending order.
+    pub fn spans(&self, filters: &ColumnFilters) -> Vec<(Bytes, Bytes)> {
+        let (table, index) = (filters.text("table_name"), filters.text("index_name"));
         if table.is_none() && index.is_none() {
             return vec![(Bytes::from_static(&[DATA]), prefix_end(&[DATA]).into())];
         }
@@ -238,42 +243,42 @@ impl Objects {
             let fits = table.is_none_or(|name| self.name_of(&found.table) == name)
                 && index.is_none_or(|name| found.table.indexes[found.position].name == name);
             if fits {
-                let key = wanted.text("key").and_then(|key| found.prefix_of(key, &self.context));
+                let key = filters.text("key").and_then(|key| found.prefix_of(key, &self.context));
                 spans.push(span(key.as_deref().unwrap_or(&layout.prefix)));
             }
         }
         spans
     }
 
-    /// A table's name as `regclass` shows it to who has `public` on the search path of database `postgres`; that of another
-    /// database has its name in front.
+    /// Returns a table's name as `regclass` shows it in the database `postgres` with `public` on
+    /// the search path. A table of another database is prefixed with the database name.
     pub fn name_of(&self, table: &TableDesc) -> String {
         self.qualified(table.schema, &table.name)
     }
 
-    fn qualified(&self, within: Oid, name: &str) -> String {
-        match self.names.get(&within) {
-            Some((above, outer))
-                if within != oids::POSTGRES_DATABASE
-                    && (outer != "public" || *above != oids::POSTGRES_DATABASE) =>
+    fn qualified(&self, parent: Oid, name: &str) -> String {
+        match self.names.get(&parent) {
+            Some((grandparent, outer))
+                if parent != oids::POSTGRES_DATABASE
+                    && (outer != "public" || *grandparent != oids::POSTGRES_DATABASE) =>
             {
-                self.qualified(*above, &format!("{outer}.{name}"))
+                self.qualified(*grandparent, &format!("{outer}.{name}"))
             }
             _ => name.to_owned(),
         }
     }
 }
 
-impl Index {
+impl StoreIndex {
     fn index(&self) -> &IndexLayout {
         &self.layout.indexes[self.position]
     }
 
-    fn name(&self, table: String, mut rest: &[u8], context: &TextContext) -> Named {
+    fn describe_key(&self, table: String, mut rest: &[u8], context: &TextContext) -> KeyDescription {
         let index = &self.table.indexes[self.position].name;
         let mut key = String::new();
         for (position, column) in self.index().columns.iter().enumerate() {
-            // Ranges may begin with the first columns of a key.
+            // A range bound may have only the first columns of the key.
             if position > 0 && rest.is_empty() {
                 break;
             }
@@ -289,7 +294,7 @@ impl Index {
             }
         }
         let index = (!index.is_empty()).then(|| index.clone());
-        Named { table: Some(table), index, key }
+        KeyDescription { table: Some(table), index, key }
     }
 
     fn type_of(&self, column: &KeyColumn) -> Type {
@@ -304,7 +309,7 @@ impl Index {
             let shown = columns.iter().zip(&row).filter(|(column, _)| !column.hidden);
             return Ok(json::object(context, shown.map(|(column, value)| (&*column.name, value, column.ty))));
         }
-        // The row that it leads to.
+        // For a secondary index, show the primary key of the row.
         let mut key = self.index().primary_key(rest, value)?;
         let mut values = Vec::new();
         for column in &self.layout.primary().columns {
@@ -319,7 +324,7 @@ impl Index {
         ))
     }
 
-    /// The beginning of the keys that have these columns; none: they are not read as such.
+    /// Encodes formatted column values as a key prefix. Returns `None` if they cannot be parsed.
     fn prefix_of(&self, text: &str, context: &TextContext) -> Option<Vec<u8>> {
         let columns = &self.index().columns;
         let values = split_columns(text);
@@ -348,10 +353,12 @@ fn span(prefix: &[u8]) -> (Bytes, Bytes) {
     (Bytes::copy_from_slice(prefix), prefix_end(prefix).into())
 }
 
-/// NULL in a key, as in an array: nothing, as in a row, would look like a range without a bound.
+/// NULL in a key is written as in an array. The empty string used in records would look like an
+/// unbounded range.
 const NULL: &str = "NULL";
 
-/// Appends a column of a key as PostgreSQL writes one of a row, but for [`NULL`]: quoted where that is needed.
+/// Appends a key column, quoted if necessary, as PostgreSQL formats a record field. The exception
+/// is [`NULL`].
 fn put_column(value: &Datum, ty: Type, context: &TextContext, out: &mut String) {
     if value.is_null() {
         out.push_str(NULL);
@@ -375,7 +382,7 @@ fn put_column(value: &Datum, ty: Type, context: &TextContext, out: &mut String) 
     out.push('"');
 }
 
-/// The columns of a key as [`put_column`] writes them.
+/// Parses the column list that [`put_column`] writes.
 fn split_columns(text: &str) -> Vec<Option<String>> {
     let (mut columns, mut column, mut is_quoted, mut is_open) = (Vec::new(), String::new(), false, false);
     let mut characters = text.chars().peekable();
@@ -408,8 +415,8 @@ fn hex(bytes: &[u8]) -> String {
     out
 }
 
-/// A storage error as SQL tells it.
-pub(super) fn storage(error: cairn_kv::Error) -> SqlError {
+/// Converts a storage error to a SQL error.
+pub(super) fn storage_error(error: cairn_kv::Error) -> SqlError {
     cairn_txn::TxnError::from(error).into()
 }
 
@@ -419,7 +426,7 @@ mod tests {
     use crate::types::TypeKind;
 
     #[test]
-    fn columns_of_keys_are_read_as_they_are_written() {
+    fn key_columns_round_trip() {
         let written = ["7", "", "a,b", "say \"x\"", "c:\\d", "(e)"];
         let mut text = String::new();
         for (position, column) in written.iter().enumerate() {
@@ -433,7 +440,7 @@ mod tests {
     }
 
     #[test]
-    fn null_in_a_key_looks_neither_like_no_key_nor_like_a_text() {
+    fn null_key_column_is_unambiguous() {
         for (value, written, read) in
             [(Datum::Null, "NULL", None), (Datum::text("NULL"), "\"NULL\"", Some("NULL"))]
         {

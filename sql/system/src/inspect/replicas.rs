@@ -1,22 +1,24 @@
-//! `cairn_internal.replicas`: where the copies of this store's ranges are, as far as it knows.
+//! `cairn_internal.replicas`: all replicas of this store's ranges, according to its local
+//! descriptors.
 
 use std::sync::Arc;
 
 use cairn_raft::command::ReplicaRole;
 use cairn_raft::log_reader;
 
-use super::objects::storage;
-use super::{All, number};
+use super::objects::storage_error;
+use super::{InMemoryRows, number};
 use crate::Result;
-use crate::catalog::system::inspect::{Inspected, StoreRows, Wanted};
+use crate::catalog::system::inspect::{ColumnFilters, InspectedStore, StoreRows};
 use crate::types::Datum;
 
 table! {
     "replicas" 13907 { "range_id" Int8, "replica_id" Int8, "node_id" Int8, "role" Text, "has_lease" Bool, "is_here" Bool }
 }
 
-fn open(inspected: &Inspected, _: &Wanted) -> Result<Box<dyn StoreRows>> {
-    let ranges = log_reader::replicas(Arc::clone(&inspected.log), &*inspected.engine).map_err(storage)?;
+fn open(inspected: &InspectedStore, _: &ColumnFilters) -> Result<Box<dyn StoreRows>> {
+    let ranges =
+        log_reader::replicas(Arc::clone(&inspected.log), &*inspected.engine).map_err(storage_error)?;
     let mut rows = Vec::new();
     for range in ranges.values() {
         rows.extend(range.descriptor.replicas.iter().map(|replica| {
@@ -36,5 +38,5 @@ fn open(inspected: &Inspected, _: &Wanted) -> Result<Box<dyn StoreRows>> {
             ]
         }));
     }
-    Ok(Box::new(All(rows)))
+    Ok(Box::new(InMemoryRows(rows)))
 }

@@ -1,20 +1,20 @@
-//! `cairn_internal.tables`: what there is to ask.
+//! `cairn_internal.tables`: lists the views of `cairn_internal`.
 
-use super::{All, TABLES};
+use super::{InMemoryRows, TABLES};
 use crate::Result;
-use crate::catalog::system::inspect::{Inspected, StoreRows, Wanted};
+use crate::catalog::system::inspect::{ColumnFilters, InspectedStore, StoreRows};
 use crate::types::{Datum, Type, format_type};
 
 table! {
     "tables" 13908 { "table_name" Text, "description" Text, "columns" Text }
 }
 
-fn open(_: &Inspected, _: &Wanted) -> Result<Box<dyn StoreRows>> {
+fn open(_: &InspectedStore, _: &ColumnFilters) -> Result<Box<dyn StoreRows>> {
     let rows = TABLES.iter().map(|(view, description)| {
         let columns =
             view.columns.iter().map(|(name, kind)| format!("{name} {}", format_type(Type::new(*kind))));
         let columns: Vec<String> = columns.collect();
         vec![Datum::text(view.name), Datum::text(*description), Datum::text(columns.join(", "))]
     });
-    Ok(Box::new(All(rows.collect())))
+    Ok(Box::new(InMemoryRows(rows.collect())))
 }

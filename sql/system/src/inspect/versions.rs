@@ -1,4 +1,4 @@
-//! `cairn_internal.versions`: what rows and index entries are, and were.
+//! `cairn_internal.versions`: the current and past MVCC versions of rows and index entries.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -8,11 +8,11 @@ use cairn_kv::engine::SharedEngine;
 use cairn_kv::mvcc::{self, Version};
 use cairn_kv::{Timestamp, version};
 
-use super::objects::{Named, Objects, storage};
-use super::{ROWS, hlc, place, text, time};
+use super::objects::{KeyDescription, StoreObjects, storage_error};
+use super::{BATCH_ROWS, hlc, key_columns, text, time};
 use crate::Result;
 use crate::catalog::system::Row;
-use crate::catalog::system::inspect::{Inspected, StoreRows, Wanted};
+use crate::catalog::system::inspect::{ColumnFilters, InspectedStore, StoreRows};
 use crate::types::Datum;
 
 table! {
@@ -21,38 +21,38 @@ table! {
 
 struct Versions {
     engine: SharedEngine,
-    objects: Objects,
+    objects: StoreObjects,
     spans: VecDeque<(Bytes, Bytes)>,
 }
 
-fn open(inspected: &Inspected, wanted: &Wanted) -> Result<Box<dyn StoreRows>> {
-    let objects = Objects::read(&*inspected.engine)?;
-    let spans = objects.spans(wanted).into();
+fn open(inspected: &InspectedStore, filters: &ColumnFilters) -> Result<Box<dyn StoreRows>> {
+    let objects = StoreObjects::read(&*inspected.engine)?;
+    let spans = objects.spans(filters).into();
     Ok(Box::new(Versions { engine: Arc::clone(&inspected.engine), objects, spans }))
 }
 
 impl StoreRows for Versions {
-    fn more(&mut self, rows: &mut Vec<Row>) -> Result<bool> {
+    fn next_batch(&mut self, rows: &mut Vec<Row>) -> Result<bool> {
         let Some((start, end)) = self.spans.pop_front() else { return Ok(false) };
-        let (mut named, mut outcome) = ((Bytes::new(), Named::default()), Ok(()));
+        let (mut described, mut outcome) = ((Bytes::new(), KeyDescription::default()), Ok(()));
         let rest = mvcc::versions(&*self.engine, &start, &end, &mut |version| {
-            if version.key != named.0 {
-                named = (version.key.clone(), self.objects.name(&version.key));
+            if version.key != described.0 {
+                described = (version.key.clone(), self.objects.describe_key(&version.key));
             }
-            match row(&self.objects, &named.1, &version) {
+            match row(&self.objects, &described.1, &version) {
                 Ok(row) => rows.push(row),
                 Err(error) => outcome = Err(error),
             }
-            rows.len() < ROWS && outcome.is_ok()
+            rows.len() < BATCH_ROWS && outcome.is_ok()
         });
-        if let Some(start) = rest.map_err(storage)? {
+        if let Some(start) = rest.map_err(storage_error)? {
             self.spans.push_front((start, end));
         }
         outcome.map(|()| true)
     }
 }
 
-fn row(objects: &Objects, named: &Named, found: &Version) -> Result<Row> {
+fn row(objects: &StoreObjects, described: &KeyDescription, found: &Version) -> Result<Row> {
     let value = match &found.value {
         Some(value) => objects.row(&found.key, value).map_err(|error| {
             let message = format!("key {}: {}", version::escape(&found.key), error.message());
@@ -60,7 +60,7 @@ fn row(objects: &Objects, named: &Named, found: &Version) -> Result<Row> {
         })?,
         None => None,
     };
-    let [table, index, key] = place(named);
+    let [table, index, key] = key_columns(described);
     Ok(vec![
         table,
         index,

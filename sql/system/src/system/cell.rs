@@ -1,4 +1,4 @@
-//! Cells of system views and the constants they hold.
+//! Constants and helper functions for building the values in system view rows.
 
 pub(super) use super::SystemView;
 pub use crate::catalog::system::{INFORMATION_SCHEMA, PG_CATALOG};
@@ -7,75 +7,80 @@ pub use crate::types::Datum;
 pub use crate::types::builtin::*;
 pub use crate::types::{Repr, TypeKind};
 
-use crate::types::facts::Fact;
+use crate::types::bootstrap::BootstrapRow;
 use crate::types::{TextContext, Type, collation, parse_text};
 
 /// OID of `pg_catalog`.
 pub const PG_CATALOG_OID: u32 = crate::catalog::oids::PG_CATALOG;
-/// Owner of everything.
+/// The owner of all system objects.
 pub const OWNER: u32 = crate::catalog::oids::POSTGRES_ROLE;
-/// The database.
+/// OID of the `postgres` database.
 pub const POSTGRES_DATABASE: u32 = crate::catalog::oids::POSTGRES_DATABASE;
-/// Access method of tables, as clients name it.
+/// OID of the `heap` access method, which is reported for all tables.
 pub const HEAP: u32 = 2;
-/// Access methods of indexes, as clients name them.
+/// Returns the OID of an index access method.
 pub fn access_method(method: IndexMethod) -> u32 {
     method.oid()
 }
 
-/// Number of the encoding UTF8.
+/// PostgreSQL's number for the UTF8 encoding.
 pub const UTF8: i32 = 6;
-/// `pg_default`.
+/// OID of `pg_default`.
 pub const DEFAULT_TABLESPACE: u32 = 1663;
-/// Collation of text.
+/// OID of the `default` collation, which text types use.
 pub const DEFAULT_COLLATION: u32 = 100;
-/// Collation "C", of names.
+/// OID of the "C" collation, which the `name` type uses.
 pub const C_COLLATION: u32 = 950;
-/// OIDs of `pg_attrdef` begin here.
+/// Start of the synthetic OIDs for `pg_attrdef` rows.
 pub const DEFAULT_OIDS: u32 = 0xa000_0000;
-/// OIDs of the casts of extensions begin here.
+/// Start of the synthetic OIDs for the casts of extensions.
 pub const CAST_OIDS: u32 = 14_000;
-/// Added to a view's OID for that of the rule that PostgreSQL makes of it.
+/// Added to a view's OID to form the OID of its `_RETURN` rule.
 pub const RULE_OIDS: u32 = 0xc000_0000;
-/// Added to an index's OID for its constraint's.
+/// Added to an index's OID to form the OID of its constraint.
 const CONSTRAINT_OIDS: u32 = 0x8000_0000;
 
-/// Constraints of domains have OIDs from here on.
+/// Start of the synthetic OIDs for domain constraints.
 const DOMAIN_CONSTRAINT_OIDS: u32 = 0xe000_0000;
 
-/// OID of a domain's constraint; they are counted from 0.
-pub fn domain_constraint_oid(domain: u32, place: usize) -> u32 {
-    DOMAIN_CONSTRAINT_OIDS | ((domain << 4).wrapping_add(place as u32) & !DOMAIN_CONSTRAINT_OIDS)
+/// Returns the OID of a domain's constraint, given its 0-based position.
+pub fn domain_constraint_oid(domain: u32, position: usize) -> u32 {
+    DOMAIN_CONSTRAINT_OIDS | ((domain << 4).wrapping_add(position as u32) & !DOMAIN_CONSTRAINT_OIDS)
 }
 
-/// OID of the constraint that an index enforces.
+/// Returns the OID of the constraint that an index enforces.
 pub fn constraint_oid(index: u32) -> u32 {
     index | CONSTRAINT_OIDS
 }
 
-/// The index whose constraint has an OID.
+/// Inverse of [`constraint_oid`].
 pub fn index_of_constraint(oid: u32) -> u32 {
     oid & !CONSTRAINT_OIDS
 }
 
-/// Whether an index is shown: all but the one that holds the rows of a table without primary key.
-pub fn visible(table: &TableDesc, index: &IndexDesc) -> bool {
+/// Returns whether an index appears in the system catalogs. Only the primary index of a table
+/// without a primary key does not.
+pub fn is_index_visible(table: &TableDesc, index: &IndexDesc) -> bool {
     index.primary_key || table.indexes.first().is_none_or(|primary| primary.id != index.id)
 }
 
-/// Gives a row of a view the values that PostgreSQL's has, as far as they are known.
-pub(super) fn with_fact(view: &SystemView, mut row: Vec<Datum>, fact: Fact) -> Vec<Datum> {
+/// Overwrites the columns of `row` for which the bootstrap data has values.
+pub(super) fn with_bootstrap_row(
+    view: &SystemView,
+    mut row: Vec<Datum>,
+    bootstrap_row: BootstrapRow,
+) -> Vec<Datum> {
     let context = TextContext::default();
-    for (column, value) in fact.cells() {
-        let place = view
+    for (column, value) in bootstrap_row.cells() {
+        let position = view
             .columns
             .iter()
             .position(|(name, _)| *name == column)
-            .expect("the view has PostgreSQL's columns");
+            .expect("the view has every column of the bootstrap data");
         let read = |text: &str| {
-            parse_text(text, Type::new(view.columns[place].1), &context).expect("PostgreSQL wrote it")
+            parse_text(text, Type::new(view.columns[position].1), &context).expect("bootstrap data is valid")
         };
-        row[place] = value.map_or(Datum::Null, read);
+        row[position] = value.map_or(Datum::Null, read);
     }
     row
 }
@@ -116,7 +121,7 @@ pub(super) fn yes_or_no(v: bool) -> Datum {
     text(if v { "YES" } else { "NO" })
 }
 
-/// Storage parameters.
+/// Converts storage parameters to `text[]`, or to NULL if there are none.
 pub(super) fn options(options: &[String]) -> Datum {
     match options {
         [] => Datum::Null,
@@ -124,8 +129,8 @@ pub(super) fn options(options: &[String]) -> Datum {
     }
 }
 
-/// `attstorage` where nothing else was said.
-pub fn natural_storage(kind: TypeKind) -> u8 {
+/// Returns a type's default `attstorage`.
+pub fn default_storage(kind: TypeKind) -> u8 {
     match (kind.info().length, kind) {
         (0.., _) => b'p',
         (_, TypeKind::Int2Vector | TypeKind::OidVector | TypeKind::TsQuery) => b'p',
@@ -134,12 +139,12 @@ pub fn natural_storage(kind: TypeKind) -> u8 {
     }
 }
 
-/// Whether PostgreSQL passes the type by value.
+/// Returns whether PostgreSQL passes the type by value.
 pub(super) fn by_value(kind: TypeKind) -> bool {
     matches!(kind.info().length, 1 | 2 | 4 | 8)
 }
 
-/// `typalign`.
+/// Returns `typalign`.
 pub(super) fn alignment(kind: TypeKind) -> u8 {
     match (kind.info().length, kind) {
         (_, TypeKind::Name | TypeKind::Unknown | TypeKind::Cstring) => b'c',
@@ -152,15 +157,16 @@ pub(super) fn alignment(kind: TypeKind) -> u8 {
     }
 }
 
-/// The collation of a column or of a part of an index: the one that was named, or its type's.
+/// Returns the collation OID of a table or index column: the explicit collation if there is one,
+/// otherwise the type's.
 pub(super) fn collation_of(named: Option<&str>, kind: TypeKind) -> u32 {
     match named {
-        Some(name) => collation::named(name).map_or(C_COLLATION, |collation| collation.oid),
+        Some(name) => collation::by_name(name).map_or(C_COLLATION, |collation| collation.oid),
         None => collation(kind),
     }
 }
 
-/// `typcollation`.
+/// Returns `typcollation`.
 pub(super) fn collation(kind: TypeKind) -> u32 {
     match kind.element().unwrap_or(kind) {
         TypeKind::Text | TypeKind::Varchar | TypeKind::Bpchar | TypeKind::Citext | TypeKind::PgNodeTree => {

@@ -1,61 +1,66 @@
-//! Constraints as `information_schema` tells of them: NOT NULL is one, too.
+//! A table's constraints as `information_schema` presents them. NOT NULL counts as a CHECK
+//! constraint.
 
-use crate::catalog::{CheckDesc, ForeignKeyDesc, LateKey, TableDesc};
+use crate::catalog::{CheckDesc, DeferredKey, ForeignKeyDesc, TableDesc};
 
 /// A constraint of a table.
-pub struct Constraint<'t> {
-    /// Name.
+pub struct TableConstraint<'t> {
     pub name: String,
     /// Attribute numbers of its columns.
     pub columns: Vec<i16>,
-    /// Kind.
-    pub kind: Kind<'t>,
+    pub kind: TableConstraintKind<'t>,
 }
 
-/// Kind of a constraint.
 #[allow(missing_docs)]
-pub enum Kind<'t> {
-    PrimaryKey(Option<LateKey>),
-    Unique(Option<LateKey>),
-    /// `None`: NOT NULL.
+pub enum TableConstraintKind<'t> {
+    PrimaryKey(Option<DeferredKey>),
+    Unique(Option<DeferredKey>),
+    /// `None` means NOT NULL.
     Check(Option<&'t CheckDesc>),
     ForeignKey(&'t ForeignKeyDesc),
 }
 
-impl Constraint<'_> {
-    /// Whether it is DEFERRABLE, and INITIALLY DEFERRED.
+impl TableConstraint<'_> {
+    /// Returns whether the constraint is DEFERRABLE and whether it is INITIALLY DEFERRED.
     pub fn timing(&self) -> (bool, bool) {
         match &self.kind {
-            Kind::ForeignKey(key) => (key.deferrable, key.deferred),
-            Kind::PrimaryKey(Some(late)) | Kind::Unique(Some(late)) => (late.deferrable, late.deferred),
+            TableConstraintKind::ForeignKey(key) => (key.deferrable, key.deferred),
+            TableConstraintKind::PrimaryKey(Some(deferred_key))
+            | TableConstraintKind::Unique(Some(deferred_key)) => {
+                (deferred_key.deferrable, deferred_key.deferred)
+            }
             _ => (false, false),
         }
     }
 }
 
-/// All constraints of a table.
-pub fn of(table: &TableDesc) -> Vec<Constraint<'_>> {
-    // Exclusion constraints are none of the standard's.
-    let keys = table.indexes.iter().filter(|i| (i.primary_key || i.constraint) && i.is_called_unique());
-    let keys = keys.map(|index| Constraint {
+/// Returns all constraints of a table.
+pub fn of_table(table: &TableDesc) -> Vec<TableConstraint<'_>> {
+    // Exclusion constraints are not part of the SQL standard.
+    let keys = table.indexes.iter().filter(|i| (i.primary_key || i.constraint) && i.is_declared_unique());
+    let keys = keys.map(|index| TableConstraint {
         name: index.name.clone(),
-        columns: index.positions().map(|at| table.columns[at].attnum).collect(),
-        kind: if index.primary_key { Kind::PrimaryKey(index.late) } else { Kind::Unique(index.late) },
+        columns: index.positions().map(|position| table.columns[position].attnum).collect(),
+        kind: if index.primary_key {
+            TableConstraintKind::PrimaryKey(index.deferred_key)
+        } else {
+            TableConstraintKind::Unique(index.deferred_key)
+        },
     });
-    let foreign = table.foreign_keys.iter().map(|key| Constraint {
+    let foreign = table.foreign_keys.iter().map(|key| TableConstraint {
         name: key.name.clone(),
         columns: key.columns.clone(),
-        kind: Kind::ForeignKey(key),
+        kind: TableConstraintKind::ForeignKey(key),
     });
-    let checks = table.checks.iter().map(|check| Constraint {
+    let checks = table.checks.iter().map(|check| TableConstraint {
         name: check.name.clone(),
         columns: check.columns.clone(),
-        kind: Kind::Check(Some(check)),
+        kind: TableConstraintKind::Check(Some(check)),
     });
-    let not_null = table.columns.iter().filter(|c| c.not_null && !c.hidden).map(|column| Constraint {
+    let not_null = table.columns.iter().filter(|c| c.not_null && !c.hidden).map(|column| TableConstraint {
         name: format!("{}_{}_{}_not_null", table.schema, table.id, table.client_attnum(column.attnum)),
         columns: vec![column.attnum],
-        kind: Kind::Check(None),
+        kind: TableConstraintKind::Check(None),
     });
     keys.chain(foreign).chain(checks).chain(not_null).collect()
 }

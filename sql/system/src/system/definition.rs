@@ -1,4 +1,9 @@
-//! Objects as SQL text: `pg_get_indexdef`, `pg_get_constraintdef`, and names for `regclass`.
+//! Deparses catalog objects to SQL text, like PostgreSQL's `ruleutils.c`: `pg_get_indexdef`,
+//! `pg_get_constraintdef`, `pg_get_viewdef` and the names for `regclass`.
+//!
+//! Stored expressions refer to objects by OID and to columns by number, so they are bound again and
+//! then printed with the current names. With `pretty`, redundant parentheses are omitted, as in
+//! psql's output.
 
 use std::sync::Arc;
 
@@ -7,15 +12,15 @@ use super::relation::{Relation, find_by_name, find_relation, is_visible};
 use super::{CatalogSource, schemas};
 use crate::Result;
 use crate::bind::Binder;
-use crate::catalog::key_text::part_of_key;
+use crate::catalog::key_text::format_key_column;
 use crate::catalog::{
-    CheckDesc, ColumnDesc, ForeignKeyDesc, IndexColumn, IndexDesc, LateKey, ReferentialAction, TableDesc,
+    CheckDesc, ColumnDesc, DeferredKey, ForeignKeyDesc, IndexColumn, IndexDesc, ReferentialAction, TableDesc,
     ViewDesc, row_expression,
 };
 use crate::expr::readable::readable;
 use crate::func::quote_literal;
 use crate::plan::PlanSettings;
-use crate::plan::print::{Layout, Shown};
+use crate::plan::print::{DisplayedExpr, Layout};
 use crate::types::domain::Domain;
 use crate::types::keyword::quote_identifier;
 use crate::types::{Oid, TextContext};
@@ -24,8 +29,9 @@ fn qualified(source: &dyn CatalogSource, schema: Oid, name: &str) -> String {
     format!("{}.{}", quote_identifier(&super::schema_name(source, schema)), quote_identifier(name))
 }
 
-/// What binding makes of something that the catalog holds; `None`: it cannot be read.
-pub(super) fn bound<T>(
+/// Runs `read` with a binder for the source's catalog. Returns `None` if there is no catalog or
+/// binding fails.
+pub(super) fn with_binder<T>(
     source: &dyn CatalogSource,
     context: &TextContext,
     read: impl FnOnce(&mut Binder<'_>) -> Result<T>,
@@ -33,66 +39,77 @@ pub(super) fn bound<T>(
     let reader = source.reader()?;
     let settings = PlanSettings { text: Arc::new(context.clone()), ..PlanSettings::default() };
     let read = read(&mut Binder::new(&reader, &settings, &[]));
-    read.inspect_err(|error| tracing::debug!(%error, "the catalog holds what cannot be read")).ok()
+    read.inspect_err(|error| tracing::debug!(%error, "failed to bind a stored definition")).ok()
 }
 
-/// Stored expressions over a row with these columns as people see them. `pretty`: without parentheses that are not needed.
-pub fn expression(source: &dyn CatalogSource, text: &str, columns: &[ColumnDesc], pretty: bool) -> Shown {
+/// Deparses a stored expression over a row with these columns. Falls back to the stored text, with
+/// names substituted, if it cannot be bound.
+pub fn expression(
+    source: &dyn CatalogSource,
+    text: &str,
+    columns: &[ColumnDesc],
+    pretty: bool,
+) -> DisplayedExpr {
     let context = source.text();
-    let shown = bound(source, &context, |binder| binder.shown_over_row(text, columns, pretty));
+    let shown = with_binder(source, &context, |binder| binder.deparse_row_expressions(text, columns, pretty));
     shown.unwrap_or_else(|| {
         let name = |attnum: i16| {
             let column = columns.iter().find(|column| column.attnum == attnum)?;
             Some(quote_identifier(&column.name))
         };
-        let text = readable(&row_expression::with_columns(text, name), &context);
-        Shown { text, is_call: false }
+        let text = readable(&row_expression::replace_columns(text, name), &context);
+        DisplayedExpr { text, is_call: false }
     })
 }
 
-/// A condition of a domain likewise.
-pub(super) fn condition(source: &dyn CatalogSource, text: &str, domain: &Domain, pretty: bool) -> String {
+/// Deparses the CHECK condition of a domain.
+pub(super) fn domain_condition(
+    source: &dyn CatalogSource,
+    text: &str,
+    domain: &Domain,
+    pretty: bool,
+) -> String {
     let context = source.text();
-    let shown = bound(source, &context, |binder| binder.shown_condition(text, domain.base, pretty));
+    let shown = with_binder(source, &context, |binder| binder.format_domain_check(text, domain.base, pretty));
     shown.unwrap_or_else(|| readable(text, &context))
 }
 
-/// The condition of a trigger likewise.
-pub(super) fn condition_of_trigger(
+/// Deparses the WHEN condition of a trigger.
+pub(super) fn trigger_condition(
     source: &dyn CatalogSource,
     table: &TableDesc,
     text: &str,
     pretty: bool,
 ) -> String {
     let context = source.text();
-    let shown = bound(source, &context, |binder| binder.shown_trigger_condition(table, text, pretty));
-    shown.unwrap_or_else(|| readable(&row_expression::shown(text, table), &context))
+    let shown = with_binder(source, &context, |binder| binder.deparse_trigger_condition(table, text, pretty));
+    shown.unwrap_or_else(|| readable(&row_expression::with_column_names(text, table), &context))
 }
 
-/// A part of a key within a condition.
-pub(super) fn compared_part(source: &dyn CatalogSource, table: &TableDesc, part: &IndexColumn) -> String {
-    let Some(defined) = part.expression() else { return part_of_key(table, part, false) };
-    expression(source, &defined.text, &table.columns, false).text
+/// Deparses a key column for use as an operand in a condition.
+pub(super) fn key_operand(source: &dyn CatalogSource, table: &TableDesc, part: &IndexColumn) -> String {
+    let Some(key_expr) = part.expression() else { return format_key_column(table, part, false) };
+    expression(source, &key_expr.text, &table.columns, false).text
 }
 
-/// A part of an index's key as its definition has it.
-pub(super) fn defined_part(
+/// Deparses a key column as it appears in an index definition.
+pub(super) fn key_definition(
     source: &dyn CatalogSource,
     table: &TableDesc,
     part: &IndexColumn,
     pretty: bool,
 ) -> String {
-    let Some(defined) = part.expression() else { return part_of_key(table, part, pretty) };
-    let Shown { text, is_call } = expression(source, &defined.text, &table.columns, pretty);
+    let Some(key_expr) = part.expression() else { return format_key_column(table, part, pretty) };
+    let DisplayedExpr { text, is_call } = expression(source, &key_expr.text, &table.columns, pretty);
     if is_call { text } else { format!("({text})") }
 }
 
 fn column(source: &dyn CatalogSource, table: &TableDesc, column: &IndexColumn, pretty: bool) -> String {
-    let mut text = defined_part(source, table, column, pretty);
+    let mut text = key_definition(source, table, column, pretty);
     if let Some(collation) = &column.collation {
         text += &format!(" COLLATE {}", quote_identifier(collation));
     }
-    if let Some(class) = column.shown_class() {
+    if let Some(class) = column.explicit_opclass() {
         text += &format!(" {class}");
     }
     text + match (column.descending, column.nulls_first) {
@@ -103,7 +120,7 @@ fn column(source: &dyn CatalogSource, table: &TableDesc, column: &IndexColumn, p
     }
 }
 
-/// The CREATE INDEX of an index; `pretty`: as psql shows it.
+/// Returns the CREATE INDEX statement for an index.
 pub fn index(source: &dyn CatalogSource, table: &TableDesc, index: &IndexDesc, pretty: bool) -> String {
     let columns: Vec<String> = index.columns.iter().map(|c| column(source, table, c, pretty)).collect();
     let on = match pretty {
@@ -112,7 +129,7 @@ pub fn index(source: &dyn CatalogSource, table: &TableDesc, index: &IndexDesc, p
     };
     let mut definition = format!(
         "CREATE {}INDEX {} ON {}{} USING {} ({})",
-        if index.is_called_unique() { "UNIQUE " } else { "" },
+        if index.is_declared_unique() { "UNIQUE " } else { "" },
         quote_identifier(&index.name),
         if table.is_partitioned() { "ONLY " } else { "" },
         on.unwrap_or_else(|| qualified(source, table.schema, &table.name)),
@@ -133,37 +150,39 @@ pub fn index(source: &dyn CatalogSource, table: &TableDesc, index: &IndexDesc, p
 }
 
 fn included(table: &TableDesc, index: &IndexDesc) -> String {
-    let names = index.included.iter().map(|at| quote_identifier(&table.columns[*at].name));
+    let names = index.included.iter().map(|position| quote_identifier(&table.columns[*position].name));
     let names: Vec<String> = names.collect();
     if names.is_empty() { String::new() } else { format!(" INCLUDE ({})", names.join(", ")) }
 }
 
-/// Storage parameters as they are written: `fillfactor='70'`.
+/// Formats storage parameters as in a WITH clause: `fillfactor='70'`.
 fn options(options: &[String]) -> String {
     let written = options.iter().filter_map(|option| option.split_once('='));
     let written = written.map(|(name, value)| format!("{name}={}", quote_literal(value)));
     written.collect::<Vec<_>>().join(", ")
 }
 
-/// An index by OID, as CREATE INDEX, or one of its columns (from 1).
+/// Implements `pg_get_indexdef`. Returns the CREATE INDEX statement if `number` is 0, and otherwise
+/// the column with that 1-based number.
 pub fn index_by_oid(source: &dyn CatalogSource, oid: Oid, number: i32, pretty: bool) -> Option<String> {
-    let Relation::Index(table, at) = find_relation(source, oid)? else { return None };
-    let found = &table.indexes[at];
+    let Relation::Index(table, position) = find_relation(source, oid)? else { return None };
+    let found = &table.indexes[position];
     if number == 0 {
         return Some(index(source, &table, found, pretty));
     }
     let number = usize::try_from(number - 1).unwrap_or(usize::MAX);
-    let behind = found.included.get(number.wrapping_sub(found.columns.len())).copied().map(IndexColumn::new);
-    let part = found.columns.get(number).cloned().or(behind);
-    Some(part.map_or_else(String::new, |part| defined_part(source, &table, &part, pretty)))
+    let trailing =
+        found.included.get(number.wrapping_sub(found.columns.len())).copied().map(IndexColumn::new);
+    let part = found.columns.get(number).cloned().or(trailing);
+    Some(part.map_or_else(String::new, |part| key_definition(source, &table, &part, pretty)))
 }
 
-pub(super) fn names(table: &TableDesc, columns: &[i16]) -> String {
+pub(super) fn column_list(table: &TableDesc, columns: &[i16]) -> String {
     let names = columns.iter().filter_map(|attnum| table.position_of(*attnum));
-    names.map(|at| quote_identifier(&table.columns[at].name)).collect::<Vec<_>>().join(", ")
+    names.map(|position| quote_identifier(&table.columns[position].name)).collect::<Vec<_>>().join(", ")
 }
 
-/// A CHECK constraint: `CHECK ((a > 0))`; `pretty`: `CHECK (a > 0)`.
+/// Deparses a CHECK constraint: `CHECK ((a > 0))`, or `CHECK (a > 0)` with `pretty`.
 pub(super) fn check(
     source: &dyn CatalogSource,
     table: &TableDesc,
@@ -182,9 +201,9 @@ fn foreign_key(source: &dyn CatalogSource, table: &TableDesc, key: &ForeignKeyDe
     let parent = source.relation(key.table)?;
     let mut definition = format!(
         "FOREIGN KEY ({}) REFERENCES {}({})",
-        names(table, &key.columns),
+        column_list(table, &key.columns),
         relation_name(source, parent.id)?,
-        names(&parent, &key.referenced)
+        column_list(&parent, &key.referenced)
     );
     if key.full {
         definition += " MATCH FULL";
@@ -195,7 +214,7 @@ fn foreign_key(source: &dyn CatalogSource, table: &TableDesc, key: &ForeignKeyDe
         }
     }
     if !key.set_columns.is_empty() {
-        definition += &format!(" ({})", names(table, &key.set_columns));
+        definition += &format!(" ({})", column_list(table, &key.set_columns));
     }
     if key.deferrable {
         definition += " DEFERRABLE";
@@ -206,7 +225,7 @@ fn foreign_key(source: &dyn CatalogSource, table: &TableDesc, key: &ForeignKeyDe
     Some(definition + if key.validated { "" } else { " NOT VALID" })
 }
 
-/// A constraint by OID: `PRIMARY KEY (a, b)`; `pretty`: as psql shows it.
+/// Implements `pg_get_constraintdef`. Returns, for example, `PRIMARY KEY (a, b)`.
 pub fn constraint(source: &dyn CatalogSource, oid: Oid, pretty: bool) -> Option<String> {
     for table in source.relations() {
         if let Some(found) = table.checks.iter().find(|check| check.id == oid) {
@@ -220,19 +239,22 @@ pub fn constraint(source: &dyn CatalogSource, oid: Oid, pretty: bool) -> Option<
         let Some(domain) = ty.domain() else { continue };
         let mut checks = domain.checks.iter().enumerate();
         if let Some((_, check)) = checks.find(|(place, _)| domain_constraint_oid(ty.id, *place) == oid) {
-            let condition = condition(source, &check.condition, domain, pretty);
+            let condition = domain_condition(source, &check.condition, domain, pretty);
             let valid = if check.validated { "" } else { " NOT VALID" };
             return Some(format!("CHECK ({condition}){valid}"));
         }
     }
-    let Relation::Index(table, at) = find_relation(source, index_of_constraint(oid))? else { return None };
-    let index = &table.indexes[at];
-    let columns = index.columns.iter().map(|part| defined_part(source, &table, part, pretty));
+    let Relation::Index(table, position) = find_relation(source, index_of_constraint(oid))? else {
+        return None;
+    };
+    let index = &table.indexes[position];
+    let columns = index.columns.iter().map(|part| key_definition(source, &table, part, pretty));
     let columns: Vec<String> = columns.collect();
-    let late = index.late.unwrap_or(LateKey { exclusion: false, deferrable: false, deferred: false });
-    let mut definition = if late.exclusion {
+    let deferred_key =
+        index.deferred_key.unwrap_or(DeferredKey { exclusion: false, deferrable: false, deferred: false });
+    let mut definition = if deferred_key.exclusion {
         let with = |part: &IndexColumn| {
-            let operator = part.conflict.symbol();
+            let operator = part.exclusion_op.symbol();
             format!("{} WITH {operator}", column(source, &table, part, pretty))
         };
         let parts: Vec<String> = index.columns.iter().map(with).collect();
@@ -250,40 +272,42 @@ pub fn constraint(source: &dyn CatalogSource, oid: Oid, pretty: bool) -> Option<
         let condition = expression(source, &predicate.text, &table.columns, pretty).text;
         definition += &format!(" WHERE ({condition})");
     }
-    definition += if late.deferrable { " DEFERRABLE" } else { "" };
-    Some(definition + if late.deferred { " INITIALLY DEFERRED" } else { "" })
+    definition += if deferred_key.deferrable { " DEFERRABLE" } else { "" };
+    Some(definition + if deferred_key.deferred { " INITIALLY DEFERRED" } else { "" })
 }
 
-/// The query of a view.
+/// Deparses the query of a view.
 pub fn view(
     source: &dyn CatalogSource,
     view: &Arc<TableDesc>,
     context: &TextContext,
     layout: Layout,
 ) -> Option<String> {
-    bound(source, context, |binder| binder.shown_view(view, layout))
+    with_binder(source, context, |binder| binder.deparse_view(view, layout))
 }
 
-/// A condition of a policy on a table as people see it.
+/// Deparses the USING or WITH CHECK condition of a policy.
 pub(super) fn policy(
     source: &dyn CatalogSource,
     table: &Arc<TableDesc>,
     condition: &ViewDesc,
 ) -> Option<String> {
-    bound(source, &source.text(), |binder| binder.shown_policy(table, condition))
+    with_binder(source, &source.text(), |binder| binder.deparse_policy(table, condition))
 }
 
-/// Which columns of a view can be changed; `None`: rows cannot even be deleted.
+/// Returns whether each column of a view is updatable, or `None` if the view does not even support
+/// DELETE.
 pub fn updatable_columns(source: &dyn CatalogSource, view: &Arc<TableDesc>) -> Option<Vec<bool>> {
-    bound(source, &source.text(), |binder| Ok(binder.updatable_columns(view)))?
+    with_binder(source, &source.text(), |binder| Ok(binder.updatable_columns(view)))?
 }
 
-/// Whether rows of a view can be changed, and not only deleted.
+/// Returns whether a view has at least one updatable column.
 pub fn is_updatable(source: &dyn CatalogSource, view: &Arc<TableDesc>) -> bool {
     updatable_columns(source, view).is_some_and(|columns| columns.contains(&true))
 }
 
-/// A relation's name as `regclass` shows it: qualified unless the bare name finds it.
+/// Returns a relation's name as `regclass` prints it: schema-qualified unless it is visible in the
+/// search path.
 pub fn relation_name(source: &dyn CatalogSource, oid: Oid) -> Option<String> {
     let relation = find_relation(source, oid)?;
     Some(if is_visible(source, &relation) {
@@ -293,15 +317,16 @@ pub fn relation_name(source: &dyn CatalogSource, oid: Oid) -> Option<String> {
     })
 }
 
-/// A relation's OID by name.
+/// Finds a relation's OID by name.
 pub fn relation_oid(source: &dyn CatalogSource, schema: Option<&str>, name: &str) -> Option<Oid> {
     find_by_name(source, schema, name).map(|r| r.oid())
 }
 
-/// Names of catalog objects over a [`CatalogSource`], for text input and output.
-pub struct Names(pub std::sync::Arc<dyn CatalogSource>);
+/// Resolves object names through a [`CatalogSource`], for the text input and output of the `reg*`
+/// types.
+pub struct CatalogNames(pub std::sync::Arc<dyn CatalogSource>);
 
-impl crate::types::ObjectNames for Names {
+impl crate::types::ObjectNames for CatalogNames {
     fn relation_name(&self, oid: u32) -> Option<String> {
         relation_name(&*self.0, oid)
     }

@@ -1,4 +1,5 @@
-//! Views over objects that Cairn does not have: clients join them, and find nothing.
+//! System views that are always empty, mostly because Cairn lacks the feature. They exist because
+//! client queries join them.
 
 use super::Rows;
 use super::cell::*;

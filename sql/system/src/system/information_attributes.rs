@@ -1,12 +1,12 @@
-//! Composite types and their fields as the standard's views tell of them.
+//! `information_schema.user_defined_types` and `attributes`: composite types and their fields.
 
 use std::sync::Arc;
 
 use super::cell::*;
-use super::information_type::{cells, declared};
+use super::information_type::{declared_type, type_cells};
 use super::{CatalogSource, Row};
 use crate::catalog::dependency::Part;
-use crate::catalog::privilege::Rights;
+use crate::catalog::privilege::Privileges;
 use crate::types::Field;
 
 views! { INFORMATION_SCHEMA {
@@ -20,7 +20,7 @@ fn attributes(source: &dyn CatalogSource) -> Vec<Row> {
         let fields = ty.fields().unwrap_or_default().iter().zip(1..);
         fields.map(|(field, number)| attribute(source, &types, ty, field, number)).collect::<Vec<Row>>()
     };
-    let usable = types.iter().filter(|ty| source.may(ty, Part::Whole, Rights::USAGE));
+    let usable = types.iter().filter(|ty| source.has_any_privilege(ty, Part::Whole, Privileges::USAGE));
     usable.flat_map(fields).collect()
 }
 
@@ -34,7 +34,7 @@ fn attribute(
     let database = source.database();
     let domain = types.iter().find(|ty| Some(ty.id) == field.domain);
     let is_required = domain.and_then(|ty| ty.domain()).is_some_and(|domain| domain.not_null);
-    let udt = declared(source, types, field.ty.kind, field.domain);
+    let udt = declared_type(source, types, field.ty.kind, field.domain);
     let mut row = VIEW.row(&[
         ("udt_catalog", name(&database)),
         ("udt_schema", name(&super::schema_name(source, ty.schema))),
@@ -49,13 +49,13 @@ fn attribute(
         ("dtd_identifier", name(&number.to_string())),
         ("is_derived_reference_attribute", text("NO")),
     ]);
-    VIEW.set(&mut row, &cells(&database, field.ty, None));
+    VIEW.set(&mut row, &type_cells(&database, field.ty, None));
     row
 }
 
 fn types(source: &dyn CatalogSource) -> Vec<Row> {
     let (database, types) = (source.database(), source.types());
-    let is_usable = |ty: &Arc<TableDesc>| source.may(ty, Part::Whole, Rights::USAGE);
+    let is_usable = |ty: &Arc<TableDesc>| source.has_any_privilege(ty, Part::Whole, Privileges::USAGE);
     let composites = types.iter().filter(|ty| ty.fields().is_some() && is_usable(ty));
     let row = |ty: &Arc<TableDesc>| {
         TYPES.row(&[

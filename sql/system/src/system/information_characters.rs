@@ -1,4 +1,5 @@
-//! The character set, and its collations.
+//! `information_schema.character_sets`, `collations` and `collation_character_set_applicability`.
+//! The only character set is UTF8.
 
 use super::cell::*;
 use super::{CatalogSource, Row};

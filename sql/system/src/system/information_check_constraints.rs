@@ -1,7 +1,7 @@
 //! `information_schema.check_constraints`.
 
 use super::cell::*;
-use super::constraints::{self, Kind};
+use super::constraints::{self, TableConstraintKind};
 use super::{CatalogSource, Row, definition};
 
 view! {
@@ -11,13 +11,13 @@ view! {
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     let database = source.database();
     let mut rows = Vec::new();
-    for table in super::tables(source).into_iter().filter(|table| source.acts_for(table.owner)) {
+    for table in super::tables(source).into_iter().filter(|table| source.has_privs_of_role(table.owner)) {
         let schema = super::schema_name(source, table.schema);
-        for constraint in constraints::of(&table) {
-            let Kind::Check(check) = &constraint.kind else { continue };
+        for constraint in constraints::of_table(&table) {
+            let TableConstraintKind::Check(check) = &constraint.kind else { continue };
             let clause = match check {
                 Some(check) => definition::check(source, &table, check, false).replacen("CHECK ", "", 1),
-                None => format!("{} IS NOT NULL", definition::names(&table, &constraint.columns)),
+                None => format!("{} IS NOT NULL", definition::column_list(&table, &constraint.columns)),
             };
             rows.push(VIEW.row(&[
                 ("constraint_catalog", name(&database)),
@@ -28,9 +28,9 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
         }
     }
     for ty in source.types() {
-        let Some(domain) = ty.domain().filter(|_| source.acts_for(ty.owner)) else { continue };
+        let Some(domain) = ty.domain().filter(|_| source.has_privs_of_role(ty.owner)) else { continue };
         for check in &domain.checks {
-            let condition = definition::condition(source, &check.condition, domain, false);
+            let condition = definition::domain_condition(source, &check.condition, domain, false);
             rows.push(VIEW.row(&[
                 ("constraint_catalog", name(&database)),
                 ("constraint_schema", name(&super::schema_name(source, ty.schema))),

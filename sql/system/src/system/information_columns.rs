@@ -3,26 +3,26 @@
 use std::sync::Arc;
 
 use super::cell::*;
-use super::information_type::{cells, of_column};
+use super::information_type::{column_type, type_cells};
 use super::relation::{Relation, RelationColumn, relations};
 use super::{CatalogSource, Row, definition};
 use crate::catalog::dependency::Part;
-use crate::catalog::privilege::Rights;
+use crate::catalog::privilege::Privileges;
 use crate::catalog::{Identity, SequenceDesc};
 
 view! {
     INFORMATION_SCHEMA "columns" 13295 { "table_catalog" Name, "table_schema" Name, "table_name" Name, "column_name" Name, "ordinal_position" Int4, "column_default" Varchar, "is_nullable" Varchar, "data_type" Varchar, "character_maximum_length" Int4, "character_octet_length" Int4, "numeric_precision" Int4, "numeric_precision_radix" Int4, "numeric_scale" Int4, "datetime_precision" Int4, "interval_type" Varchar, "interval_precision" Int4, "character_set_catalog" Name, "character_set_schema" Name, "character_set_name" Name, "collation_catalog" Name, "collation_schema" Name, "collation_name" Name, "domain_catalog" Name, "domain_schema" Name, "domain_name" Name, "udt_catalog" Name, "udt_schema" Name, "udt_name" Name, "scope_catalog" Name, "scope_schema" Name, "scope_name" Name, "maximum_cardinality" Int4, "dtd_identifier" Name, "is_self_referencing" Varchar, "is_identity" Varchar, "identity_generation" Varchar, "identity_start" Varchar, "identity_increment" Varchar, "identity_maximum" Varchar, "identity_minimum" Varchar, "identity_cycle" Varchar, "is_generated" Varchar, "generation_expression" Varchar, "is_updatable" Varchar }
 }
 
-/// Names that stand in a column's row.
-struct Names<'a> {
+/// The names and other text values for one row of the view.
+struct ColumnRowNames<'a> {
     database: &'a str,
     schema: &'a str,
     relation: &'a str,
     udt_schema: &'a str,
     udt_name: &'a str,
     data_type: &'a str,
-    /// Schema and name.
+    /// The domain's schema and name.
     domain: Option<(String, &'a str)>,
     default: Option<String>,
 }
@@ -35,7 +35,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
             Relation::Table(table) if table.view.is_some() => continue,
             Relation::Table(table) => vec![true; table.columns.len()],
             Relation::UserView(view) => definition::updatable_columns(source, view).unwrap_or_default(),
-            Relation::View(_) => Vec::new(),
+            Relation::SystemView(_) => Vec::new(),
             _ => continue,
         };
         let schema = super::schema_name(source, relation.schema());
@@ -51,13 +51,13 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
         };
         for (position, column) in relation.columns().iter().enumerate() {
             if let Relation::Table(table) | Relation::UserView(table) = &relation
-                && !source.may(table, Part::Column(column.number), Rights::OF_COLUMN)
+                && !source.has_any_privilege(table, Part::Column(column.number), Privileges::ALL_ON_COLUMN)
             {
                 continue;
             }
             let domain = column.domain.and_then(|oid| types.iter().find(|ty| ty.id == oid));
-            let udt = of_column(source, &types, column);
-            let names = Names {
+            let udt = column_type(source, &types, column);
+            let names = ColumnRowNames {
                 database: &database,
                 schema: &schema,
                 relation: relation.name(),
@@ -77,7 +77,12 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     rows
 }
 
-fn row(names: &Names<'_>, column: &RelationColumn, updatable: bool, identity: Option<&SequenceDesc>) -> Row {
+fn row(
+    names: &ColumnRowNames<'_>,
+    column: &RelationColumn,
+    updatable: bool,
+    identity: Option<&SequenceDesc>,
+) -> Row {
     let ty = column.ty;
     let number_of = |n: Option<i64>| n.map_or(Datum::Null, |n| text(&n.to_string()));
     let (default, shown) = (names.default.as_deref(), |value: Option<&str>| value.map_or(Datum::Null, text));
@@ -115,6 +120,6 @@ fn row(names: &Names<'_>, column: &RelationColumn, updatable: bool, identity: Op
         ("generation_expression", shown(default.filter(|_| column.is_generated))),
         ("is_updatable", text(if updatable { "YES" } else { "NO" })),
     ]);
-    VIEW.set(&mut row, &cells(names.database, ty, column.storage.collation.as_deref()));
+    VIEW.set(&mut row, &type_cells(names.database, ty, column.storage.collation.as_deref()));
     row
 }

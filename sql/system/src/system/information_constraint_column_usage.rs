@@ -1,10 +1,10 @@
-//! `information_schema.constraint_column_usage`: columns that constraints rest on; of a foreign key those that it refers
-//! to.
+//! `information_schema.constraint_column_usage`: the columns that constraints use. For a foreign
+//! key, these are the referenced columns.
 
 use std::sync::Arc;
 
 use super::cell::*;
-use super::constraints::{self, Kind};
+use super::constraints::{self, TableConstraintKind};
 use super::{CatalogSource, Row};
 
 view! {
@@ -15,17 +15,21 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     let database = source.database();
     let mut rows = Vec::new();
     for table in super::tables(source) {
-        for constraint in constraints::of(&table) {
+        for constraint in constraints::of_table(&table) {
             let (used, columns) = match &constraint.kind {
                 // NOT NULL is not listed here.
-                Kind::Check(_) if table.checks.iter().all(|check| check.name != constraint.name) => continue,
-                Kind::ForeignKey(key) => match source.relation(key.table) {
+                TableConstraintKind::Check(_)
+                    if table.checks.iter().all(|check| check.name != constraint.name) =>
+                {
+                    continue;
+                }
+                TableConstraintKind::ForeignKey(key) => match source.relation(key.table) {
                     Some(parent) => (parent, &key.referenced),
                     None => continue,
                 },
                 _ => (Arc::clone(&table), &constraint.columns),
             };
-            if !source.acts_for(used.owner) {
+            if !source.has_privs_of_role(used.owner) {
                 continue;
             }
             for column in columns.iter().filter_map(|attnum| used.position_of(*attnum)) {

@@ -1,41 +1,42 @@
-//! Domains as the standard's views tell of them, what they are over, and which columns have which types.
+//! `information_schema.domains` and the related views of domain constraints, domain base types and
+//! column types.
 
 use std::sync::Arc;
 
 use super::cell::*;
-use super::information_type::{cells, scalar};
+use super::information_type::{data_type_name, type_cells};
 use super::relation::{Relation, RelationColumn, relations};
 use super::{CatalogSource, Row, definition};
 use crate::catalog::dependency::Part;
-use crate::catalog::privilege::Rights;
+use crate::catalog::privilege::Privileges;
 use crate::types::Domain;
 
 views! { INFORMATION_SCHEMA {
     VIEW "domains" 13320 domains { "domain_catalog" Name, "domain_schema" Name, "domain_name" Name, "data_type" Varchar, "character_maximum_length" Int4, "character_octet_length" Int4, "character_set_catalog" Name, "character_set_schema" Name, "character_set_name" Name, "collation_catalog" Name, "collation_schema" Name, "collation_name" Name, "numeric_precision" Int4, "numeric_precision_radix" Int4, "numeric_scale" Int4, "datetime_precision" Int4, "interval_type" Varchar, "interval_precision" Int4, "domain_default" Varchar, "udt_catalog" Name, "udt_schema" Name, "udt_name" Name, "scope_catalog" Name, "scope_schema" Name, "scope_name" Name, "maximum_cardinality" Int4, "dtd_identifier" Name }
     CONSTRAINTS "domain_constraints" 13310 constraints { "constraint_catalog" Name, "constraint_schema" Name, "constraint_name" Name, "domain_catalog" Name, "domain_schema" Name, "domain_name" Name, "is_deferrable" Varchar, "initially_deferred" Varchar }
-    BELOW "domain_udt_usage" 13315 below { "udt_catalog" Name, "udt_schema" Name, "udt_name" Name, "domain_catalog" Name, "domain_schema" Name, "domain_name" Name }
-    OF_COLUMNS "column_domain_usage" 13280 of_columns { "domain_catalog" Name, "domain_schema" Name, "domain_name" Name, "table_catalog" Name, "table_schema" Name, "table_name" Name, "column_name" Name }
-    TYPES_OF_COLUMNS "column_udt_usage" 13290 types_of_columns { "udt_catalog" Name, "udt_schema" Name, "udt_name" Name, "table_catalog" Name, "table_schema" Name, "table_name" Name, "column_name" Name }
+    BELOW "domain_udt_usage" 13315 domain_udt_usage { "udt_catalog" Name, "udt_schema" Name, "udt_name" Name, "domain_catalog" Name, "domain_schema" Name, "domain_name" Name }
+    OF_COLUMNS "column_domain_usage" 13280 column_domain_usage { "domain_catalog" Name, "domain_schema" Name, "domain_name" Name, "table_catalog" Name, "table_schema" Name, "table_name" Name, "column_name" Name }
+    TYPES_OF_COLUMNS "column_udt_usage" 13290 column_udt_usage { "udt_catalog" Name, "udt_schema" Name, "udt_name" Name, "table_catalog" Name, "table_schema" Name, "table_name" Name, "column_name" Name }
 } }
 
-/// The users' types.
-type Types = [Arc<TableDesc>];
+/// The user-defined types.
+type UserTypes = [Arc<TableDesc>];
 
-fn all(types: &Types) -> impl Iterator<Item = (&Arc<TableDesc>, &Domain)> {
+fn all_domains(types: &UserTypes) -> impl Iterator<Item = (&Arc<TableDesc>, &Domain)> {
     types.iter().filter_map(|ty| Some((ty, ty.domain()?)))
 }
 
-/// Those that the session may use.
-fn usable<'t>(
+/// Returns the domains on which the session has USAGE.
+fn usable_domains<'t>(
     source: &'t dyn CatalogSource,
-    types: &'t Types,
+    types: &'t UserTypes,
 ) -> impl Iterator<Item = (&'t Arc<TableDesc>, &'t Domain)> {
-    all(types).filter(move |(ty, _)| source.may(ty, Part::Whole, Rights::USAGE))
+    all_domains(types).filter(move |(ty, _)| source.has_any_privilege(ty, Part::Whole, Privileges::USAGE))
 }
 
-/// Schema and name of what a domain is over, which may be another one.
-fn what_is_below(source: &dyn CatalogSource, types: &Types, domain: &Domain) -> (String, String) {
-    let other = domain.over.and_then(|over| types.iter().find(|ty| ty.id == over));
+/// Returns the schema and name of a domain's immediate base type, which may be another domain.
+fn base_type_name(source: &dyn CatalogSource, types: &UserTypes, domain: &Domain) -> (String, String) {
+    let other = domain.parent_domain.and_then(|over| types.iter().find(|ty| ty.id == over));
     let (schema, name) = match other {
         Some(other) => (other.schema, other.name.clone()),
         None => super::type_name(source, types, domain.base.kind),
@@ -46,7 +47,7 @@ fn what_is_below(source: &dyn CatalogSource, types: &Types, domain: &Domain) -> 
 fn domains(source: &dyn CatalogSource) -> Vec<Row> {
     let (database, types) = (source.database(), source.types());
     let row = |(ty, domain): (&Arc<TableDesc>, &Domain)| {
-        let (udt_schema, udt_name) = what_is_below(source, &types, domain);
+        let (udt_schema, udt_name) = base_type_name(source, &types, domain);
         let default = domain.default.as_ref();
         let default = default.map(|default| text(&definition::expression(source, default, &[], false).text));
         let mut row = VIEW.row(&[
@@ -60,19 +61,19 @@ fn domains(source: &dyn CatalogSource) -> Vec<Row> {
             ("udt_name", name(&udt_name)),
             ("dtd_identifier", name("1")),
         ]);
-        if domain.over.is_none() {
-            VIEW.set(&mut row, &[("data_type", text(&scalar(domain.base.kind)))]);
-            VIEW.set(&mut row, &cells(&database, domain.base, domain.collation.as_deref()));
+        if domain.parent_domain.is_none() {
+            VIEW.set(&mut row, &[("data_type", text(&data_type_name(domain.base.kind)))]);
+            VIEW.set(&mut row, &type_cells(&database, domain.base, domain.collation.as_deref()));
         }
         row
     };
-    usable(source, &types).map(row).collect()
+    usable_domains(source, &types).map(row).collect()
 }
 
 fn constraints(source: &dyn CatalogSource) -> Vec<Row> {
     let (database, types) = (source.database(), source.types());
-    let checks =
-        usable(source, &types).flat_map(|(ty, domain)| domain.checks.iter().map(move |check| (ty, check)));
+    let checks = usable_domains(source, &types)
+        .flat_map(|(ty, domain)| domain.checks.iter().map(move |check| (ty, check)));
     let row = |(ty, check): (&Arc<TableDesc>, &crate::types::domain::DomainCheck)| {
         let schema = super::schema_name(source, ty.schema);
         CONSTRAINTS.row(&[
@@ -89,10 +90,10 @@ fn constraints(source: &dyn CatalogSource) -> Vec<Row> {
     checks.map(row).collect()
 }
 
-fn below(source: &dyn CatalogSource) -> Vec<Row> {
+fn domain_udt_usage(source: &dyn CatalogSource) -> Vec<Row> {
     let (database, types) = (source.database(), source.types());
     let row = |(ty, domain): (&Arc<TableDesc>, &Domain)| {
-        let (udt_schema, udt_name) = what_is_below(source, &types, domain);
+        let (udt_schema, udt_name) = base_type_name(source, &types, domain);
         BELOW.row(&[
             ("udt_catalog", name(&database)),
             ("udt_schema", name(&udt_schema)),
@@ -102,40 +103,40 @@ fn below(source: &dyn CatalogSource) -> Vec<Row> {
             ("domain_name", name(&ty.name)),
         ])
     };
-    let is_own = |(_, domain): &(&Arc<TableDesc>, &Domain)| {
-        source.acts_for(owner(&types, domain.over.unwrap_or(domain.base.kind.oid())))
+    let owns_base_type = |(_, domain): &(&Arc<TableDesc>, &Domain)| {
+        source.has_privs_of_role(owner(&types, domain.parent_domain.unwrap_or(domain.base.kind.oid())))
     };
-    all(&types).filter(is_own).map(row).collect()
+    all_domains(&types).filter(owns_base_type).map(row).collect()
 }
 
-/// Whose a type is.
-fn owner(types: &Types, id: u32) -> u32 {
+/// Returns the owner of a type.
+fn owner(types: &UserTypes, id: u32) -> u32 {
     types.iter().find(|ty| ty.id == id).map_or(OWNER, |ty| ty.owner)
 }
 
-/// What `make` makes of the columns of tables and views.
+/// Calls `make` for each column of each table and view, and collects the rows.
 fn each_column(
     source: &dyn CatalogSource,
     make: impl Fn(&Relation, &RelationColumn) -> Option<Row>,
 ) -> Vec<Row> {
     let relations = relations(source);
-    let shown = relations.iter().filter(|relation| match relation {
+    let listed = relations.iter().filter(|relation| match relation {
         Relation::Table(table) => table.view.is_none(),
-        Relation::View(_) | Relation::UserView(_) => true,
+        Relation::SystemView(_) | Relation::UserView(_) => true,
         _ => false,
     });
     let rows = |relation: &Relation| {
         let columns = relation.columns();
         columns.iter().filter_map(|column| make(relation, column)).collect::<Vec<Row>>()
     };
-    shown.flat_map(rows).collect()
+    listed.flat_map(rows).collect()
 }
 
-fn of_columns(source: &dyn CatalogSource) -> Vec<Row> {
+fn column_domain_usage(source: &dyn CatalogSource) -> Vec<Row> {
     let (database, types) = (source.database(), source.types());
     each_column(source, |relation, column| {
         let domain = types.iter().find(|ty| Some(ty.id) == column.domain)?;
-        if !source.acts_for(domain.owner) {
+        if !source.has_privs_of_role(domain.owner) {
             return None;
         }
         Some(OF_COLUMNS.row(&[
@@ -150,11 +151,11 @@ fn of_columns(source: &dyn CatalogSource) -> Vec<Row> {
     })
 }
 
-fn types_of_columns(source: &dyn CatalogSource) -> Vec<Row> {
+fn column_udt_usage(source: &dyn CatalogSource) -> Vec<Row> {
     let (database, types) = (source.database(), source.types());
     each_column(source, |relation, column| {
-        let udt = super::information_type::of_column(source, &types, column);
-        source.acts_for(owner(&types, column.ty.kind.oid())).then(|| {
+        let udt = super::information_type::column_type(source, &types, column);
+        source.has_privs_of_role(owner(&types, column.ty.kind.oid())).then(|| {
             TYPES_OF_COLUMNS.row(&[
                 ("udt_catalog", name(&database)),
                 ("udt_schema", name(&super::schema_name(source, udt.schema))),

@@ -1,4 +1,5 @@
-//! The roles that the user has, and who has which.
+//! `information_schema.enabled_roles`, `applicable_roles` and `administrable_role_authorizations`:
+//! the session's roles and their memberships.
 
 use super::cell::*;
 use super::{CatalogSource, Row};
@@ -12,7 +13,7 @@ views! { INFORMATION_SCHEMA {
 
 fn enabled(source: &dyn CatalogSource) -> Vec<Row> {
     let roles = source.roles();
-    let enabled = roles.iter().filter(|role| source.acts_for(role.id));
+    let enabled = roles.iter().filter(|role| source.has_privs_of_role(role.id));
     enabled.map(|role| VIEW.row(&[("role_name", name(&role.name))])).collect()
 }
 
@@ -24,16 +25,17 @@ fn administrable(source: &dyn CatalogSource) -> Vec<Row> {
     members(source, |is_admin| is_admin)
 }
 
-/// Who is a member of what, as far as the session may act for them.
-fn members(source: &dyn CatalogSource, wanted: fn(bool) -> bool) -> Vec<Row> {
+/// Returns the memberships of the roles whose privileges the session has. `filter` filters them by
+/// ADMIN OPTION.
+fn members(source: &dyn CatalogSource, filter: fn(bool) -> bool) -> Vec<Row> {
     let (roles, database) = (source.roles(), source.database());
     let databases = source.databases();
     let owner = databases.iter().find(|found| found.name == database).map(|found| found.owner);
     let mut rows = Vec::new();
-    for member in roles.iter().filter(|role| source.acts_for(role.id)) {
+    for member in roles.iter().filter(|role| source.has_privs_of_role(role.id)) {
         let granted = member.member_of.iter().map(|(role, membership)| (*role, membership.is_admin));
-        let of_database = (owner == Some(member.id)).then_some((oids::DATABASE_OWNER, false));
-        for (role, is_admin) in granted.chain(of_database).filter(|(_, is_admin)| wanted(*is_admin)) {
+        let database_owner = (owner == Some(member.id)).then_some((oids::DATABASE_OWNER, false));
+        for (role, is_admin) in granted.chain(database_owner).filter(|(_, is_admin)| filter(*is_admin)) {
             let Some(role) = roles.get(role) else { continue };
             rows.push(vec![name(&member.name), name(&role.name), yes_or_no(is_admin)]);
         }

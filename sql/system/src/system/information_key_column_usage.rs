@@ -1,10 +1,10 @@
 //! `information_schema.key_column_usage`: columns of keys and foreign keys.
 
 use super::cell::*;
-use super::constraints::{self, Kind};
+use super::constraints::{self, TableConstraintKind};
 use super::{CatalogSource, Row};
 use crate::catalog::dependency::Part;
-use crate::catalog::privilege::Rights;
+use crate::catalog::privilege::Privileges;
 
 view! {
     INFORMATION_SCHEMA "key_column_usage" 13329 { "constraint_catalog" Name, "constraint_schema" Name, "constraint_name" Name, "table_catalog" Name, "table_schema" Name, "table_name" Name, "column_name" Name, "ordinal_position" Int4, "position_in_unique_constraint" Int4 }
@@ -15,20 +15,22 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     let mut rows = Vec::new();
     for table in super::tables(source) {
         let schema = super::schema_name(source, table.schema);
-        for constraint in constraints::of(&table) {
+        for constraint in constraints::of_table(&table) {
             let parent = match &constraint.kind {
-                Kind::Check(_) => continue,
-                Kind::ForeignKey(key) => source.relation(key.table).map(|parent| (*key, parent)),
-                Kind::PrimaryKey(_) | Kind::Unique(_) => None,
+                TableConstraintKind::Check(_) => continue,
+                TableConstraintKind::ForeignKey(key) => {
+                    source.relation(key.table).map(|parent| (*key, parent))
+                }
+                TableConstraintKind::PrimaryKey(_) | TableConstraintKind::Unique(_) => None,
             };
             for (position, attnum) in constraint.columns.iter().enumerate() {
                 let Some(column) = table.position_of(*attnum) else { continue };
-                if !source.may(&table, Part::Column(*attnum), Rights::OF_COLUMN) {
+                if !source.has_any_privilege(&table, Part::Column(*attnum), Privileges::ALL_ON_COLUMN) {
                     continue;
                 }
                 let in_key = parent.as_ref().and_then(|(key, parent)| {
                     let referenced = parent.position_of(key.referenced[position])?;
-                    parent.indexes[key.index_of(parent)?].positions().position(|at| at == referenced)
+                    parent.indexes[key.referenced_index(parent)?].positions().position(|at| at == referenced)
                 });
                 rows.push(VIEW.row(&[
                     ("constraint_catalog", name(&database)),

@@ -1,11 +1,11 @@
-//! `information_schema.parameters`: arguments of the users' functions and procedures.
+//! `information_schema.parameters`: the arguments of user-defined functions and procedures.
 
 use super::cell::*;
-use super::information_type::declared;
+use super::information_type::declared_type;
 use super::{CatalogSource, Row, definition};
 use crate::ast::ArgMode;
 use crate::catalog::dependency::Part;
-use crate::catalog::privilege::Rights;
+use crate::catalog::privilege::Privileges;
 use crate::catalog::routine::ArgDesc;
 
 view! {
@@ -15,7 +15,7 @@ view! {
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     let mut rows = Vec::new();
     for desc in source.routines() {
-        if !source.may(&desc, Part::Whole, Rights::EXECUTE) {
+        if !source.has_any_privilege(&desc, Part::Whole, Privileges::EXECUTE) {
             continue;
         }
         for (position, arg) in (1..).zip(desc.routine.iter().flat_map(|routine| &routine.args)) {
@@ -26,7 +26,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
 }
 
 fn row(source: &dyn CatalogSource, desc: &TableDesc, position: i32, arg: &ArgDesc) -> Row {
-    let udt = declared(source, &source.types(), arg.ty.kind, arg.domain);
+    let udt = declared_type(source, &source.types(), arg.ty.kind, arg.domain);
     let mut row = VIEW.row(&[
         ("specific_catalog", name(&source.database())),
         ("specific_schema", name(&super::schema_name(source, desc.schema))),

@@ -10,7 +10,7 @@ view! {
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     let database = source.database();
     let mut rows = Vec::new();
-    for table in super::tables(source).into_iter().filter(|table| super::shows_rules(source, table)) {
+    for table in super::tables(source).into_iter().filter(|table| super::can_see_constraints(source, table)) {
         for key in &table.foreign_keys {
             let Some(parent) = source.relation(key.table) else { continue };
             let mut cells = vec![
@@ -21,8 +21,8 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
                 ("update_rule", text(key.on_update.as_sql())),
                 ("delete_rule", text(key.on_delete.as_sql())),
             ];
-            // An index that is no constraint has no name here.
-            let index = key.index_of(&parent).map(|at| &parent.indexes[at]);
+            // A unique index that backs no constraint leaves these columns NULL.
+            let index = key.referenced_index(&parent).map(|at| &parent.indexes[at]);
             if let Some(index) = index.filter(|index| index.constraint) {
                 cells.push(("unique_constraint_catalog", name(&database)));
                 cells.push(("unique_constraint_schema", name(&super::schema_name(source, parent.schema))));

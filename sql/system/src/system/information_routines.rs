@@ -1,11 +1,11 @@
-//! `information_schema.routines`: the users' functions and procedures.
+//! `information_schema.routines`: user-defined functions and procedures.
 
 use super::cell::*;
-use super::information_type::declared;
+use super::information_type::declared_type;
 use super::{CatalogSource, Row};
 use crate::catalog::RoutineDesc;
 use crate::catalog::dependency::Part;
-use crate::catalog::privilege::Rights;
+use crate::catalog::privilege::Privileges;
 use crate::catalog::routine::Language;
 use crate::func::Volatility;
 
@@ -15,7 +15,7 @@ view! {
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     let mut routines = source.routines();
-    routines.retain(|desc| source.may(desc, Part::Whole, Rights::EXECUTE));
+    routines.retain(|desc| source.has_any_privilege(desc, Part::Whole, Privileges::EXECUTE));
     routines.iter().filter_map(|desc| Some(row(source, desc, desc.routine.as_ref()?))).collect()
 }
 
@@ -43,7 +43,7 @@ fn row(source: &dyn CatalogSource, desc: &TableDesc, routine: &RoutineDesc) -> R
         ("is_udt_dependent", text("NO")),
     ]);
     if !routine.is_procedure {
-        let udt = declared(source, &source.types(), routine.result.ty.kind, routine.result.domain);
+        let udt = declared_type(source, &source.types(), routine.result.ty.kind, routine.result.domain);
         VIEW.set(
             &mut row,
             &[

@@ -1,4 +1,4 @@
-//! `information_schema.information_schema_catalog_name`: the database.
+//! `information_schema.information_schema_catalog_name`: the name of the current database.
 
 use super::cell::*;
 use super::{CatalogSource, Row};

@@ -3,7 +3,7 @@
 use super::cell::*;
 use super::{CatalogSource, Row, SequenceEntry};
 use crate::catalog::dependency::Part;
-use crate::catalog::privilege::Rights;
+use crate::catalog::privilege::Privileges;
 use crate::types::format_type;
 
 view! {
@@ -30,16 +30,16 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
             ("cycle_option", text(if s.cycle { "YES" } else { "NO" })),
         ])
     };
-    // Those of identity columns are part of the columns.
-    let is_own = |(table, _): &&(std::sync::Arc<TableDesc>, SequenceEntry)| {
+    // The sequences of identity columns are not listed: they count as part of the column.
+    let is_standalone = |(table, _): &&(std::sync::Arc<TableDesc>, SequenceEntry)| {
         let owner = table.sequence.as_ref().and_then(|sequence| sequence.owned_by);
         let owned = owner.and_then(|(owner, attnum)| Some((source.relation(owner)?, attnum)));
         !owned.is_some_and(|(owner, attnum)| {
             owner.columns.iter().any(|column| column.attnum == attnum && column.identity.is_some())
         })
     };
-    let is_shown = |(table, _): &&(std::sync::Arc<TableDesc>, SequenceEntry)| {
-        source.may(table, Part::Whole, Rights::of(table.kind))
+    let is_accessible = |(table, _): &&(std::sync::Arc<TableDesc>, SequenceEntry)| {
+        source.has_any_privilege(table, Part::Whole, Privileges::all_for(table.kind))
     };
-    super::sequences(source).iter().filter(is_own).filter(is_shown).map(row).collect()
+    super::sequences(source).iter().filter(is_standalone).filter(is_accessible).map(row).collect()
 }

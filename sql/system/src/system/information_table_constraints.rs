@@ -1,7 +1,7 @@
 //! `information_schema.table_constraints`.
 
 use super::cell::*;
-use super::constraints::{self, Kind};
+use super::constraints::{self, TableConstraintKind};
 use super::{CatalogSource, Row};
 
 view! {
@@ -11,15 +11,15 @@ view! {
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     let database = source.database();
     let mut rows = Vec::new();
-    for table in super::tables(source).into_iter().filter(|table| super::shows_rules(source, table)) {
+    for table in super::tables(source).into_iter().filter(|table| super::can_see_constraints(source, table)) {
         let schema = super::schema_name(source, table.schema);
-        for constraint in constraints::of(&table) {
+        for constraint in constraints::of_table(&table) {
             let (deferrable, deferred) = constraint.timing();
             let kind = match &constraint.kind {
-                Kind::PrimaryKey(_) => "PRIMARY KEY",
-                Kind::Unique(_) => "UNIQUE",
-                Kind::Check(_) => "CHECK",
-                Kind::ForeignKey(_) => "FOREIGN KEY",
+                TableConstraintKind::PrimaryKey(_) => "PRIMARY KEY",
+                TableConstraintKind::Unique(_) => "UNIQUE",
+                TableConstraintKind::Check(_) => "CHECK",
+                TableConstraintKind::ForeignKey(_) => "FOREIGN KEY",
             };
             rows.push(VIEW.row(&[
                 ("constraint_catalog", name(&database)),

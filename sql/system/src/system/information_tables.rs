@@ -14,11 +14,13 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     for relation in relations(source) {
         let kind = match relation {
             Relation::Table(ref table) if table.view.is_some() => continue,
-            Relation::Table(ref table) | Relation::UserView(ref table) if !super::is_shown(source, table) => {
+            Relation::Table(ref table) | Relation::UserView(ref table)
+                if !super::can_see_table(source, table) =>
+            {
                 continue;
             }
             Relation::Table(_) => "BASE TABLE",
-            Relation::View(_) | Relation::UserView(_) => "VIEW",
+            Relation::SystemView(_) | Relation::UserView(_) => "VIEW",
             _ => continue,
         };
         let is_insertable = match &relation {

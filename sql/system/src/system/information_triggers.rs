@@ -1,7 +1,7 @@
 //! `information_schema.triggers`: a row for each event of a trigger.
 
 use super::cell::*;
-use super::definition::condition_of_trigger;
+use super::definition::trigger_condition;
 use super::{CatalogSource, Row, routine};
 use crate::ast::TriggerTiming;
 use crate::catalog::TriggerDesc;
@@ -12,7 +12,7 @@ view! {
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     let mut rows = Vec::new();
-    for table in source.relations().into_iter().filter(|table| super::shows_rules(source, table)) {
+    for table in source.relations().into_iter().filter(|table| super::can_see_constraints(source, table)) {
         for trigger in &table.triggers {
             let events =
                 [("INSERT", trigger.on_insert), ("DELETE", trigger.on_delete), ("UPDATE", trigger.on_update)];
@@ -46,7 +46,7 @@ fn row(source: &dyn CatalogSource, table: &TableDesc, trigger: &TriggerDesc, eve
         ("event_object_schema", name(&schema)),
         ("event_object_table", name(&table.name)),
         ("action_order", int4(order as i32)),
-        ("action_statement", text(&routine::call_of_trigger(source, trigger))),
+        ("action_statement", text(&routine::trigger_action(source, trigger))),
         ("action_orientation", text(if trigger.for_each_row { "ROW" } else { "STATEMENT" })),
         (
             "action_timing",
@@ -57,10 +57,10 @@ fn row(source: &dyn CatalogSource, table: &TableDesc, trigger: &TriggerDesc, eve
             }),
         ),
     ]);
-    if let Some(condition) = trigger.condition.as_ref().filter(|_| source.acts_for(table.owner)) {
+    if let Some(condition) = trigger.condition.as_ref().filter(|_| source.has_privs_of_role(table.owner)) {
         VIEW.set(
             &mut row,
-            &[("action_condition", text(&condition_of_trigger(source, table, condition, false)))],
+            &[("action_condition", text(&trigger_condition(source, table, condition, false)))],
         );
     }
     for (column, value) in [

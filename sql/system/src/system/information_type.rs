@@ -1,15 +1,17 @@
-//! What the standard's views tell of a type, in the same words wherever it stands: of a column, a domain or a field.
+//! The type description columns that several `information_schema` views share, for table columns,
+//! domains, fields and routine parameters.
 
 use std::sync::Arc;
 
 use super::CatalogSource;
 use super::cell::*;
 use super::relation::RelationColumn;
-use crate::types::domain::split;
+use crate::types::domain::split_oid;
 use crate::types::{Type, bare_name, collation, format_type, modifier};
 
-/// Length, precision and collation of a type, in the columns that all such views have. `collation`: the one that was named.
-pub(super) fn cells(database: &str, ty: Type, collation: Option<&str>) -> [(&'static str, Datum); 10] {
+/// Returns the length, precision and collation columns for a type. `collation` is the explicit
+/// collation, if any.
+pub(super) fn type_cells(database: &str, ty: Type, collation: Option<&str>) -> [(&'static str, Datum); 10] {
     let number = |n: Option<i32>| n.map_or(Datum::Null, int4);
     let characters = match ty.kind {
         TypeKind::Varchar | TypeKind::Bpchar => modifier::length(ty.modifier).map(|n| n as i32),
@@ -41,10 +43,10 @@ pub(super) fn cells(database: &str, ty: Type, collation: Option<&str>) -> [(&'st
         }
         _ => None,
     };
-    let order = collation_of(collation, ty.kind);
+    let collation_oid = collation_of(collation, ty.kind);
     let mut named = collation::ALL.iter().filter(|collation| collation.locale.is_some());
-    let collation = named.find(|collation| collation.oid == order).map(|collation| collation.name);
-    let of_collation = |value: &str| collation.map_or(Datum::Null, |_| name(value));
+    let collation = named.find(|collation| collation.oid == collation_oid).map(|collation| collation.name);
+    let if_collated = |value: &str| collation.map_or(Datum::Null, |_| name(value));
     [
         ("character_maximum_length", number(characters)),
         ("character_octet_length", number(octets)),
@@ -52,9 +54,9 @@ pub(super) fn cells(database: &str, ty: Type, collation: Option<&str>) -> [(&'st
         ("numeric_precision_radix", number(radix)),
         ("numeric_scale", number(scale)),
         ("datetime_precision", number(fraction)),
-        ("interval_type", fields(ty).map_or(Datum::Null, |fields| text(&fields))),
-        ("collation_catalog", of_collation(database)),
-        ("collation_schema", of_collation(PG_CATALOG)),
+        ("interval_type", interval_fields(ty).map_or(Datum::Null, |fields| text(&fields))),
+        ("collation_catalog", if_collated(database)),
+        ("collation_schema", if_collated(PG_CATALOG)),
         ("collation_name", collation.map_or(Datum::Null, name)),
     ]
 }
@@ -62,25 +64,25 @@ pub(super) fn cells(database: &str, ty: Type, collation: Option<&str>) -> [(&'st
 /// Returns what a length or precision column of `information_schema.columns`, such as
 /// `numeric_scale`, shows for a type. The result is NULL if the column does not apply.
 pub fn type_property(ty: Type, column: &str) -> Datum {
-    let cell = cells("", ty, None).into_iter().find(|(name, _)| *name == column);
+    let cell = type_cells("", ty, None).into_iter().find(|(name, _)| *name == column);
     cell.map_or(Datum::Null, |(_, value)| value)
 }
 
-/// The fields to which a type of intervals restricts its values: `DAY TO SECOND`.
-fn fields(ty: Type) -> Option<String> {
-    let shown = format_type(ty);
+/// Returns the field restriction of an interval type, such as `DAY TO SECOND`.
+fn interval_fields(ty: Type) -> Option<String> {
+    let formatted = format_type(ty);
     let (_, fields) =
-        shown.strip_prefix("interval").filter(|_| ty.kind == TypeKind::Interval)?.split_once(' ')?;
+        formatted.strip_prefix("interval").filter(|_| ty.kind == TypeKind::Interval)?.split_once(' ')?;
     Some(fields.to_uppercase())
 }
 
-/// A type as these views call it.
+/// Returns the value of the `data_type` column.
 pub(super) fn data_type(kind: TypeKind) -> String {
-    if kind.is_array() { "ARRAY".to_owned() } else { scalar(kind) }
+    if kind.is_array() { "ARRAY".to_owned() } else { data_type_name(kind) }
 }
 
-/// The same without a word of its own for arrays.
-pub(super) fn scalar(kind: TypeKind) -> String {
+/// Like [`data_type`], but without the special name `ARRAY`.
+pub(super) fn data_type_name(kind: TypeKind) -> String {
     let element = kind.element().filter(|_| kind.is_array()).unwrap_or(kind);
     match kind {
         _ if element.is_extension() || TypeKind::from_oid(element.oid()).is_none() => {
@@ -102,14 +104,14 @@ pub(super) struct DeclaredType {
 
 /// Describes `domain`, which may be an array of a domain, or `kind` if there is none. `types` holds
 /// all user-defined types.
-pub(super) fn declared(
+pub(super) fn declared_type(
     source: &dyn CatalogSource,
     types: &[Arc<TableDesc>],
     kind: TypeKind,
     domain: Option<u32>,
 ) -> DeclaredType {
     let find = |(id, is_array): (u32, bool)| Some((types.iter().find(|ty| ty.id == id)?, is_array));
-    let ((schema, name), data_type) = match domain.map(split).and_then(find) {
+    let ((schema, name), data_type) = match domain.map(split_oid).and_then(find) {
         Some((ty, true)) => ((ty.schema, format!("_{}", ty.name)), "ARRAY".to_owned()),
         Some((ty, false)) => ((ty.schema, ty.name.clone()), "USER-DEFINED".to_owned()),
         None => (super::type_name(source, types, kind), data_type(kind)),
@@ -118,11 +120,16 @@ pub(super) fn declared(
 }
 
 /// Describes the type of a table column. For those, the views look through one level of domain.
-pub(super) fn of_column(
+pub(super) fn column_type(
     source: &dyn CatalogSource,
     types: &[Arc<TableDesc>],
     column: &RelationColumn,
 ) -> DeclaredType {
-    let own = column.domain.and_then(|id| types.iter().find(|ty| ty.id == id)?.domain());
-    declared(source, types, column.ty.kind, own.map_or(column.domain, |domain| domain.over))
+    let column_domain = column.domain.and_then(|id| types.iter().find(|ty| ty.id == id)?.domain());
+    declared_type(
+        source,
+        types,
+        column.ty.kind,
+        column_domain.map_or(column.domain, |domain| domain.parent_domain),
+    )
 }

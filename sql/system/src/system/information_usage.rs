@@ -1,12 +1,13 @@
-//! What views, constraints, generated columns and triggers use, as the standard's views tell it.
+//! The `information_schema.*_usage` views and `triggered_update_columns`: the objects that views,
+//! constraints, generated columns and triggers use.
 
 use std::sync::Arc;
 
 use super::cell::*;
-use super::constraints::{self, Kind};
+use super::constraints::{self, TableConstraintKind};
 use super::{CatalogSource, Row};
-use crate::catalog::dependency::{Part, referenced};
-use crate::catalog::privilege::Rights;
+use crate::catalog::dependency::{Part, objects_in_text};
+use crate::catalog::privilege::Privileges;
 use crate::catalog::{RelationKind, ViewRelation};
 
 views! { INFORMATION_SCHEMA {
@@ -19,13 +20,15 @@ views! { INFORMATION_SCHEMA {
     COLUMNS_OF_TRIGGERS "triggered_update_columns" 13435 columns_of_triggers { "trigger_catalog" Name, "trigger_schema" Name, "trigger_name" Name, "event_object_catalog" Name, "event_object_schema" Name, "event_object_table" Name, "event_object_column" Name }
 } }
 
-/// The users' views with the tables and views of which they consist, as far as these are the session's.
-fn used(source: &dyn CatalogSource) -> Vec<(Arc<TableDesc>, Arc<TableDesc>, ViewRelation)> {
+/// Returns each user-defined view paired with each table or view that it uses and that the
+/// session's roles own.
+fn view_usages(source: &dyn CatalogSource) -> Vec<(Arc<TableDesc>, Arc<TableDesc>, ViewRelation)> {
     let mut all = Vec::new();
     for view in super::views(source) {
         for used in view.view.iter().flat_map(|view| &view.relations) {
             let found = source.relation(used.id).filter(|found| {
-                matches!(found.kind, RelationKind::Table | RelationKind::View) && source.acts_for(found.owner)
+                matches!(found.kind, RelationKind::Table | RelationKind::View)
+                    && source.has_privs_of_role(found.owner)
             });
             all.extend(found.map(|found| (Arc::clone(&view), found, used.clone())));
         }
@@ -38,28 +41,29 @@ fn tables_of_views(source: &dyn CatalogSource) -> Vec<Row> {
         let schemas = [view, table].map(|relation| super::schema_name(source, relation.schema));
         TABLES_OF_VIEWS.row_of_names(&source.database(), &[&schemas[0], &view.name, &schemas[1], &table.name])
     };
-    used(source).iter().map(row).collect()
+    view_usages(source).iter().map(row).collect()
 }
 
 fn columns_of_views(source: &dyn CatalogSource) -> Vec<Row> {
     let mut rows = Vec::new();
-    for (view, table, used) in used(source) {
+    for (view, table, used) in view_usages(source) {
         let schemas = [&view, &table].map(|relation| super::schema_name(source, relation.schema));
         for column in used.columns.iter().filter(|column| column.is_used) {
-            let Some(place) = table.position_of(column.attnum) else { continue };
-            let names = [&schemas[0], &view.name, &schemas[1], &table.name, &table.columns[place].name];
+            let Some(position) = table.position_of(column.attnum) else { continue };
+            let names = [&schemas[0], &view.name, &schemas[1], &table.name, &table.columns[position].name];
             rows.push(COLUMNS_OF_VIEWS.row_of_names(&source.database(), &names.map(String::as_str)));
         }
     }
     rows
 }
 
-/// Schemas and names of the users' routines that a stored text calls.
-fn routines(source: &dyn CatalogSource, stored: &str) -> Vec<(String, String)> {
-    let called = referenced(stored);
+/// Returns the schema and specific name of each routine that stored SQL text calls and that the
+/// session's roles own.
+fn called_routines(source: &dyn CatalogSource, stored: &str) -> Vec<(String, String)> {
+    let called = objects_in_text(stored);
     let mut routines = source.routines();
     routines.retain(|routine| {
-        called.iter().any(|called| called.object == routine.id) && source.acts_for(routine.owner)
+        called.iter().any(|called| called.object == routine.id) && source.has_privs_of_role(routine.owner)
     });
     let named = |desc: &Arc<TableDesc>| {
         (super::schema_name(source, desc.schema), format!("{}_{}", desc.name, desc.id))
@@ -71,7 +75,7 @@ fn routines_of_views(source: &dyn CatalogSource) -> Vec<Row> {
     let mut rows = Vec::new();
     for view in super::views(source) {
         let schema = super::schema_name(source, view.schema);
-        let called = view.view.iter().flat_map(|view| routines(source, &view.query));
+        let called = view.view.iter().flat_map(|view| called_routines(source, &view.query));
         rows.extend(called.map(|(other, routine)| {
             ROUTINES_OF_VIEWS.row_of_names(&source.database(), &[&schema, &view.name, &other, &routine])
         }));
@@ -84,7 +88,7 @@ fn routines_of_checks(source: &dyn CatalogSource) -> Vec<Row> {
     for table in super::tables(source) {
         let schema = super::schema_name(source, table.schema);
         for check in &table.checks {
-            rows.extend(routines(source, &check.condition).iter().map(|(other, routine)| {
+            rows.extend(called_routines(source, &check.condition).iter().map(|(other, routine)| {
                 ROUTINES_OF_CHECKS.row_of_names(&source.database(), &[&schema, &check.name, other, routine])
             }));
         }
@@ -95,13 +99,15 @@ fn routines_of_checks(source: &dyn CatalogSource) -> Vec<Row> {
 fn tables_of_constraints(source: &dyn CatalogSource) -> Vec<Row> {
     let mut rows = Vec::new();
     for table in super::tables(source) {
-        for constraint in constraints::of(&table) {
+        for constraint in constraints::of_table(&table) {
             let used = match &constraint.kind {
-                Kind::Check(_) => None,
-                Kind::ForeignKey(key) => source.relation(key.table),
-                Kind::PrimaryKey(_) | Kind::Unique(_) => Some(Arc::clone(&table)),
+                TableConstraintKind::Check(_) => None,
+                TableConstraintKind::ForeignKey(key) => source.relation(key.table),
+                TableConstraintKind::PrimaryKey(_) | TableConstraintKind::Unique(_) => {
+                    Some(Arc::clone(&table))
+                }
             };
-            let Some(used) = used.filter(|used| source.acts_for(used.owner)) else { continue };
+            let Some(used) = used.filter(|used| source.has_privs_of_role(used.owner)) else { continue };
             let schemas = [&used, &table].map(|table| super::schema_name(source, table.schema));
             let names = [&schemas[0], &used.name, &schemas[1], &constraint.name];
             rows.push(TABLES_OF_CONSTRAINTS.row_of_names(&source.database(), &names.map(String::as_str)));
@@ -112,7 +118,7 @@ fn tables_of_constraints(source: &dyn CatalogSource) -> Vec<Row> {
 
 fn columns_of_columns(source: &dyn CatalogSource) -> Vec<Row> {
     let mut rows = Vec::new();
-    for table in super::tables(source).iter().filter(|table| source.acts_for(table.owner)) {
+    for table in super::tables(source).iter().filter(|table| source.has_privs_of_role(table.owner)) {
         let schema = super::schema_name(source, table.schema);
         for column in &table.columns {
             let used = column.generated.iter().flat_map(|generated| &generated.columns);
@@ -126,19 +132,21 @@ fn columns_of_columns(source: &dyn CatalogSource) -> Vec<Row> {
     rows
 }
 
-/// Who may only read a column sees no triggers of it.
-const CHANGES: Rights = Rights::OF_COLUMN.without(Rights::SELECT);
+/// A column's triggers are visible only with a privilege other than SELECT on it.
+const NON_SELECT_PRIVILEGES: Privileges = Privileges::ALL_ON_COLUMN.without(Privileges::SELECT);
 
 fn columns_of_triggers(source: &dyn CatalogSource) -> Vec<Row> {
     let mut rows = Vec::new();
     for table in source.relations() {
         let schema = super::schema_name(source, table.schema);
         for trigger in &table.triggers {
-            let may = |attnum: &&i16| source.may(&table, Part::Column(**attnum), CHANGES);
-            let columns = trigger.columns.iter().filter(may);
+            let is_accessible = |attnum: &&i16| {
+                source.has_any_privilege(&table, Part::Column(**attnum), NON_SELECT_PRIVILEGES)
+            };
+            let columns = trigger.columns.iter().filter(is_accessible);
             let columns = columns.filter_map(|attnum| table.position_of(*attnum));
-            rows.extend(columns.map(|place| {
-                let names = [&schema, &trigger.name, &schema, &table.name, &table.columns[place].name];
+            rows.extend(columns.map(|position| {
+                let names = [&schema, &trigger.name, &schema, &table.name, &table.columns[position].name];
                 COLUMNS_OF_TRIGGERS.row_of_names(&source.database(), &names.map(String::as_str))
             }));
         }

@@ -1,7 +1,7 @@
-//! `information_schema.views`: views of the users and of the system.
+//! `information_schema.views`: user-defined and system views.
 
 use super::cell::*;
-use super::{CatalogSource, Row, all_views, definition, is_shown, views};
+use super::{CatalogSource, Row, all_views, can_see_table, definition, views};
 use crate::ast::TriggerTiming;
 use crate::catalog::{CheckOption, TriggerDesc};
 use crate::plan::print::Layout;
@@ -27,30 +27,30 @@ fn row(database: &str, schema: &str, view: &str, definition: Datum, check: &str,
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     let (database, context) = (source.database(), source.text());
-    let of_system =
+    let system_rows =
         all_views().map(|view| row(&database, view.schema, view.name, Datum::Null, "NONE", false));
-    let of_users = views(source).into_iter().filter(|view| is_shown(source, view)).map(|view| {
-        let is_own = source.acts_for(view.owner);
-        let shown = is_own.then(|| definition::view(source, &view, &context, Layout::default())).flatten();
+    let user_rows = views(source).into_iter().filter(|view| can_see_table(source, view)).map(|view| {
+        let is_owner = source.has_privs_of_role(view.owner);
+        let query = is_owner.then(|| definition::view(source, &view, &context, Layout::default())).flatten();
         let check = match view.view.as_ref().and_then(|view| view.check()) {
             None => "NONE",
             Some(CheckOption::Local) => "LOCAL",
             Some(CheckOption::Cascaded) => "CASCADED",
         };
         let schema = super::schema_name(source, view.schema);
-        let shown = shown.map_or(Datum::Null, Datum::text);
+        let query = query.map_or(Datum::Null, Datum::text);
         let is_updatable = definition::is_updatable(source, &view);
-        let mut row = row(&database, &schema, &view.name, shown, check, is_updatable);
-        let is_done = |event: fn(&TriggerDesc) -> bool| {
+        let mut row = row(&database, &schema, &view.name, query, check, is_updatable);
+        let has_instead_of = |event: fn(&TriggerDesc) -> bool| {
             yes_or_no(view.triggers.iter().any(|t| t.timing == TriggerTiming::InsteadOf && event(t)))
         };
         let by_triggers = [
-            ("is_trigger_updatable", is_done(|trigger| trigger.on_update)),
-            ("is_trigger_deletable", is_done(|trigger| trigger.on_delete)),
-            ("is_trigger_insertable_into", is_done(|trigger| trigger.on_insert)),
+            ("is_trigger_updatable", has_instead_of(|trigger| trigger.on_update)),
+            ("is_trigger_deletable", has_instead_of(|trigger| trigger.on_delete)),
+            ("is_trigger_insertable_into", has_instead_of(|trigger| trigger.on_insert)),
         ];
         VIEW.set(&mut row, &by_triggers);
         row
     });
-    of_system.chain(of_users).collect()
+    system_rows.chain(user_rows).collect()
 }

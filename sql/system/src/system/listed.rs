@@ -1,18 +1,24 @@
-//! Which of PostgreSQL's rows the catalog lists: those of what Cairn has, however it does that, and of the functions that these
-//! name. Beside them stands what PostgreSQL has only in extensions, or not at all.
+//! Selects the bootstrap rows that appear in Cairn's system catalogs.
+//!
+//! A row is listed if Cairn implements the object in any way, or if it is a support function that
+//! another listed row refers to. Functions that PostgreSQL has only in extensions, or not at all,
+//! get rows of their own (`needs_own_row`).
 
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
-use crate::catalog::absent;
+use crate::catalog::unsupported;
 use crate::func::aggregate::all_aggregates;
 use crate::func::table::all_table_functions;
 use crate::func::window::all_window_functions;
 use crate::func::{all_functions, cast, length_coercion, lookup_operator, support};
-use crate::types::facts::{FUNCTIONS, Fact, Named, OPERATORS, aggregate_facts, cast_facts};
+use crate::types::bootstrap::{
+    BootstrapEntry, BootstrapRow, FUNCTIONS, OPERATORS, aggregate_facts, cast_facts,
+};
 use crate::types::{Oid, TypeKind};
 
-/// Functions here that are syntax in PostgreSQL, or other functions.
+/// Cairn's built-ins that get no `pg_proc` row, because PostgreSQL implements them as syntax or
+/// under other names.
 const UNLISTED: [&str; 18] = [
     "array_slice",
     "array_subscript",
@@ -34,9 +40,10 @@ const UNLISTED: [&str; 18] = [
     "user",
 ];
 
-/// Whether a function of Cairn's has a row of its own. One with a name of PostgreSQL's has theirs, which may take its arguments
-/// by defaults or conversions.
-pub fn is_own(name: &str, args: &[TypeKind]) -> bool {
+/// Returns whether a Cairn built-in needs a `pg_proc` row of its own. If PostgreSQL has a function
+/// with the same name, its rows are used instead, since they may accept the arguments through
+/// defaults or casts.
+pub fn needs_own_row(name: &str, args: &[TypeKind]) -> bool {
     // These belong to `information_schema`, not to `pg_catalog`.
     if name.starts_with("_pg_") {
         return false;
@@ -46,76 +53,77 @@ pub fn is_own(name: &str, args: &[TypeKind]) -> bool {
 }
 
 /// Rows of `pg_operator`.
-pub fn operators() -> impl Iterator<Item = &'static Named> {
-    static LISTED: LazyLock<Vec<&'static Named>> = LazyLock::new(|| {
-        let is_there = |operator: &&Named| {
+pub fn operators() -> impl Iterator<Item = &'static BootstrapEntry> {
+    static LISTED: LazyLock<Vec<&'static BootstrapEntry>> = LazyLock::new(|| {
+        let is_supported = |operator: &&BootstrapEntry| {
             let Some(operands) = kinds(&operator.args) else { return false };
-            lookup_operator(operator.name).iter().any(|own| own.args == operands.as_slice())
-                || !absent::is_operator(operator.name, &operands)
+            lookup_operator(operator.name).iter().any(|builtin| builtin.args == operands.as_slice())
+                || !unsupported::is_operator(operator.name, &operands)
         };
-        OPERATORS.all().filter(is_there).collect()
+        OPERATORS.all().filter(is_supported).collect()
     });
     LISTED.iter().copied()
 }
 
 /// Rows of `pg_cast`.
-pub fn casts() -> impl Iterator<Item = Fact> {
-    all_casts().filter(|fact| has_cast(*fact))
+pub fn casts() -> impl Iterator<Item = BootstrapRow> {
+    all_casts().filter(|row| has_cast(*row))
 }
 
 /// Rows of `pg_aggregate`.
-pub fn aggregates() -> impl Iterator<Item = Fact> {
-    let own: BTreeSet<Oid> = all_aggregates().filter_map(|own| FUNCTIONS.find(own.name, own.args)).collect();
-    aggregate_facts().filter(move |fact| own.contains(&fact.oid("aggfnoid")))
+pub fn aggregates() -> impl Iterator<Item = BootstrapRow> {
+    let builtin: BTreeSet<Oid> =
+        all_aggregates().filter_map(|builtin| FUNCTIONS.find(builtin.name, builtin.args)).collect();
+    aggregate_facts().filter(move |row| builtin.contains(&row.oid("aggfnoid")))
 }
 
 /// Rows of `pg_proc`.
-pub fn functions() -> impl Iterator<Item = &'static Named> {
+pub fn functions() -> impl Iterator<Item = &'static BootstrapEntry> {
     let mut listed: BTreeSet<Oid> = all_functions().map(|(oid, _)| oid).collect();
-    let others = all_aggregates().map(|own| (own.name, own.args));
-    let others = others.chain(all_window_functions().map(|own| (own.name, own.args)));
-    let others = others.chain(all_table_functions().map(|own| (own.name, own.args)));
+    let others = all_aggregates().map(|builtin| (builtin.name, builtin.args));
+    let others = others.chain(all_window_functions().map(|builtin| (builtin.name, builtin.args)));
+    let others = others.chain(all_table_functions().map(|builtin| (builtin.name, builtin.args)));
     listed.extend(others.filter_map(|(name, args)| FUNCTIONS.find(name, args)));
-    let of_lacking: BTreeSet<Oid> =
-        all_casts().filter(|fact| !has_cast(*fact)).map(|fact| fact.oid("castfunc")).collect();
-    let is_called = |function: &&Named| {
+    let unsupported_cast_funcs: BTreeSet<Oid> =
+        all_casts().filter(|row| !has_cast(*row)).map(|row| row.oid("castfunc")).collect();
+    let is_callable = |function: &&BootstrapEntry| {
         let is_possible = |args: Vec<TypeKind>| {
-            !args.contains(&TypeKind::Cstring) && !absent::is_function(function.name, &args)
+            !args.contains(&TypeKind::Cstring) && !unsupported::is_function(function.name, &args)
         };
         !listed.contains(&function.oid)
-            && !of_lacking.contains(&function.oid)
-            && TypeKind::from_oid(function.fact.oid("prorettype")).is_some()
+            && !unsupported_cast_funcs.contains(&function.oid)
+            && TypeKind::from_oid(function.row.oid("prorettype")).is_some()
             && kinds(&function.args).is_some_and(is_possible)
     };
-    let called: Vec<Oid> = FUNCTIONS.all().filter(is_called).map(|function| function.oid).collect();
-    listed.extend(called);
-    listed.extend(support::NAMED.iter().copied());
+    let callable: Vec<Oid> = FUNCTIONS.all().filter(is_callable).map(|function| function.oid).collect();
+    listed.extend(callable);
+    listed.extend(support::CORE_SUPPORT_OIDS.iter().copied());
     listed.extend(
         operators()
-            .flat_map(|operator| ["oprcode", "oprrest", "oprjoin"].map(|column| operator.fact.oid(column))),
+            .flat_map(|operator| ["oprcode", "oprrest", "oprjoin"].map(|column| operator.row.oid(column))),
     );
-    listed.extend(casts().map(|fact| fact.oid("castfunc")));
-    let parts = aggregates().flat_map(Fact::cells).filter(|(column, _)| column.ends_with("fn"));
+    listed.extend(casts().map(|row| row.oid("castfunc")));
+    let parts = aggregates().flat_map(BootstrapRow::cells).filter(|(column, _)| column.ends_with("fn"));
     listed.extend(parts.filter_map(|(_, oid)| oid?.parse::<Oid>().ok()));
-    let planners: Vec<Oid> =
-        listed.iter().filter_map(|oid| Some(FUNCTIONS.get(*oid)?.fact.oid("prosupport"))).collect();
-    listed.extend(planners);
+    let support_funcs: Vec<Oid> =
+        listed.iter().filter_map(|oid| Some(FUNCTIONS.get(*oid)?.row.oid("prosupport"))).collect();
+    listed.extend(support_funcs);
     listed.into_iter().filter_map(|oid| FUNCTIONS.get(oid))
 }
 
-fn all_casts() -> impl Iterator<Item = Fact> {
+fn all_casts() -> impl Iterator<Item = BootstrapRow> {
     cast_facts()
 }
 
-fn has_cast(fact: Fact) -> bool {
-    match kinds(&[fact.oid("castsource"), fact.oid("casttarget")]).as_deref() {
+fn has_cast(row: BootstrapRow) -> bool {
+    match kinds(&[row.oid("castsource"), row.oid("casttarget")]).as_deref() {
         Some([from, to]) if from == to => length_coercion(*to).is_some(),
         Some([from, to]) => cast(*from, *to).is_some(),
         _ => false,
     }
 }
 
-/// `None`: Cairn lacks one of the types.
+/// Maps type OIDs to types. Returns `None` if Cairn lacks any of them.
 fn kinds(types: &[Oid]) -> Option<Vec<TypeKind>> {
     types.iter().map(|oid| TypeKind::from_oid(*oid)).collect()
 }

@@ -1,12 +1,14 @@
-//! System views: `pg_catalog` and `information_schema`, computed from the catalog.
+//! System views: `pg_catalog` and `information_schema`, computed from the descriptors on demand.
 //!
-//! A view is a file: its columns (PostgreSQL 15's, in order) and a function from a [`CatalogSource`]
-//! to rows. What Cairn has no objects for is listed in `empty`.
+//! Each file declares one view or a few related ones: the columns, which match PostgreSQL 15's in
+//! name and order, and a function that builds the rows from a [`CatalogSource`]. PostgreSQL's
+//! system tables are implemented as such views too. `empty` declares the views for features that
+//! Cairn lacks.
 
 use std::sync::Arc;
 
 use crate::catalog::dependency::Part;
-use crate::catalog::privilege::{Granted, Rights};
+use crate::catalog::privilege::{AclItem, Privileges};
 use crate::catalog::system::{
     CatalogSource, Row, Rows, SequenceEntry, SystemView, all_views, register, schemas,
 };
@@ -15,7 +17,7 @@ use crate::inspect;
 use crate::role::Roles;
 use crate::types::{Datum, Oid, TypeKind};
 
-/// Declares a file's view, whose rows its function `rows` makes.
+/// Declares the module's `VIEW`, whose rows come from the module's `rows` function.
 macro_rules! view {
     ($schema:ident $name:literal $oid:literal { $($column:literal $kind:ident),* $(,)? }) => {
         pub static VIEW: super::SystemView = super::SystemView {
@@ -28,7 +30,7 @@ macro_rules! view {
     };
 }
 
-/// Declares several views of a file, each with the function that makes its rows.
+/// Declares several views, each with the function that builds its rows.
 macro_rules! views {
     ($schema:ident { $($view:ident $name:literal $oid:literal $rows:ident { $($column:literal $kind:ident),* $(,)? })* }) => {
         $(pub static $view: super::SystemView = super::SystemView {
@@ -146,7 +148,7 @@ mod relation;
 pub mod routine;
 mod standard_domains;
 
-pub use cell::{HEAP, constraint_oid, natural_storage, visible};
+pub use cell::{HEAP, constraint_oid, default_storage, is_index_visible};
 pub use information_type::type_property;
 pub use pg_description::comment;
 pub use relation::{Relation, find_relation, is_visible};
@@ -260,15 +262,15 @@ static VIEWS: &[&SystemView] = &[
     &information_sequences::VIEW,
     &information_tables::VIEW,
     &information_privileges::OF_TABLES,
-    &information_privileges::OF_TABLES_TO_ROLES,
+    &information_privileges::ROLE_TABLE_GRANTS,
     &information_privileges::OF_COLUMNS,
-    &information_privileges::OF_COLUMNS_TO_ROLES,
+    &information_privileges::ROLE_COLUMN_GRANTS,
     &information_privileges::OF_ROUTINES,
-    &information_privileges::OF_ROUTINES_TO_ROLES,
+    &information_privileges::ROLE_ROUTINE_GRANTS,
     &information_privileges::OF_TYPES,
-    &information_privileges::OF_TYPES_TO_ROLES,
+    &information_privileges::ROLE_UDT_GRANTS,
     &information_privileges::USAGE,
-    &information_privileges::USAGE_TO_ROLES,
+    &information_privileges::ROLE_USAGE_GRANTS,
     &information_triggers::VIEW,
     &information_routines::VIEW,
     &information_parameters::VIEW,
@@ -289,18 +291,18 @@ pub fn install() {
     register(VIEWS.iter().chain(empty::VIEWS).copied(), inspect::views());
 }
 
-/// A schema's name by OID (empty when it is gone).
+/// Returns a schema's name, or an empty string if it no longer exists.
 pub fn schema_name(source: &dyn CatalogSource, oid: Oid) -> String {
     source.schema_name(oid)
 }
 
-/// The OID of a session's database.
+/// Returns the OID of the named database, or that of `postgres` if there is none.
 fn database_oid(source: &dyn CatalogSource, name: &str) -> Oid {
     let databases = source.databases();
     databases.iter().find(|database| database.name == name).map_or(cell::POSTGRES_DATABASE, |found| found.id)
 }
 
-/// Schema and name of a type as `pg_type` has them.
+/// Returns the schema and name of a type as they appear in `pg_type`.
 fn type_name(source: &dyn CatalogSource, types: &[Arc<TableDesc>], kind: TypeKind) -> (Oid, String) {
     let scalar = kind.element().unwrap_or(kind).oid();
     match types.iter().find(|ty| ty.id == scalar) {
@@ -309,7 +311,7 @@ fn type_name(source: &dyn CatalogSource, types: &[Arc<TableDesc>], kind: TypeKin
     }
 }
 
-/// The extension that a type belongs to, once somebody has created that.
+/// Returns the extension that provides a type, if it is installed.
 fn extension_of(source: &dyn CatalogSource, kind: TypeKind) -> Option<Arc<TableDesc>> {
     let name = kind.element().unwrap_or(kind).name();
     let all = if kind.is_extension() { source.extensions() } else { Vec::new() };
@@ -320,49 +322,63 @@ fn schema_of_builtin(source: &dyn CatalogSource, kind: TypeKind) -> Oid {
     extension_of(source, kind).map_or(oids::PG_CATALOG, |extension| extension.schema)
 }
 
-/// Whether the standard's views show a table or view to the session: who has no right there sees nothing of it.
-fn is_shown(source: &dyn CatalogSource, table: &TableDesc) -> bool {
-    may_somewhere(source, table, Rights::of(table.kind))
+/// Returns whether `information_schema` shows a table or view to the session, which requires some
+/// privilege on it.
+fn can_see_table(source: &dyn CatalogSource, table: &TableDesc) -> bool {
+    has_table_or_column_privilege(source, table, Privileges::all_for(table.kind))
 }
 
-/// Whether they show its constraints and triggers: who may only read it sees none.
-fn shows_rules(source: &dyn CatalogSource, table: &TableDesc) -> bool {
-    may_somewhere(source, table, Rights::of(table.kind).without(Rights::SELECT))
+/// Returns whether `information_schema` shows a table's constraints and triggers, which requires a
+/// privilege other than SELECT.
+fn can_see_constraints(source: &dyn CatalogSource, table: &TableDesc) -> bool {
+    has_table_or_column_privilege(source, table, Privileges::all_for(table.kind).without(Privileges::SELECT))
 }
 
-/// Whether the session owns a table or view, or has one of some rights on it or on one of its columns.
-fn may_somewhere(source: &dyn CatalogSource, table: &TableDesc, rights: Rights) -> bool {
-    let of_column = |attnum| source.may(table, Part::Column(attnum), rights.within(Rights::OF_COLUMN));
-    source.may(table, Part::Whole, rights) || table.columns.iter().any(|column| of_column(column.attnum))
+/// Returns whether the session owns a table or view, or has any of the privileges on it or on one
+/// of its columns.
+fn has_table_or_column_privilege(
+    source: &dyn CatalogSource,
+    table: &TableDesc,
+    privileges: Privileges,
+) -> bool {
+    let on_column = |attnum| {
+        source.has_any_privilege(
+            table,
+            Part::Column(attnum),
+            privileges.intersection(Privileges::ALL_ON_COLUMN),
+        )
+    };
+    source.has_any_privilege(table, Part::Whole, privileges)
+        || table.columns.iter().any(|column| on_column(column.attnum))
 }
 
-/// Tables without the sequences.
+/// Returns the relations that are tables.
 fn tables(source: &dyn CatalogSource) -> Vec<Arc<TableDesc>> {
     source.relations().into_iter().filter(|t| t.kind == RelationKind::Table).collect()
 }
 
-/// The users' views.
+/// Returns the user-defined views.
 fn views(source: &dyn CatalogSource) -> Vec<Arc<TableDesc>> {
     source.relations().into_iter().filter(|table| table.is_view()).collect()
 }
 
-/// Sequences with their parameters.
+/// Returns the sequences with their parameters and state.
 fn sequences(source: &dyn CatalogSource) -> Vec<(Arc<TableDesc>, SequenceEntry)> {
     let sequences = source.relations().into_iter().filter(|t| t.kind == RelationKind::Sequence);
     sequences.filter_map(|t| source.sequence(t.id).map(|s| (t, s))).collect()
 }
 
-/// Who has which rights on an object or a column; NULL: as it is by default.
-fn grants(roles: &Roles, object: &TableDesc, part: Part) -> Datum {
-    object.grants.get(&part).map_or(Datum::Null, |list| shown_grants(roles, list))
+/// Returns the ACL of an object or column as `aclitem[]`, or NULL if it has the default ACL.
+fn acl_cell(roles: &Roles, object: &TableDesc, part: Part) -> Datum {
+    object.grants.get(&part).map_or(Datum::Null, |acl| acl_to_datum(roles, acl))
 }
 
-/// A list as `aclitem[]`.
-pub fn shown_grants(roles: &Roles, list: &[Granted]) -> Datum {
-    Datum::array(TypeKind::Aclitem, list.iter().map(|granted| Datum::text(granted.show(roles))).collect())
+/// Converts an ACL to `aclitem[]`.
+pub fn acl_to_datum(roles: &Roles, acl: &[AclItem]) -> Datum {
+    Datum::array(TypeKind::Aclitem, acl.iter().map(|item| Datum::text(item.format(roles))).collect())
 }
 
-/// Name of the role that owns something.
+/// Returns the name of an object's owner.
 fn owner_name(roles: &Roles, object: &TableDesc) -> String {
     roles
         .get(object.owner)

@@ -1,52 +1,57 @@
-//! Keys, bounds and conditions of partitions as text.
+//! Deparses partition keys, bounds and constraints, and walks partition trees for
+//! `pg_partition_tree` and `pg_partition_ancestors`.
 
 use std::sync::Arc;
 
 use super::CatalogSource;
 use super::cell::Datum;
-use super::definition::{compared_part, defined_part};
-use crate::catalog::{BoundValue, Edge, IndexColumn, PartitionBound, PartitionKey, TableDesc};
+use super::definition::{key_definition, key_operand};
+use crate::catalog::{BoundValue, IndexColumn, PartitionBound, PartitionKey, RangeBoundDatum, TableDesc};
 use crate::expr::Scalar;
 use crate::expr::deparse::deparse;
 use crate::func::quote_literal;
 use crate::types::keyword::quote_identifier;
 use crate::types::{Oid, TextContext, TypeKind, text_of};
 
-/// A value as a bound has it.
-fn shown_value(value: &BoundValue, context: &TextContext) -> String {
-    let Some(shown) = text_of(&value.value, value.ty, context) else { return "NULL".to_owned() };
+/// Formats a value as it appears in FOR VALUES.
+fn format_bound_value(value: &BoundValue, context: &TextContext) -> String {
+    let Some(text) = text_of(&value.value, value.ty, context) else { return "NULL".to_owned() };
     match (value.ty.kind, &value.value) {
         (_, Datum::Bool(value)) => value.to_string(),
-        (TypeKind::Int4, _) if !shown.starts_with('-') => shown.to_string(),
+        (TypeKind::Int4, _) if !text.starts_with('-') => text.to_string(),
         (TypeKind::Numeric, _)
-            if shown.starts_with(|c: char| c.is_ascii_digit()) && shown.contains(['.', 'e', 'E']) =>
+            if text.starts_with(|c: char| c.is_ascii_digit()) && text.contains(['.', 'e', 'E']) =>
         {
-            shown.to_string()
+            text.to_string()
         }
-        _ => quote_literal(&shown),
+        _ => quote_literal(&text),
     }
 }
 
-/// Where a range begins or ends: `(1, MINVALUE)`.
-pub fn shown_edges(edges: &[Edge], context: &TextContext) -> String {
-    let shown = edges.iter().map(|edge| match edge {
-        Edge::Least => "MINVALUE".to_owned(),
-        Edge::Greatest => "MAXVALUE".to_owned(),
-        Edge::Value(value) => shown_value(value, context),
+/// Formats the lower or upper bound of a range: `(1, MINVALUE)`.
+pub fn format_range_bound(datums: &[RangeBoundDatum], context: &TextContext) -> String {
+    let text = datums.iter().map(|datum| match datum {
+        RangeBoundDatum::MinValue => "MINVALUE".to_owned(),
+        RangeBoundDatum::MaxValue => "MAXVALUE".to_owned(),
+        RangeBoundDatum::Value(value) => format_bound_value(value, context),
     });
-    format!("({})", shown.collect::<Vec<_>>().join(", "))
+    format!("({})", text.collect::<Vec<_>>().join(", "))
 }
 
-/// `FOR VALUES IN (1, 2)`
-pub fn shown_bound(bound: &PartitionBound, context: &TextContext) -> String {
+/// Formats a partition bound: `FOR VALUES IN (1, 2)`.
+pub fn format_bound(bound: &PartitionBound, context: &TextContext) -> String {
     match bound {
         PartitionBound::Default => "DEFAULT".to_owned(),
         PartitionBound::List(values) => {
-            let values: Vec<String> = values.iter().map(|value| shown_value(value, context)).collect();
+            let values: Vec<String> = values.iter().map(|value| format_bound_value(value, context)).collect();
             format!("FOR VALUES IN ({})", values.join(", "))
         }
         PartitionBound::Range { from, to } => {
-            format!("FOR VALUES FROM {} TO {}", shown_edges(from, context), shown_edges(to, context))
+            format!(
+                "FOR VALUES FROM {} TO {}",
+                format_range_bound(from, context),
+                format_range_bound(to, context)
+            )
         }
         PartitionBound::Hash { modulus, remainder } => {
             format!("FOR VALUES WITH (modulus {modulus}, remainder {remainder})")
@@ -54,27 +59,27 @@ pub fn shown_bound(bound: &PartitionBound, context: &TextContext) -> String {
     }
 }
 
-/// `RANGE (a, b)`
-pub fn shown_key(source: &dyn CatalogSource, table: &TableDesc) -> Option<String> {
-    let key = table.partitioned.as_ref()?;
+/// Formats a table's partition key: `RANGE (a, b)`. Returns `None` if the table is not partitioned.
+pub fn format_key(source: &dyn CatalogSource, table: &TableDesc) -> Option<String> {
+    let key = table.partition_key.as_ref()?;
     let part = |part: &IndexColumn| {
-        let mut text = defined_part(source, table, part, false);
+        let mut text = key_definition(source, table, part, false);
         if let Some(collation) = &part.collation {
             text += &format!(" COLLATE {}", quote_identifier(collation));
         }
-        if let Some(class) = &part.class {
+        if let Some(class) = &part.opclass {
             text += &format!(" {class}");
         }
         text
     };
     let parts: Vec<String> = key.columns.iter().map(part).collect();
-    Some(format!("{} ({})", key.strategy.word(), parts.join(", ")))
+    Some(format!("{} ({})", key.strategy.keyword(), parts.join(", ")))
 }
 
-fn joined(parts: &[String], word: &str) -> String {
+fn join_conditions(parts: &[String], separator: &str) -> String {
     match parts {
         [one] => one.clone(),
-        parts => format!("({})", parts.join(word)),
+        parts => format!("({})", parts.join(separator)),
     }
 }
 
@@ -82,30 +87,31 @@ fn constant(value: &BoundValue) -> String {
     deparse(&Scalar::Const { value: value.value.clone(), ty: value.ty }, &|_| String::new())
 }
 
-/// What a range asks at one of its ends of columns that are not equal at both.
-fn beyond(columns: &[String], edges: &[Edge], is_lower: bool) -> Option<String> {
+/// Returns the condition for the lower or upper bound of a range. `columns` starts after the
+/// leading key columns that are equal in both bounds.
+fn range_bound_condition(columns: &[String], datums: &[RangeBoundDatum], is_lower: bool) -> Option<String> {
     let mut arms = Vec::new();
-    for (n, edge) in edges.iter().enumerate() {
-        let Edge::Value(value) = edge else { break };
-        let next = edges.get(n + 1);
+    for (n, datum) in datums.iter().enumerate() {
+        let RangeBoundDatum::Value(value) = datum else { break };
+        let next = datums.get(n + 1);
         let operator = match (is_lower, next) {
-            (true, Some(Edge::Value(_) | Edge::Greatest)) => ">",
+            (true, Some(RangeBoundDatum::Value(_) | RangeBoundDatum::MaxValue)) => ">",
             (true, _) => ">=",
-            (false, Some(Edge::Greatest)) => "<=",
+            (false, Some(RangeBoundDatum::MaxValue)) => "<=",
             (false, _) => "<",
         };
-        let equal = columns.iter().zip(edges).take(n).filter_map(|(column, edge)| match edge {
-            Edge::Value(value) => Some(format!("({column} = {})", constant(value))),
+        let equal = columns.iter().zip(datums).take(n).filter_map(|(column, datum)| match datum {
+            RangeBoundDatum::Value(value) => Some(format!("({column} = {})", constant(value))),
             _ => None,
         });
         let last = format!("({} {operator} {})", columns[n], constant(value));
-        arms.push(joined(&equal.chain([last]).collect::<Vec<_>>(), " AND "));
+        arms.push(join_conditions(&equal.chain([last]).collect::<Vec<_>>(), " AND "));
     }
-    (!arms.is_empty()).then(|| joined(&arms, " OR "))
+    (!arms.is_empty()).then(|| join_conditions(&arms, " OR "))
 }
 
-/// The conditions that a bound stands for, but for those on NULL.
-fn conditions(bound: &PartitionBound, columns: &[String], parent: Oid) -> Vec<String> {
+/// Returns the conditions that a bound implies, without the NULL tests.
+fn value_conditions(bound: &PartitionBound, columns: &[String], parent: Oid) -> Vec<String> {
     match bound {
         PartitionBound::Default => Vec::new(),
         PartitionBound::List(values) => {
@@ -117,8 +123,8 @@ fn conditions(bound: &PartitionBound, columns: &[String], parent: Oid) -> Vec<St
             }
         }
         PartitionBound::Range { from, to } => {
-            let is_equal = |(from, to): &(&Edge, &Edge)| match (from, to) {
-                (Edge::Value(from), Edge::Value(to)) => constant(from) == constant(to),
+            let is_equal = |(from, to): &(&RangeBoundDatum, &RangeBoundDatum)| match (from, to) {
+                (RangeBoundDatum::Value(from), RangeBoundDatum::Value(to)) => constant(from) == constant(to),
                 _ => false,
             };
             let equal = from.iter().zip(to).take_while(is_equal).count();
@@ -126,13 +132,13 @@ fn conditions(bound: &PartitionBound, columns: &[String], parent: Oid) -> Vec<St
                 .iter()
                 .zip(from)
                 .take(equal)
-                .filter_map(|(column, edge)| match edge {
-                    Edge::Value(value) => Some(format!("({column} = {})", constant(value))),
+                .filter_map(|(column, datum)| match datum {
+                    RangeBoundDatum::Value(value) => Some(format!("({column} = {})", constant(value))),
                     _ => None,
                 })
                 .collect();
-            all.extend(beyond(&columns[equal..], &from[equal..], true));
-            all.extend(beyond(&columns[equal..], &to[equal..], false));
+            all.extend(range_bound_condition(&columns[equal..], &from[equal..], true));
+            all.extend(range_bound_condition(&columns[equal..], &to[equal..], false));
             all
         }
         PartitionBound::Hash { modulus, remainder } => {
@@ -142,91 +148,91 @@ fn conditions(bound: &PartitionBound, columns: &[String], parent: Oid) -> Vec<St
     }
 }
 
-/// The same with what is asked of NULL.
-fn with_nulls(bound: &PartitionBound, columns: &[String], parent: Oid) -> Vec<String> {
-    let own = conditions(bound, columns, parent);
+/// Returns the conditions that a bound implies, including the NULL tests.
+fn bound_conditions(bound: &PartitionBound, columns: &[String], parent: Oid) -> Vec<String> {
+    let value_tests = value_conditions(bound, columns, parent);
     let has_null = matches!(bound, PartitionBound::List(values) if values.iter().any(|v| v.value.is_null()));
     match bound {
-        PartitionBound::Hash { .. } | PartitionBound::Default => own,
+        PartitionBound::Hash { .. } | PartitionBound::Default => value_tests,
         _ if has_null => {
-            let parts: Vec<String> = [format!("({} IS NULL)", columns[0])].into_iter().chain(own).collect();
-            vec![joined(&parts, " OR ")]
+            let parts: Vec<String> =
+                [format!("({} IS NULL)", columns[0])].into_iter().chain(value_tests).collect();
+            vec![join_conditions(&parts, " OR ")]
         }
-        _ => columns.iter().map(|column| format!("({column} IS NOT NULL)")).chain(own).collect(),
+        _ => columns.iter().map(|column| format!("({column} IS NOT NULL)")).chain(value_tests).collect(),
     }
 }
 
-fn own_conditions(
+fn partition_conditions(
     source: &dyn CatalogSource,
     partition: &TableDesc,
     parent: &TableDesc,
     key: &PartitionKey,
 ) -> Vec<String> {
-    let columns: Vec<String> = key.columns.iter().map(|part| compared_part(source, parent, part)).collect();
+    let columns: Vec<String> = key.columns.iter().map(|part| key_operand(source, parent, part)).collect();
     let Some(bound) = &partition.bound else { return Vec::new() };
     if !matches!(bound, PartitionBound::Default) {
-        return with_nulls(bound, &columns, parent.id);
+        return bound_conditions(bound, &columns, parent.id);
     }
     let relations = source.relations();
     let others = relations.iter().filter(|other| other.partition_of() == Some(parent.id));
     let others = others.filter_map(|other| other.bound.as_ref());
     let all: Vec<String> = others
         .filter(|other| !matches!(other, PartitionBound::Default))
-        .map(|other| joined(&with_nulls(other, &columns, parent.id), " AND "))
+        .map(|other| join_conditions(&bound_conditions(other, &columns, parent.id), " AND "))
         .collect();
-    if all.is_empty() { Vec::new() } else { vec![format!("(NOT {})", joined(&all, " OR "))] }
+    if all.is_empty() { Vec::new() } else { vec![format!("(NOT {})", join_conditions(&all, " OR "))] }
 }
 
-/// What the rows of a partition fulfil; `None`: it is none, or may have any.
+/// Deparses the partition constraint of a table, including those of its ancestors. Returns `None`
+/// if the table is not a partition or accepts all rows.
 pub fn constraint(source: &dyn CatalogSource, table: Oid) -> Option<String> {
     let (mut all, mut next) = (Vec::new(), source.relation(table));
     while let Some(partition) = next.take() {
         let Some(parent) = partition.partition_of().and_then(|parent| source.relation(parent)) else { break };
-        if let Some(key) = &parent.partitioned {
-            all.splice(0..0, own_conditions(source, &partition, &parent, key));
+        if let Some(key) = &parent.partition_key {
+            all.splice(0..0, partition_conditions(source, &partition, &parent, key));
         }
         next = Some(parent);
     }
-    (!all.is_empty()).then(|| joined(&all, " AND "))
+    (!all.is_empty()).then(|| join_conditions(&all, " AND "))
 }
 
-/// A table or an index in a tree of partitions.
+/// A table or index in a partition tree.
 #[derive(Clone, Copy, Debug)]
-pub struct Node {
-    /// OID.
+pub struct PartitionTreeEntry {
     pub id: Oid,
-    /// What it is a partition of.
     pub parent: Option<Oid>,
-    /// Whether it has no partitions of its own, nor could.
+    /// False for a partitioned table or index, even if it has no partitions.
     pub is_leaf: bool,
 }
 
-/// All partitioned tables and partitions, and their indexes.
-pub fn nodes(source: &dyn CatalogSource) -> Vec<Node> {
+/// Returns all partitioned tables and partitions, and their indexes.
+pub fn nodes(source: &dyn CatalogSource) -> Vec<PartitionTreeEntry> {
     let is_part = |table: &&Arc<TableDesc>| table.is_partitioned() || table.is_partition();
     let mut nodes = Vec::new();
     for table in source.relations().iter().filter(is_part) {
         let is_leaf = !table.is_partitioned();
-        nodes.push(Node { id: table.id, parent: table.partition_of(), is_leaf });
+        nodes.push(PartitionTreeEntry { id: table.id, parent: table.partition_of(), is_leaf });
         let indexes = table.indexes.iter().filter(|index| table.is_partitioned() || index.parent.is_some());
-        nodes.extend(indexes.map(|index| Node { id: index.id, parent: index.parent, is_leaf }));
+        nodes.extend(indexes.map(|index| PartitionTreeEntry { id: index.id, parent: index.parent, is_leaf }));
     }
     nodes
 }
 
-/// A table or an index with all above it, the nearest first.
-pub fn ancestors(nodes: &[Node], id: Oid) -> Vec<Node> {
+/// Returns a node followed by its ancestors, nearest first.
+pub fn ancestors(nodes: &[PartitionTreeEntry], id: Oid) -> Vec<PartitionTreeEntry> {
     let find = |id: Oid| nodes.iter().find(|node| node.id == id).copied();
     std::iter::successors(find(id), |node| find(node.parent?)).collect()
 }
 
-/// The same with all below it, and how deep they are there.
-pub fn tree(nodes: &[Node], id: Oid) -> Vec<(Node, i32)> {
-    let mut found: Vec<(Node, i32)> =
+/// Returns a node and its descendants in breadth-first order, each with its depth.
+pub fn tree(nodes: &[PartitionTreeEntry], id: Oid) -> Vec<(PartitionTreeEntry, i32)> {
+    let mut found: Vec<(PartitionTreeEntry, i32)> =
         nodes.iter().filter(|node| node.id == id).map(|node| (*node, 0)).collect();
-    let mut at = 0;
-    while let Some((parent, level)) = found.get(at).copied() {
-        at += 1;
+    let mut next = 0;
+    while let Some((parent, level)) = found.get(next).copied() {
+        next += 1;
         found.extend(
             nodes.iter().filter(|node| node.parent == Some(parent.id)).map(|node| (*node, level + 1)),
         );

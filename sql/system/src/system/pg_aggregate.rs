@@ -1,4 +1,5 @@
-//! `pg_aggregate`: what aggregates are made of. Built-in ones are not made of functions here, and show PostgreSQL's.
+//! `pg_aggregate`: the support functions of aggregates. Cairn's built-in aggregates have no support
+//! functions, so their rows show PostgreSQL's.
 
 use super::cell::*;
 use super::{CatalogSource, Row};
@@ -16,14 +17,14 @@ fn function(found: Option<&FunctionRef>) -> Datum {
     oid(found.map_or(0, FunctionRef::oid))
 }
 
-/// An aggregate as if it were made of nothing.
-fn plain(id: u32, kind: u8, direct: usize) -> Row {
+/// Builds a row for an aggregate without support functions.
+fn base_row(id: u32, kind: u8, direct: usize) -> Row {
     let mut row =
         VIEW.row(&[("aggfnoid", oid(id)), ("aggkind", letter(kind)), ("aggnumdirectargs", int2(direct))]);
     let functions = ["aggtransfn", "aggfinalfn", "aggcombinefn", "aggserialfn", "aggdeserialfn"];
-    let of_moving = ["aggmtransfn", "aggminvtransfn", "aggmfinalfn"];
+    let moving_functions = ["aggmtransfn", "aggminvtransfn", "aggmfinalfn"];
     let others = ["aggsortop", "aggtranstype", "aggmtranstype"];
-    for name in functions.into_iter().chain(of_moving).chain(others) {
+    for name in functions.into_iter().chain(moving_functions).chain(others) {
         VIEW.set(&mut row, &[(name, oid(0))]);
     }
     VIEW.set(
@@ -40,40 +41,43 @@ fn plain(id: u32, kind: u8, direct: usize) -> Row {
     row
 }
 
-fn defined(id: u32, aggregate: &AggregateDesc) -> Row {
-    let mut row = plain(id, aggregate.kind(), aggregate.direct.unwrap_or(0));
-    let first = |course: &Transition| course.first.as_deref().map_or(Datum::Null, text);
-    let course = &aggregate.course;
-    let sorts = aggregate.sort_operator.as_ref().and_then(|operator| match operator {
+fn user_aggregate_row(id: u32, aggregate: &AggregateDesc) -> Row {
+    let mut row = base_row(id, aggregate.kind(), aggregate.direct_arg_count.unwrap_or(0));
+    let initial_value =
+        |transition: &Transition| transition.initial_value.as_deref().map_or(Datum::Null, text);
+    let transition = &aggregate.transition;
+    let sort_op = aggregate.sort_operator.as_ref().and_then(|operator| match operator {
         FunctionRef::Defined(id) => Some(*id),
-        FunctionRef::BuiltIn(..) => operator.builtin().and_then(|own| operator_oid(own.symbol, own.args)),
+        FunctionRef::BuiltIn(..) => {
+            operator.builtin().and_then(|builtin| operator_oid(builtin.symbol, builtin.args))
+        }
     });
     VIEW.set(
         &mut row,
         &[
-            ("aggtransfn", function(Some(&course.function))),
-            ("aggfinalfn", function(course.last.as_ref())),
+            ("aggtransfn", function(Some(&transition.function))),
+            ("aggfinalfn", function(transition.final_function.as_ref())),
             ("aggcombinefn", function(aggregate.combine.as_ref())),
-            ("aggfinalextra", flag(course.is_extra)),
-            ("aggfinalmodify", letter(course.modify)),
-            ("aggsortop", oid(sorts.unwrap_or(0))),
-            ("aggtranstype", oid(course.state.kind.oid())),
-            ("aggtransspace", int4(course.space)),
-            ("agginitval", first(course)),
+            ("aggfinalextra", flag(transition.final_extra)),
+            ("aggfinalmodify", letter(transition.final_modify)),
+            ("aggsortop", oid(sort_op.unwrap_or(0))),
+            ("aggtranstype", oid(transition.state.kind.oid())),
+            ("aggtransspace", int4(transition.space)),
+            ("agginitval", initial_value(transition)),
         ],
     );
-    if let Some((course, back)) = &aggregate.moving {
+    if let Some((transition, inverse)) = &aggregate.moving {
         VIEW.set(
             &mut row,
             &[
-                ("aggmtransfn", function(Some(&course.function))),
-                ("aggminvtransfn", function(Some(back))),
-                ("aggmfinalfn", function(course.last.as_ref())),
-                ("aggmfinalextra", flag(course.is_extra)),
-                ("aggmfinalmodify", letter(course.modify)),
-                ("aggmtranstype", oid(course.state.kind.oid())),
-                ("aggmtransspace", int4(course.space)),
-                ("aggminitval", first(course)),
+                ("aggmtransfn", function(Some(&transition.function))),
+                ("aggminvtransfn", function(Some(inverse))),
+                ("aggmfinalfn", function(transition.final_function.as_ref())),
+                ("aggmfinalextra", flag(transition.final_extra)),
+                ("aggmfinalmodify", letter(transition.final_modify)),
+                ("aggmtranstype", oid(transition.state.kind.oid())),
+                ("aggmtransspace", int4(transition.space)),
+                ("aggminitval", initial_value(transition)),
             ],
         );
     }
@@ -81,11 +85,14 @@ fn defined(id: u32, aggregate: &AggregateDesc) -> Row {
 }
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
-    let theirs = listed::aggregates().map(|fact| with_fact(&VIEW, VIEW.row(&[]), fact));
-    let own = all_aggregates().filter(|function| listed::is_own(function.name, function.args));
-    let built_in = theirs.chain(own.map(|f| plain(crate::func::own_oid(f.name, f.args), b'n', 0)));
+    let bootstrap =
+        listed::aggregates().map(|bootstrap_row| with_bootstrap_row(&VIEW, VIEW.row(&[]), bootstrap_row));
+    let builtin = all_aggregates().filter(|function| listed::needs_own_row(function.name, function.args));
+    let built_in =
+        bootstrap.chain(builtin.map(|f| base_row(crate::func::cairn_function_oid(f.name, f.args), b'n', 0)));
     let routines = source.routines();
-    let users =
-        routines.iter().filter_map(|desc| Some(defined(desc.id, desc.routine.as_ref()?.aggregate.as_ref()?)));
-    built_in.chain(users).collect()
+    let user_rows = routines
+        .iter()
+        .filter_map(|desc| Some(user_aggregate_row(desc.id, desc.routine.as_ref()?.aggregate.as_ref()?)));
+    built_in.chain(user_rows).collect()
 }

@@ -9,7 +9,7 @@ view! {
 }
 
 fn rows(_: &dyn CatalogSource) -> Vec<Row> {
-    let of_indexes = [
+    let index_methods = [
         (IndexMethod::BTree, "bthandler"),
         (IndexMethod::Hash, "hashhandler"),
         (IndexMethod::Gist, "gisthandler"),
@@ -17,10 +17,10 @@ fn rows(_: &dyn CatalogSource) -> Vec<Row> {
         (IndexMethod::SpGist, "spghandler"),
         (IndexMethod::Brin, "brinhandler"),
     ];
-    let of_indexes =
-        of_indexes.map(|(method, handler)| (access_method(method), method.name(), handler, b'i'));
+    let index_methods =
+        index_methods.map(|(method, handler)| (access_method(method), method.name(), handler, b'i'));
     std::iter::once((HEAP, "heap", "heap_tableam_handler", b't'))
-        .chain(of_indexes)
+        .chain(index_methods)
         .map(|(id, am, handler, kind)| {
             VIEW.row(&[
                 ("oid", oid(id)),

@@ -1,4 +1,4 @@
-//! `pg_attrdef`: defaults of columns. `adbin` holds the SQL text as it is stored, which `pg_get_expr` shows.
+//! `pg_attrdef`: column defaults. `adbin` holds the stored SQL text, which `pg_get_expr` deparses.
 
 use std::sync::Arc;
 
@@ -9,12 +9,12 @@ view! {
     PG_CATALOG "pg_attrdef" 2604 { "oid" Oid, "adrelid" Oid, "adnum" Int2, "adbin" PgNodeTree }
 }
 
-/// All defaults: their OIDs, where they are, and what they are.
+/// Returns all column defaults as (OID, table, attribute number, stored text).
 pub(super) fn defaults(source: &dyn CatalogSource) -> Vec<(u32, Arc<TableDesc>, i16, String)> {
     let mut all = Vec::new();
     for table in source.relations() {
         for column in table.columns.iter().filter(|c| !c.hidden) {
-            let Some(default) = column.shown_default() else { continue };
+            let Some(default) = column.visible_default() else { continue };
             let id = DEFAULT_OIDS + all.len() as u32;
             all.push((id, Arc::clone(&table), column.attnum, default.to_owned()));
         }

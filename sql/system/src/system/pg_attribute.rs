@@ -15,7 +15,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     for relation in relations(source) {
         let grants = |column: &RelationColumn| match &relation {
             Relation::Table(table) | Relation::UserView(table) => {
-                super::grants(&roles, table, Part::Column(column.number))
+                super::acl_cell(&roles, table, Part::Column(column.number))
             }
             _ => Datum::Null,
         };
@@ -30,7 +30,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     rows
 }
 
-/// A column that is gone. Clients count on numbers without gaps.
+/// Builds the row for a dropped column. Clients expect attribute numbers without gaps.
 fn dropped(relation: u32, number: i16) -> Row {
     VIEW.row(&[
         ("attrelid", oid(relation)),
@@ -72,7 +72,7 @@ fn row(relation: u32, column: &RelationColumn, grants: Datum) -> Row {
         ("atttypmod", int4(if column.domain.is_some() { -1 } else { column.ty.modifier })),
         ("attbyval", flag(by_value(column.ty.kind))),
         ("attalign", letter(alignment(column.ty.kind))),
-        ("attstorage", letter(column.storage.storage.unwrap_or_else(|| natural_storage(column.ty.kind)))),
+        ("attstorage", letter(column.storage.storage.unwrap_or_else(|| default_storage(column.ty.kind)))),
         ("attcompression", letter(column.storage.compression.unwrap_or(0))),
         ("attnotnull", flag(column.not_null)),
         ("atthasdef", flag(column.has_default)),
@@ -87,7 +87,7 @@ fn row(relation: u32, column: &RelationColumn, grants: Datum) -> Row {
         ),
         ("attgenerated", letter(if column.is_generated { b's' } else { 0 })),
         ("attisdropped", flag(false)),
-        ("attislocal", flag(!column.inherited.only)),
+        ("attislocal", flag(!column.inherited.inherited_only)),
         ("attinhcount", int4(column.inherited.parents.into())),
         ("attcollation", oid(collation_of(column.storage.collation.as_deref(), column.ty.kind))),
         ("attacl", grants),

@@ -1,4 +1,4 @@
-//! `pg_auth_members`: which role is a member of which.
+//! `pg_auth_members`: role memberships.
 
 use super::cell::*;
 use super::{CatalogSource, Row};

@@ -1,4 +1,4 @@
-//! `pg_authid`: roles with their passwords' verifiers, for superusers.
+//! `pg_authid`: roles with their password verifiers. Only superusers can read it.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ view! {
     PG_CATALOG "pg_authid" 1260 { "oid" Oid, "rolname" Name, "rolsuper" Bool, "rolinherit" Bool, "rolcreaterole" Bool, "rolcreatedb" Bool, "rolcanlogin" Bool, "rolreplication" Bool, "rolbypassrls" Bool, "rolconnlimit" Int4, "rolpassword" Text, "rolvaliduntil" TimestampTz }
 }
 
-/// What `pg_roles` shows as well.
+/// Returns the columns that `pg_authid` and `pg_roles` share.
 pub(super) fn cells(role: &Role) -> [(&'static str, Datum); 11] {
     [
         ("oid", oid(role.id)),
@@ -21,18 +21,18 @@ pub(super) fn cells(role: &Role) -> [(&'static str, Datum); 11] {
         ("rolcreatedb", flag(role.creates_databases)),
         ("rolcanlogin", flag(role.can_login)),
         ("rolreplication", flag(role.replicates)),
-        ("rolbypassrls", flag(role.bypasses_policies)),
+        ("rolbypassrls", flag(role.bypasses_rls)),
         ("rolconnlimit", int4(role.connection_limit)),
         ("rolvaliduntil", valid_until(role)),
     ]
 }
 
-/// The password as it is kept.
+/// Returns the stored password verifier, or NULL.
 pub(super) fn password(role: &Role) -> Datum {
     role.password.as_ref().map_or(Datum::Null, |verifier| Datum::text(verifier.to_string()))
 }
 
-/// When it ends.
+/// Returns the password's expiry time, or NULL.
 pub(super) fn valid_until(role: &Role) -> Datum {
     role.valid_until.map_or(Datum::Null, Datum::Timestamp)
 }

@@ -3,7 +3,7 @@
 use super::cell::*;
 use super::{CatalogSource, Row};
 use crate::ast::CastContext;
-use crate::catalog::cast::Conversion;
+use crate::catalog::cast::UserCastMethod;
 use crate::func::cast::{CastMethod, all_casts};
 use crate::system::listed;
 
@@ -21,12 +21,12 @@ fn context(context: CastContext) -> u8 {
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     let casts = source.casts();
-    let users = casts.iter().filter_map(|desc| {
+    let user_rows = casts.iter().filter_map(|desc| {
         let cast = desc.cast.as_ref()?;
         let (function, method) = match &cast.method {
-            Conversion::Function(function) => (function.oid(), b'f'),
-            Conversion::Relabel => (0, b'b'),
-            Conversion::ByText => (0, b'i'),
+            UserCastMethod::Function(function) => (function.oid(), b'f'),
+            UserCastMethod::Relabel => (0, b'b'),
+            UserCastMethod::InOut => (0, b'i'),
         };
         Some(VIEW.row(&[
             ("oid", oid(desc.id)),
@@ -37,8 +37,9 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
             ("castmethod", letter(method)),
         ]))
     });
-    let theirs = listed::casts().map(|fact| with_fact(&VIEW, VIEW.row(&[]), fact));
-    let of_extensions = all_casts()
+    let bootstrap =
+        listed::casts().map(|bootstrap_row| with_bootstrap_row(&VIEW, VIEW.row(&[]), bootstrap_row));
+    let extension_rows = all_casts()
         .filter(|(from, to, _)| from.is_extension() || to.is_extension())
         .enumerate()
         .map(|(i, (from, to, cast))| {
@@ -52,5 +53,5 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
                 ("castmethod", letter(method)),
             ])
         });
-    theirs.chain(of_extensions).chain(users).collect()
+    bootstrap.chain(extension_rows).chain(user_rows).collect()
 }

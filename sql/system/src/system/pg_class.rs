@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::cell::*;
-use super::partition::shown_bound;
+use super::partition::format_bound;
 use super::relation::{Relation, relations};
 use super::{CatalogSource, Row};
 use crate::catalog::ReplicaIdentity;
@@ -19,14 +19,17 @@ view! {
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     let roles = source.roles();
     let tables = source.relations();
-    let of_indexes = tables.iter().flat_map(|table| table.indexes.iter().filter_map(|index| index.parent));
-    let parents = tables.iter().flat_map(|table| table.parents.iter().copied()).chain(of_indexes).collect();
-    let above = |table: &Arc<TableDesc>| source.relation(table.partition_of()?);
+    let parent_indexes =
+        tables.iter().flat_map(|table| table.indexes.iter().filter_map(|index| index.parent));
+    let parents =
+        tables.iter().flat_map(|table| table.parents.iter().copied()).chain(parent_indexes).collect();
+    let parent_of = |table: &Arc<TableDesc>| source.relation(table.partition_of()?);
     let row = |relation: &Relation| {
         let mut row = row(source, relation, &roles, &parents);
-        // What refers to a partitioned table refers to its partitions.
+        // A foreign key that references a partitioned table also references its partitions.
         if let Relation::Table(table) = relation
-            && std::iter::successors(above(table), above).any(|parent| !parent.referenced_by.is_empty())
+            && std::iter::successors(parent_of(table), parent_of)
+                .any(|parent| !parent.referenced_by.is_empty())
         {
             VIEW.set(&mut row, &[("relhastriggers", flag(true))]);
         }
@@ -38,26 +41,26 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
         if let Relation::Table(table) = relation
             && let Some(bound) = &table.bound
         {
-            VIEW.set(&mut row, &[("relpartbound", text(&shown_bound(bound, &source.text())))]);
+            VIEW.set(&mut row, &[("relpartbound", text(&format_bound(bound, &source.text())))]);
         }
         row
     };
     relations(source).iter().map(row).collect()
 }
 
-/// How many of PostgreSQL's pages so many rows would fill, as of the newest ANALYZE. What is occupied is not looked
-/// up for each row of a view that clients read all the time: `pg_relation_size` does.
+/// Estimates `relpages`: the number of 8 kB pages that `tuples` rows would fill in PostgreSQL.
+/// Clients read `pg_class` often, so it does not look up the actual size. `pg_relation_size` does.
 fn pages(tuples: f32, columns: impl Iterator<Item = TypeKind>) -> u64 {
-    /// Header and pointer of a row.
-    const ROW: f64 = 28.0;
-    /// A value of varying length, on average.
-    const VALUE: f64 = 32.0;
+    /// Bytes for a row's header and line pointer.
+    const ROW_OVERHEAD: f64 = 28.0;
+    /// Assumed average size of a variable-length value, in bytes.
+    const VARLENA_WIDTH: f64 = 32.0;
     let lengths = columns.map(|kind| f64::from(kind.info().length));
-    let width: f64 = lengths.map(|length| if length < 0.0 { VALUE } else { length }).sum();
-    (f64::from(tuples.max(0.0)) * (ROW + width) / 8192.0).ceil() as u64
+    let width: f64 = lengths.map(|length| if length < 0.0 { VARLENA_WIDTH } else { length }).sum();
+    (f64::from(tuples.max(0.0)) * (ROW_OVERHEAD + width) / 8192.0).ceil() as u64
 }
 
-/// `parents`: what has partitions, or others that inherit from it.
+/// `parents` holds the relations that have partitions or children.
 fn row(source: &dyn CatalogSource, relation: &Relation, roles: &Roles, parents: &BTreeSet<u32>) -> Row {
     let (kind, am, tuples, pages) = match relation {
         Relation::Table(t) => {
@@ -84,20 +87,23 @@ fn row(source: &dyn CatalogSource, relation: &Relation, roles: &Roles, parents: 
                 pages(tuples, t.indexes[*i].columns.iter().map(|part| part.ty(t).kind)),
             )
         }
-        Relation::View(_) | Relation::UserView(_) => (b'v', 0, -1.0, 0),
+        Relation::SystemView(_) | Relation::UserView(_) => (b'v', 0, -1.0, 0),
         Relation::Composite(_) => (b'c', 0, 0.0, 0),
     };
     let (checks, has_triggers) = match relation {
-        // PostgreSQL enforces foreign keys by triggers, so clients look for those where there are some.
+        // PostgreSQL enforces foreign keys with triggers, so clients look for foreign keys only if
+        // `relhastriggers` is set.
         Relation::Table(t) => {
-            let refers = !t.foreign_keys.is_empty() || !t.referenced_by.is_empty();
-            (t.checks.len(), refers || !t.triggers.is_empty())
+            let has_foreign_keys = !t.foreign_keys.is_empty() || !t.referenced_by.is_empty();
+            (t.checks.len(), has_foreign_keys || !t.triggers.is_empty())
         }
         Relation::UserView(t) => (0, !t.triggers.is_empty()),
         _ => (0, false),
     };
-    let (of, is_populated) = match relation {
-        Relation::Table(t) => (t.of.unwrap_or(0), !t.view.as_ref().is_some_and(|view| view.is_empty)),
+    let (of_type, is_populated) = match relation {
+        Relation::Table(t) => {
+            (t.of_type.unwrap_or(0), !t.view.as_ref().is_some_and(|view| view.is_unpopulated))
+        }
         _ => (0, true),
     };
     let (is_secured, is_forced) = match relation {
@@ -106,17 +112,18 @@ fn row(source: &dyn CatalogSource, relation: &Relation, roles: &Roles, parents: 
     };
     let grants = match relation {
         Relation::Table(t) | Relation::Sequence(t) | Relation::UserView(t) => {
-            super::grants(roles, t, Part::Whole)
+            super::acl_cell(roles, t, Part::Whole)
         }
         _ => Datum::Null,
     };
     let row_type = match relation {
         Relation::Composite(composite) => composite.id,
         Relation::Table(table) | Relation::UserView(table) => table.id,
-        Relation::View(view) => view.oid,
+        Relation::SystemView(view) => view.oid,
         _ => 0,
     };
-    let has_index = matches!(relation, Relation::Table(t) if t.indexes.iter().any(|i| visible(t, i)));
+    let has_index =
+        matches!(relation, Relation::Table(t) if t.indexes.iter().any(|i| is_index_visible(t, i)));
     let options = match relation {
         Relation::Table(t) => t.options.clone(),
         Relation::Index(t, i) => t.indexes[*i].options.clone(),
@@ -145,7 +152,7 @@ fn row(source: &dyn CatalogSource, relation: &Relation, roles: &Roles, parents: 
         ("relname", name(relation.name())),
         ("relnamespace", oid(relation.schema())),
         ("reltype", oid(row_type)),
-        ("reloftype", oid(of)),
+        ("reloftype", oid(of_type)),
         ("relowner", oid(relation.owner())),
         ("relam", oid(am)),
         ("relfilenode", oid(if matches!(kind, b'v' | b'c' | b'p' | b'I') { 0 } else { relation.oid() })),

@@ -1,4 +1,4 @@
-//! `pg_collation`: collations: bytewise order under each of its names.
+//! `pg_collation`: collations. All of them are names for bytewise order.
 
 use super::cell::*;
 use super::{CatalogSource, Row};

@@ -8,18 +8,18 @@ view! {
     PG_CATALOG "pg_constraint" 2606 { "oid" Oid, "conname" Name, "connamespace" Oid, "contype" InternalChar, "condeferrable" Bool, "condeferred" Bool, "convalidated" Bool, "conrelid" Oid, "contypid" Oid, "conindid" Oid, "conparentid" Oid, "confrelid" Oid, "confupdtype" InternalChar, "confdeltype" InternalChar, "confmatchtype" InternalChar, "conislocal" Bool, "coninhcount" Int4, "connoinherit" Bool, "conkey" Int2Array, "confkey" Int2Array, "conpfeqop" OidArray, "conppeqop" OidArray, "conffeqop" OidArray, "confdelsetcols" Int2Array, "conexclop" OidArray, "conbin" PgNodeTree }
 }
 
-/// What all kinds have; `more` goes on, and wins.
+/// Builds a row with the columns common to all constraint types. `more` adds or overrides columns.
 fn row(
     table: &TableDesc,
     id: u32,
-    title: &str,
+    constraint_name: &str,
     kind: u8,
     columns: &[i16],
     more: &[(&'static str, Datum)],
 ) -> Row {
     let mut cells = vec![
         ("oid", oid(id)),
-        ("conname", name(title)),
+        ("conname", name(constraint_name)),
         ("connamespace", oid(table.schema)),
         ("contype", letter(kind)),
         ("condeferrable", flag(false)),
@@ -36,13 +36,13 @@ fn row(
         ("conislocal", flag(true)),
         ("coninhcount", int4(0)),
         ("connoinherit", flag(true)),
-        ("conkey", numbers(table, columns)),
+        ("conkey", attnum_array(table, columns)),
     ];
     cells.extend_from_slice(more);
     VIEW.row(&cells)
 }
 
-fn numbers(table: &TableDesc, columns: &[i16]) -> Datum {
+fn attnum_array(table: &TableDesc, columns: &[i16]) -> Datum {
     Datum::array(Int2, columns.iter().map(|attnum| Datum::Int2(table.client_attnum(*attnum))).collect())
 }
 
@@ -60,16 +60,19 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     let mut rows = Vec::new();
     for table in source.relations() {
         for index in table.indexes.iter().filter(|i| i.primary_key || i.constraint) {
-            let keys: Vec<i16> = index.positions().map(|at| table.columns[at].attnum).collect();
-            let kind = match index.late {
-                Some(late) if late.exclusion => b'x',
+            let keys: Vec<i16> = index.positions().map(|position| table.columns[position].attnum).collect();
+            let kind = match index.deferred_key {
+                Some(deferred_key) if deferred_key.exclusion => b'x',
                 _ if index.primary_key => b'p',
                 _ => b'u',
             };
             let more = [
                 ("conindid", oid(index.id)),
-                ("condeferrable", flag(index.late.is_some_and(|late| late.deferrable))),
-                ("condeferred", flag(index.late.is_some_and(|late| late.deferred))),
+                (
+                    "condeferrable",
+                    flag(index.deferred_key.is_some_and(|deferred_key| deferred_key.deferrable)),
+                ),
+                ("condeferred", flag(index.deferred_key.is_some_and(|deferred_key| deferred_key.deferred))),
                 ("conparentid", oid(index.parent.map_or(0, constraint_oid))),
                 ("conislocal", flag(index.parent.is_none())),
                 ("coninhcount", int4(index.parent.is_some().into())),
@@ -80,7 +83,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
         for check in &table.checks {
             let more = [
                 ("convalidated", flag(check.validated)),
-                ("conislocal", flag(!check.inherited.only)),
+                ("conislocal", flag(!check.inherited.inherited_only)),
                 ("coninhcount", int4(check.inherited.parents.into())),
                 ("connoinherit", flag(check.no_inherit)),
                 ("conbin", text(&check.condition)),
@@ -90,7 +93,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
         for key in &table.foreign_keys {
             let index = source
                 .relation(key.table)
-                .and_then(|parent| key.index_of(&parent).map(|at| parent.indexes[at].id));
+                .and_then(|parent| key.referenced_index(&parent).map(|position| parent.indexes[position].id));
             let mut more = vec![
                 ("condeferrable", flag(key.deferrable)),
                 ("condeferred", flag(key.deferred)),
@@ -108,11 +111,11 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
                     "confkey",
                     source
                         .relation(key.table)
-                        .map_or(Datum::Null, |parent| numbers(&parent, &key.referenced)),
+                        .map_or(Datum::Null, |parent| attnum_array(&parent, &key.referenced)),
                 ),
             ];
             if !key.set_columns.is_empty() {
-                more.push(("confdelsetcols", numbers(&table, &key.set_columns)));
+                more.push(("confdelsetcols", attnum_array(&table, &key.set_columns)));
             }
             rows.push(row(&table, key.id, &key.name, b'f', &key.columns, &more));
         }

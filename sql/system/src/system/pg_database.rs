@@ -13,22 +13,22 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     databases
         .iter()
         .map(|database| {
-            let described = database.database.clone().unwrap_or_default();
+            let desc = database.database.clone().unwrap_or_default();
             VIEW.row(&[
                 ("oid", oid(database.id)),
                 ("datname", name(&database.name)),
                 ("datdba", oid(database.owner)),
                 ("encoding", int4(UTF8)),
                 ("datlocprovider", letter(b'c')),
-                ("datistemplate", flag(described.is_template)),
-                ("datallowconn", flag(described.allows_connections)),
-                ("datconnlimit", int4(described.connection_limit)),
+                ("datistemplate", flag(desc.is_template)),
+                ("datallowconn", flag(desc.allows_connections)),
+                ("datconnlimit", int4(desc.connection_limit)),
                 ("datfrozenxid", oid(0)),
                 ("datminmxid", oid(0)),
                 ("dattablespace", oid(DEFAULT_TABLESPACE)),
                 ("datcollate", text("C")),
                 ("datctype", text("C")),
-                ("datacl", super::grants(&roles, database, Part::Whole)),
+                ("datacl", super::acl_cell(&roles, database, Part::Whole)),
             ])
         })
         .collect()

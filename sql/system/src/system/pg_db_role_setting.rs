@@ -1,4 +1,4 @@
-//! `pg_db_role_setting`: settings with which sessions begin.
+//! `pg_db_role_setting`: session defaults per database and role.
 
 use std::collections::BTreeMap;
 
@@ -9,11 +9,11 @@ view! {
     PG_CATALOG "pg_db_role_setting" 2964 { "setdatabase" Oid, "setrole" Oid, "setconfig" TextArray }
 }
 
-/// As [`crate::catalog::DatabaseDesc`] has them.
+/// Role, name and value, as in [`crate::catalog::DatabaseDesc`].
 type Setting = (u32, String, String);
 
-/// `name=value`, each; NULL: none.
-pub(super) fn shown(settings: &[Setting]) -> Datum {
+/// Converts settings to an array of `name=value`, or to NULL if there are none.
+pub(super) fn config_array(settings: &[Setting]) -> Datum {
     let settings = settings.iter().map(|(_, name, value)| text(&format!("{name}={value}")));
     let settings: Vec<Datum> = settings.collect();
     if settings.is_empty() { Datum::Null } else { Datum::array(Text, settings) }
@@ -22,7 +22,7 @@ pub(super) fn shown(settings: &[Setting]) -> Datum {
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     let mut all = BTreeMap::<(u32, u32), Vec<Setting>>::new();
     for database in source.databases() {
-        for setting in database.database.iter().flat_map(|described| &described.settings) {
+        for setting in database.database.iter().flat_map(|desc| &desc.settings) {
             all.entry((database.id, setting.0)).or_default().push(setting.clone());
         }
     }
@@ -34,7 +34,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
         rows.push(VIEW.row(&[
             ("setdatabase", oid(database)),
             ("setrole", oid(role)),
-            ("setconfig", shown(&settings)),
+            ("setconfig", config_array(&settings)),
         ]));
     }
     rows

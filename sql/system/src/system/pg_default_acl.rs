@@ -1,7 +1,7 @@
 //! `pg_default_acl`: ALTER DEFAULT PRIVILEGES.
 
 use super::cell::*;
-use super::{CatalogSource, Row, shown_grants};
+use super::{CatalogSource, Row, acl_to_datum};
 use crate::catalog::RelationKind;
 
 view! {
@@ -14,13 +14,13 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     let holders = database.into_iter().chain(source.schemas());
     let row = |holder: &TableDesc| {
         let schema = if holder.kind == RelationKind::Schema { holder.id } else { 0 };
-        let rows = holder.future_rights.iter().map(|future| {
+        let rows = holder.default_privileges.iter().map(|defaults| {
             VIEW.row(&[
-                ("oid", oid(future.id)),
-                ("defaclrole", oid(future.role)),
+                ("oid", oid(defaults.id)),
+                ("defaclrole", oid(defaults.role)),
                 ("defaclnamespace", oid(schema)),
-                ("defaclobjtype", letter(future.shown_kind().0)),
-                ("defaclacl", shown_grants(&roles, &future.list)),
+                ("defaclobjtype", letter(defaults.kind_names().0)),
+                ("defaclacl", acl_to_datum(&roles, &defaults.acl)),
             ])
         });
         rows.collect::<Vec<_>>()

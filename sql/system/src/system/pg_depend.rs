@@ -1,5 +1,6 @@
-//! `pg_depend`: what pg_dump and others need to bring objects into an order that can be restored. What goes with what in
-//! Cairn is told by the descriptors (`catalog/dependency.rs`).
+//! `pg_depend`: the dependencies that pg_dump and other tools need in order to restore objects in a
+//! valid order. Cairn's own DROP does not read this view. It uses the descriptors
+//! (`catalog/dependency.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -7,16 +8,16 @@ use std::sync::Arc;
 use super::cell::*;
 use super::pg_attrdef::defaults;
 use super::{CatalogSource, Row};
-use crate::catalog::dependency::{Dependency, Part, Strength, referenced};
+use crate::catalog::dependency::{Dependency, DependencyType, Part, objects_in_text};
 use crate::catalog::{FIRST_USER_OID, RelationKind, TypeForm};
 use crate::types::builtin::TYPES;
-use crate::types::domain::array_over;
+use crate::types::domain::array_oid;
 
 view! {
     PG_CATALOG "pg_depend" 2608 { "classid" Oid, "objid" Oid, "objsubid" Int4, "refclassid" Oid, "refobjid" Oid, "refobjsubid" Int4, "deptype" InternalChar }
 }
 
-/// OIDs of the catalogs that have schemas, functions, relations, defaults, rules, constraints, types and so on.
+/// OIDs of the system catalogs, as used in `classid` and `refclassid`.
 const SCHEMAS: u32 = 2615;
 const FUNCTIONS: u32 = 1255;
 const RELATIONS: u32 = 1259;
@@ -30,12 +31,12 @@ const CASTS: u32 = 2605;
 const TRIGGERS: u32 = 2620;
 const POLICIES: u32 = 3256;
 
-/// Something needs a relation, or a column of it.
-fn needs(object: (u32, u32), relation: u32, column: i16, kind: u8) -> Row {
-    depends(object, (RELATIONS, relation), column, kind)
+/// Builds a row for a dependency on a relation or, if `column` is not 0, on one of its columns.
+fn relation_dep_row(object: (u32, u32), relation: u32, column: i16, kind: u8) -> Row {
+    dep_row(object, (RELATIONS, relation), column, kind)
 }
 
-fn depends((class, id): (u32, u32), (other_class, other): (u32, u32), column: i16, kind: u8) -> Row {
+fn dep_row((class, id): (u32, u32), (other_class, other): (u32, u32), column: i16, kind: u8) -> Row {
     VIEW.row(&[
         ("classid", oid(class)),
         ("objid", oid(id)),
@@ -47,157 +48,180 @@ fn depends((class, id): (u32, u32), (other_class, other): (u32, u32), column: i1
     ])
 }
 
-/// A column needs its type.
-fn of_column(relation: u32, column: i16, ty: (u32, u32)) -> Row {
-    let mut row = depends((RELATIONS, relation), ty, 0, b'n');
+/// Builds the row for a column's dependency on its type.
+fn column_type_row(relation: u32, column: i16, ty: (u32, u32)) -> Row {
+    let mut row = dep_row((RELATIONS, relation), ty, 0, b'n');
     VIEW.set(&mut row, &[("objsubid", int4(column.into()))]);
     row
 }
 
-/// A user's type, or the domain that stands for it; `None`: the type is built in.
-fn users_type(kind: TypeKind, domain: Option<u32>) -> Option<(u32, u32)> {
+/// Returns the address of `domain` if set, otherwise of a user-defined type. Returns `None` for a
+/// built-in type.
+fn user_type_address(kind: TypeKind, domain: Option<u32>) -> Option<(u32, u32)> {
     let is_built_in = TypeKind::from_oid(kind.element().unwrap_or(kind).oid()).is_some();
     let id = domain.or_else(|| (!is_built_in).then(|| kind.oid()));
     id.map(|id| (TYPE_CATALOG, id))
 }
 
-/// The users' objects by OID, with the catalogs that have them.
-type Users = BTreeMap<u32, u32>;
+/// Maps the OID of each user-defined object to the OID of its system catalog.
+type ObjectClasses = BTreeMap<u32, u32>;
 
-/// Something needs what a stored text names.
-fn named<'a>(object: (u32, u32), text: &str, users: &'a Users) -> impl Iterator<Item = Row> + use<'a> {
-    let used: BTreeSet<u32> = referenced(text).into_iter().map(|used| used.object).collect();
-    used.into_iter().filter_map(move |id| Some(depends(object, (*users.get(&id)?, id), 0, b'n')))
+/// Builds rows for the dependencies of `object` on the objects to which stored SQL text refers.
+fn text_dep_rows<'a>(
+    object: (u32, u32),
+    text: &str,
+    classes: &'a ObjectClasses,
+) -> impl Iterator<Item = Row> + use<'a> {
+    let used: BTreeSet<u32> = objects_in_text(text).into_iter().map(|used| used.object).collect();
+    used.into_iter().filter_map(move |id| Some(dep_row(object, (*classes.get(&id)?, id), 0, b'n')))
 }
 
-/// What types and routines need, and what their schemas have.
-fn types_and_routines(source: &dyn CatalogSource, users: &Users, rows: &mut Vec<Row>) {
+/// Adds the dependencies of types and routines, including those on their schemas.
+fn add_type_and_routine_rows(source: &dyn CatalogSource, classes: &ObjectClasses, rows: &mut Vec<Row>) {
     for ty in source.types() {
         let object = (TYPE_CATALOG, ty.id);
-        rows.push(depends(object, (SCHEMAS, ty.schema), 0, b'n'));
+        rows.push(dep_row(object, (SCHEMAS, ty.schema), 0, b'n'));
         match ty.definition.as_ref().map(|definition| &definition.form) {
             Some(TypeForm::Composite(fields)) => {
-                // Its fields are those of a relation, which is a part of it.
-                rows.push(depends((RELATIONS, ty.id), object, 0, b'i'));
-                for (place, field) in (1..).zip(fields) {
-                    let needed = users_type(field.ty.kind, field.domain);
-                    rows.extend(needed.map(|needed| of_column(ty.id, place, needed)));
+                // The fields belong to a relation that is an internal part of the type.
+                rows.push(dep_row((RELATIONS, ty.id), object, 0, b'i'));
+                for (position, field) in (1..).zip(fields) {
+                    let needed = user_type_address(field.ty.kind, field.domain);
+                    rows.extend(needed.map(|needed| column_type_row(ty.id, position, needed)));
                 }
             }
             Some(TypeForm::Domain(domain)) => {
-                let array = domain.base.kind.array().map(|_| (TYPE_CATALOG, array_over(ty.id)));
-                rows.extend(array.map(|array| depends(array, object, 0, b'i')));
-                let below = users_type(domain.base.kind, domain.over);
-                rows.extend(below.map(|below| depends(object, below, 0, b'n')));
-                rows.extend(domain.default.iter().flat_map(|text| named(object, text, users)));
-                rows.extend(domain.checks.iter().flat_map(|check| named(object, &check.condition, users)));
+                let array = domain.base.kind.array().map(|_| (TYPE_CATALOG, array_oid(ty.id)));
+                rows.extend(array.map(|array| dep_row(array, object, 0, b'i')));
+                let base = user_type_address(domain.base.kind, domain.parent_domain);
+                rows.extend(base.map(|base| dep_row(object, base, 0, b'n')));
+                rows.extend(domain.default.iter().flat_map(|text| text_dep_rows(object, text, classes)));
+                rows.extend(
+                    domain.checks.iter().flat_map(|check| text_dep_rows(object, &check.condition, classes)),
+                );
             }
-            Some(TypeForm::Range { of, .. }) => {
-                rows.extend(users_type(*of, None).map(|of| depends(object, of, 0, b'n')));
+            Some(TypeForm::Range { subtype, .. }) => {
+                rows.extend(
+                    user_type_address(*subtype, None).map(|subtype| dep_row(object, subtype, 0, b'n')),
+                );
             }
             Some(TypeForm::Multirange(range)) => {
-                rows.push(depends(object, (TYPE_CATALOG, range.oid()), 0, b'i'))
+                rows.push(dep_row(object, (TYPE_CATALOG, range.oid()), 0, b'i'))
             }
             Some(TypeForm::Enum(_)) | None => {}
         }
     }
     for found in source.routines() {
         let (object, Some(routine)) = ((FUNCTIONS, found.id), &found.routine) else { continue };
-        rows.push(depends(object, (SCHEMAS, found.schema), 0, b'n'));
+        rows.push(dep_row(object, (SCHEMAS, found.schema), 0, b'n'));
         if routine.sql_body.is_some()
-            && let Some(all) = routine_with_body(source, &found, users)
+            && let Some(all) = routine_with_body(source, &found, classes)
         {
             rows.extend(all);
             continue;
         }
-        let given = routine.args.iter().map(|arg| (arg.ty.kind, arg.domain));
-        let types = given.chain([(routine.result.ty.kind, routine.result.domain)]);
-        let needed: BTreeSet<_> = types.filter_map(|(kind, domain)| users_type(kind, domain)).collect();
-        rows.extend(needed.into_iter().map(|needed| depends(object, needed, 0, b'n')));
+        let arg_types = routine.args.iter().map(|arg| (arg.ty.kind, arg.domain));
+        let types = arg_types.chain([(routine.result.ty.kind, routine.result.domain)]);
+        let needed: BTreeSet<_> =
+            types.filter_map(|(kind, domain)| user_type_address(kind, domain)).collect();
+        rows.extend(needed.into_iter().map(|needed| dep_row(object, needed, 0, b'n')));
         let texts = routine.args.iter().filter_map(|arg| arg.default.as_ref());
-        rows.extend(texts.flat_map(|text| named(object, text, users)));
+        rows.extend(texts.flat_map(|text| text_dep_rows(object, text, classes)));
     }
 }
 
 /// Returns the dependencies of a routine with a SQL-standard body, other than on its schema.
 ///
 /// A body without bindings is bound here, because pg_dump must restore it after what it uses.
-fn routine_with_body(source: &dyn CatalogSource, desc: &Arc<TableDesc>, users: &Users) -> Option<Vec<Row>> {
-    let bound = super::definition::bound(source, &source.text(), |binder| binder.with_bound_body(desc))?;
+fn routine_with_body(
+    source: &dyn CatalogSource,
+    desc: &Arc<TableDesc>,
+    classes: &ObjectClasses,
+) -> Option<Vec<Row>> {
+    let bound =
+        super::definition::with_binder(source, &source.text(), |binder| binder.with_bound_body(desc))?;
     let all = source.reader()?.catalog.dependencies_of(&bound);
-    let all: BTreeSet<_> = all.into_iter().map(|(_, needed)| needed.on).collect();
+    let all: BTreeSet<_> = all.into_iter().map(|(_, needed)| needed.referenced).collect();
     let uses_column = |id: u32| all.iter().any(|on| on.object == id && matches!(on.part, Part::Column(_)));
     let object = (FUNCTIONS, desc.id);
-    let rows = all.iter().filter_map(|on| match (on.part, *users.get(&on.object)?) {
-        (Part::Column(attnum), _) => Some(needs(object, on.object, attnum, b'n')),
-        (Part::Constraint(index), _) => Some(depends(object, (CONSTRAINTS, constraint_oid(index)), 0, b'n')),
+    let rows = all.iter().filter_map(|on| match (on.part, *classes.get(&on.object)?) {
+        (Part::Column(attnum), _) => Some(relation_dep_row(object, on.object, attnum, b'n')),
+        (Part::Constraint(index), _) => Some(dep_row(object, (CONSTRAINTS, constraint_oid(index)), 0, b'n')),
         (_, RELATIONS) if uses_column(on.object) => None,
-        (_, class) => Some(depends(object, (class, on.object), 0, b'n')),
+        (_, class) => Some(dep_row(object, (class, on.object), 0, b'n')),
     });
     Some(rows.collect())
 }
 
-/// What constraints and indexes of a table need.
-fn constraints(source: &dyn CatalogSource, table: &TableDesc, users: &Users, rows: &mut Vec<Row>) {
-    for index in table.indexes.iter().filter(|index| visible(table, index)) {
+/// Adds the dependencies of a table's constraints and indexes.
+fn add_constraint_rows(
+    source: &dyn CatalogSource,
+    table: &TableDesc,
+    classes: &ObjectClasses,
+    rows: &mut Vec<Row>,
+) {
+    for index in table.indexes.iter().filter(|index| is_index_visible(table, index)) {
         let plain = index.positions().map(|position| table.columns[position].attnum);
-        let of_expressions = index.expressions().flat_map(|expression| expression.columns.iter().copied());
-        let columns: BTreeSet<i16> = plain.chain(of_expressions).collect();
+        let expr_columns = index.expressions().flat_map(|expression| expression.columns.iter().copied());
+        let columns: BTreeSet<i16> = plain.chain(expr_columns).collect();
         let mut object = (RELATIONS, index.id);
         if index.primary_key || index.constraint {
             let constraint = (CONSTRAINTS, constraint_oid(index.id));
-            rows.push(depends(object, constraint, 0, b'i'));
+            rows.push(dep_row(object, constraint, 0, b'i'));
             object = constraint;
         }
-        rows.extend(columns.iter().map(|column| needs(object, table.id, *column, b'a')));
+        rows.extend(columns.iter().map(|column| relation_dep_row(object, table.id, *column, b'a')));
     }
     for check in &table.checks {
         let columns = if check.columns.is_empty() { &[0][..] } else { &check.columns };
-        rows.extend(columns.iter().map(|column| needs((CONSTRAINTS, check.id), table.id, *column, b'a')));
-        rows.extend(named((CONSTRAINTS, check.id), &check.condition, users));
+        rows.extend(
+            columns.iter().map(|column| relation_dep_row((CONSTRAINTS, check.id), table.id, *column, b'a')),
+        );
+        rows.extend(text_dep_rows((CONSTRAINTS, check.id), &check.condition, classes));
     }
     for key in &table.foreign_keys {
         let object = (CONSTRAINTS, key.id);
-        rows.extend(key.columns.iter().map(|column| needs(object, table.id, *column, b'a')));
-        rows.extend(key.referenced.iter().map(|column| needs(object, key.table, *column, b'n')));
+        rows.extend(key.columns.iter().map(|column| relation_dep_row(object, table.id, *column, b'a')));
+        rows.extend(key.referenced.iter().map(|column| relation_dep_row(object, key.table, *column, b'n')));
         let parent = source.relation(key.table);
-        let index = parent.and_then(|parent| Some(parent.indexes[key.index_of(&parent)?].id));
-        rows.extend(index.map(|index| needs(object, index, 0, b'n')));
+        let index = parent.and_then(|parent| Some(parent.indexes[key.referenced_index(&parent)?].id));
+        rows.extend(index.map(|index| relation_dep_row(object, index, 0, b'n')));
     }
 }
 
-/// What the triggers, policies and rules of a relation need.
-fn members(relation: &TableDesc, users: &Users, rows: &mut Vec<Row>) {
+/// Adds the dependencies of a relation's triggers, policies and rules.
+fn add_member_rows(relation: &TableDesc, classes: &ObjectClasses, rows: &mut Vec<Row>) {
     if relation.triggers.is_empty() && relation.policies.is_empty() && relation.rules.is_empty() {
         return;
     }
     let all = relation.dependencies();
     let mut found = BTreeSet::new();
-    for Dependency { by, on, strength } in &all {
-        let object = match *by {
+    for Dependency { dependent, referenced, kind: strength } in &all {
+        let object = match *dependent {
             Part::Trigger(id) => (TRIGGERS, id),
             Part::Policy(id) => (POLICIES, id),
             Part::Rule(id) => (RULES, id),
             _ => continue,
         };
-        let Some(class) = users.get(&on.object) else { continue };
-        // What needs a column needs its relation, too.
+        let Some(class) = classes.get(&referenced.object) else { continue };
+        // A dependency on a column implies one on its relation, so that row is omitted.
         let is_column = |other: &Dependency| {
-            (other.by, other.on.object) == (*by, on.object) && matches!(other.on.part, Part::Column(_))
+            (other.dependent, other.referenced.object) == (*dependent, referenced.object)
+                && matches!(other.referenced.part, Part::Column(_))
         };
-        found.insert(match (on.part, strength) {
-            (Part::Column(attnum), _) => (object, (*class, on.object), attnum, b'n'),
+        found.insert(match (referenced.part, strength) {
+            (Part::Column(attnum), _) => (object, (*class, referenced.object), attnum, b'n'),
             (Part::Trigger(whole), _) => (object, (TRIGGERS, whole), 0, b'P'),
-            (_, Strength::Auto) => (object, (*class, on.object), 0, b'a'),
+            (_, DependencyType::Auto) => (object, (*class, referenced.object), 0, b'a'),
             _ if all.iter().any(is_column) => continue,
-            _ => (object, (*class, on.object), 0, b'n'),
+            _ => (object, (*class, referenced.object), 0, b'n'),
         });
     }
-    rows.extend(found.into_iter().map(|(object, other, column, kind)| depends(object, other, column, kind)));
+    rows.extend(found.into_iter().map(|(object, other, column, kind)| dep_row(object, other, column, kind)));
 }
 
-/// What aggregates, operators and casts are made of.
-fn defined(source: &dyn CatalogSource, users: &Users, rows: &mut Vec<Row>) {
+/// Adds the dependencies of aggregates, operators and casts.
+fn add_define_rows(source: &dyn CatalogSource, classes: &ObjectClasses, rows: &mut Vec<Row>) {
     let mut all = source.routines();
     all.retain(|desc| desc.routine.as_ref().is_some_and(|routine| routine.aggregate.is_some()));
     all.extend(source.operators().into_iter().chain(source.casts()));
@@ -208,76 +232,76 @@ fn defined(source: &dyn CatalogSource, users: &Users, rows: &mut Vec<Row>) {
             _ => FUNCTIONS,
         };
         if class == OPERATORS {
-            rows.push(depends((class, desc.id), (SCHEMAS, desc.schema), 0, b'n'));
+            rows.push(dep_row((class, desc.id), (SCHEMAS, desc.schema), 0, b'n'));
         }
-        let used: BTreeSet<u32> = desc.dependencies().iter().map(|needed| needed.on.object).collect();
-        let used = used.into_iter().filter_map(|id| Some((*users.get(&id)?, id)));
-        rows.extend(used.map(|used| depends((class, desc.id), used, 0, b'n')));
+        let used: BTreeSet<u32> = desc.dependencies().iter().map(|needed| needed.referenced.object).collect();
+        let used = used.into_iter().filter_map(|id| Some((*classes.get(&id)?, id)));
+        rows.extend(used.map(|used| dep_row((class, desc.id), used, 0, b'n')));
     }
 }
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     let mut rows = Vec::new();
     let relations = source.relations();
-    let mut users: Users = relations.iter().map(|found| (found.id, RELATIONS)).collect();
-    users.extend(source.types().iter().map(|found| (found.id, TYPE_CATALOG)));
-    users.extend(source.routines().iter().map(|found| (found.id, FUNCTIONS)));
-    users.extend(source.operators().iter().map(|found| (found.id, OPERATORS)));
-    types_and_routines(source, &users, &mut rows);
+    let mut classes: ObjectClasses = relations.iter().map(|found| (found.id, RELATIONS)).collect();
+    classes.extend(source.types().iter().map(|found| (found.id, TYPE_CATALOG)));
+    classes.extend(source.routines().iter().map(|found| (found.id, FUNCTIONS)));
+    classes.extend(source.operators().iter().map(|found| (found.id, OPERATORS)));
+    add_type_and_routine_rows(source, &classes, &mut rows);
     for relation in &relations {
-        constraints(source, relation, &users, &mut rows);
-        members(relation, &users, &mut rows);
+        add_constraint_rows(source, relation, &classes, &mut rows);
+        add_member_rows(relation, &classes, &mut rows);
         let object = (RELATIONS, relation.id);
-        rows.push(depends(object, (SCHEMAS, relation.schema), 0, b'n'));
+        rows.push(dep_row(object, (SCHEMAS, relation.schema), 0, b'n'));
         if relation.kind != RelationKind::Sequence {
-            // The type of its rows, which has its OID, and that of arrays over them.
+            // The row type, which has the relation's OID, and its array type.
             let row = (TYPE_CATALOG, relation.id);
-            rows.push(depends(row, object, 0, b'i'));
+            rows.push(dep_row(row, object, 0, b'i'));
             let array = relation.row_type().array();
-            rows.extend(array.map(|array| depends((TYPE_CATALOG, array.oid()), row, 0, b'i')));
+            rows.extend(array.map(|array| dep_row((TYPE_CATALOG, array.oid()), row, 0, b'i')));
             for column in &relation.columns {
-                let needed = users_type(column.ty.kind, column.domain);
-                rows.extend(needed.map(|needed| of_column(relation.id, column.attnum, needed)));
+                let needed = user_type_address(column.ty.kind, column.domain);
+                rows.extend(needed.map(|needed| column_type_row(relation.id, column.attnum, needed)));
             }
         }
         let kind = if relation.is_partition() { b'a' } else { b'n' };
         let parents = relation.parents.iter();
-        rows.extend(parents.map(|parent| needs((RELATIONS, relation.id), *parent, 0, kind)));
+        rows.extend(parents.map(|parent| relation_dep_row((RELATIONS, relation.id), *parent, 0, kind)));
         if let Some((table, attnum)) = relation.sequence.as_ref().and_then(|sequence| sequence.owned_by) {
             let owner = relations.iter().find(|owner| owner.id == table);
             let column = owner.and_then(|owner| owner.columns.iter().find(|column| column.attnum == attnum));
             let is_identity = column.is_some_and(|column| column.identity.is_some());
             let kind = if is_identity { b'i' } else { b'a' };
-            rows.push(needs((RELATIONS, relation.id), table, attnum, kind));
+            rows.push(relation_dep_row((RELATIONS, relation.id), table, attnum, kind));
         }
         if let Some(view) = &relation.view {
             let rule = (RULES, RULE_OIDS + relation.id);
-            rows.push(needs(rule, relation.id, 0, b'i'));
+            rows.push(relation_dep_row(rule, relation.id, 0, b'i'));
             for used in view.relations.iter().filter(|used| used.id >= FIRST_USER_OID) {
-                // What needs a column needs its relation, too.
+                // A dependency on a column implies one on its relation, so that row is omitted.
                 let columns = used.columns.iter().filter(|column| column.is_used);
                 let columns: Vec<i16> = columns.map(|column| column.attnum).collect();
                 let columns = if columns.is_empty() { &[0][..] } else { &columns };
-                rows.extend(columns.iter().map(|column| needs(rule, used.id, *column, b'n')));
+                rows.extend(columns.iter().map(|column| relation_dep_row(rule, used.id, *column, b'n')));
             }
-            let by_key = view.relations.iter().filter(|used| used.by_key);
+            let by_key = view.relations.iter().filter(|used| used.grouped_by_key);
             let keys = by_key.filter_map(|used| Some(source.relation(used.id)?.indexes.first()?.id));
-            rows.extend(keys.map(|key| depends(rule, (CONSTRAINTS, constraint_oid(key)), 0, b'n')));
-            let others = users.iter().filter(|(_, class)| **class != RELATIONS);
+            rows.extend(keys.map(|key| dep_row(rule, (CONSTRAINTS, constraint_oid(key)), 0, b'n')));
+            let others = classes.iter().filter(|(_, class)| **class != RELATIONS);
             let others = others.map(|(id, class)| (*id, *class)).collect();
-            rows.extend(named(rule, &view.query, &others));
+            rows.extend(text_dep_rows(rule, &view.query, &others));
         }
     }
     for (id, table, attnum, default) in defaults(source) {
-        rows.push(needs((DEFAULTS, id), table.id, attnum, b'a'));
-        rows.extend(named((DEFAULTS, id), &default, &users));
+        rows.push(relation_dep_row((DEFAULTS, id), table.id, attnum, b'a'));
+        rows.extend(text_dep_rows((DEFAULTS, id), &default, &classes));
     }
-    defined(source, &users, &mut rows);
-    // What came with an extension is not dumped by itself.
+    add_define_rows(source, &classes, &mut rows);
+    // Mark extension members, so that pg_dump does not dump them separately.
     let types = TYPES.iter().filter(|info| !info.kind.is_array());
     rows.extend(types.filter_map(|info| {
         let extension = super::extension_of(source, info.kind)?;
-        Some(depends((TYPE_CATALOG, info.kind.oid()), (EXTENSIONS, extension.id), 0, b'e'))
+        Some(dep_row((TYPE_CATALOG, info.kind.oid()), (EXTENSIONS, extension.id), 0, b'e'))
     }));
     rows.iter_mut().for_each(|row| use_client_attnums(source, row));
     rows

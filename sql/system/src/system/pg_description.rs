@@ -1,4 +1,4 @@
-//! `pg_description` and `pg_shdescription`: what COMMENT has said.
+//! `pg_description` and `pg_shdescription`: comments set with COMMENT ON.
 
 use std::sync::Arc;
 
@@ -22,14 +22,14 @@ pub(super) static SHARED: SystemView = SystemView {
     rows: super::Rows::Catalog(shared_rows),
 };
 
-/// Of databases, and of roles.
+/// OIDs of the shared catalogs for databases and roles.
 const PG_DATABASE: u32 = 1262;
 pub(super) const PG_AUTHID: u32 = 1260;
 
-/// A comment: object, class, part, text.
-type Described = (u32, u32, i32, String);
+/// A comment as (`objoid`, `classoid`, `objsubid`, text).
+type CommentEntry = (u32, u32, i32, String);
 
-/// What a database holds.
+/// Returns all objects in the current database.
 pub(super) fn objects(source: &dyn CatalogSource) -> Vec<Arc<TableDesc>> {
     let (relations, types, routines) = (source.relations(), source.types(), source.routines());
     [
@@ -44,7 +44,7 @@ pub(super) fn objects(source: &dyn CatalogSource) -> Vec<Arc<TableDesc>> {
     .concat()
 }
 
-/// The OID of the catalog that has objects of a kind.
+/// Returns the OID of the system catalog for objects of this kind.
 pub(super) fn class_of(kind: RelationKind) -> u32 {
     match kind {
         RelationKind::Type => 1247,
@@ -58,8 +58,8 @@ pub(super) fn class_of(kind: RelationKind) -> u32 {
     }
 }
 
-/// The comments on what a database holds.
-fn described(source: &dyn CatalogSource) -> Vec<Described> {
+/// Returns the comments on the objects in the current database.
+fn local_comments(source: &dyn CatalogSource) -> Vec<CommentEntry> {
     let current = source.database();
     let database = source.databases().into_iter().find(|database| database.name == current);
     let plpgsql = database.and_then(|database| database.database.as_ref()?.plpgsql_comment.clone());
@@ -72,8 +72,8 @@ fn described(source: &dyn CatalogSource) -> Vec<Described> {
                 Part::Whole => (object.id, class, 0),
                 Part::Column(attnum) => (object.id, 1259, i32::from(object.client_attnum(*attnum))),
                 Part::Index(id) => (*id, 1259, 0),
-                Part::Constraint(place) if object.domain().is_some() => {
-                    (domain_constraint_oid(object.id, *place as usize - 1), 2606, 0)
+                Part::Constraint(position) if object.domain().is_some() => {
+                    (domain_constraint_oid(object.id, *position as usize - 1), 2606, 0)
                 }
                 Part::Constraint(id) => {
                     let is_index = object.indexes.iter().any(|index| index.id == *id);
@@ -90,35 +90,38 @@ fn described(source: &dyn CatalogSource) -> Vec<Described> {
     all
 }
 
-/// The comments on what all databases share.
-fn shared(source: &dyn CatalogSource) -> Vec<Described> {
+/// Returns the comments on shared objects: databases and roles.
+fn shared_comments(source: &dyn CatalogSource) -> Vec<CommentEntry> {
     let databases = source.databases();
-    let of_databases = databases.iter().filter_map(|database| {
+    let database_comments = databases.iter().filter_map(|database| {
         let text = database.comments.get(&Part::Whole)?;
         Some((database.id, PG_DATABASE, 0, text.clone()))
     });
     let roles = source.roles();
-    let of_roles = roles.iter().filter_map(|role| Some((role.id, PG_AUTHID, 0, role.comment.clone()?)));
-    of_databases.chain(of_roles).collect()
+    let role_comments = roles.iter().filter_map(|role| Some((role.id, PG_AUTHID, 0, role.comment.clone()?)));
+    database_comments.chain(role_comments).collect()
 }
 
-/// What was said of an object, of a class where one is given.
+/// Finds the comment on an object or column. If `class` is given, the object must be in the system
+/// catalog of that name.
 pub fn comment(source: &dyn CatalogSource, object: u32, class: Option<&str>, column: i32) -> Option<String> {
     let class = class.map(|name| lookup(None, name).map_or(0, |view| view.oid));
-    let mut all = described(source).into_iter().chain(shared(source));
-    let is_meant = |found: &Described| {
+    let mut all = local_comments(source).into_iter().chain(shared_comments(source));
+    let is_match = |found: &CommentEntry| {
         (found.0, found.2) == (object, column) && class.is_none_or(|class| class == found.1)
     };
-    all.find(is_meant).map(|(.., text)| text)
+    all.find(is_match).map(|(.., text)| text)
 }
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
-    let cells =
-        |(object, class, column, said): Described| vec![oid(object), oid(class), int4(column), text(&said)];
-    described(source).into_iter().map(cells).collect()
+    let cells = |(object, class, column, description): CommentEntry| {
+        vec![oid(object), oid(class), int4(column), text(&description)]
+    };
+    local_comments(source).into_iter().map(cells).collect()
 }
 
 fn shared_rows(source: &dyn CatalogSource) -> Vec<Row> {
-    let cells = |(object, class, _, said): Described| vec![oid(object), oid(class), text(&said)];
-    shared(source).into_iter().map(cells).collect()
+    let cells =
+        |(object, class, _, description): CommentEntry| vec![oid(object), oid(class), text(&description)];
+    shared_comments(source).into_iter().map(cells).collect()
 }

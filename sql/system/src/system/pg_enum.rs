@@ -2,7 +2,7 @@
 
 use super::cell::*;
 use super::{CatalogSource, Row};
-use crate::types::labels::sort_order;
+use crate::types::enum_labels::sort_order;
 
 view! {
     PG_CATALOG "pg_enum" 3501 { "oid" Oid, "enumtypid" Oid, "enumsortorder" Float4, "enumlabel" Name }
@@ -15,7 +15,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
             rows.push(VIEW.row(&[
                 ("oid", oid(label.id)),
                 ("enumtypid", oid(ty.id)),
-                ("enumsortorder", float4(sort_order(label.place))),
+                ("enumsortorder", float4(sort_order(label.position))),
                 ("enumlabel", name(&label.name)),
             ]));
         }

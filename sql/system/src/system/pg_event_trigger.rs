@@ -8,8 +8,8 @@ view! {
 }
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
-    let (databases, own) = (source.databases(), source.database());
-    let triggers = databases.iter().filter(|database| database.name == own);
+    let (databases, current) = (source.databases(), source.database());
+    let triggers = databases.iter().filter(|database| database.name == current);
     let row = triggers.flat_map(|database| &database.event_triggers).map(|trigger| {
         let tags = Datum::array(Text, trigger.tags.iter().map(|tag| text(tag)).collect());
         VIEW.row(&[

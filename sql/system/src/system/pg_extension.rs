@@ -1,4 +1,4 @@
-//! `pg_extension`, and which extensions could be there.
+//! `pg_extension`, `pg_available_extensions` and `pg_available_extension_versions`.
 
 use super::cell::*;
 use super::{CatalogSource, Row, Rows};
@@ -56,8 +56,8 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     [row(PLPGSQL, OWNER, PG_CATALOG_OID, &BUILT_IN)].into_iter().chain(created).collect()
 }
 
-/// What `make` makes of each extension that there is, and whether it was created.
-fn all(source: &dyn CatalogSource, make: fn(&Extension, bool) -> Row) -> Vec<Row> {
+/// Calls `make` for each available extension, with a flag that is true if it is installed.
+fn map_available(source: &dyn CatalogSource, make: fn(&Extension, bool) -> Row) -> Vec<Row> {
     let created = source.extensions();
     let is_created = |extension: &Extension| {
         extension.name == BUILT_IN.name || created.iter().any(|created| created.name == extension.name)
@@ -70,14 +70,14 @@ fn all(source: &dyn CatalogSource, make: fn(&Extension, bool) -> Row) -> Vec<Row
 }
 
 fn available(source: &dyn CatalogSource) -> Vec<Row> {
-    all(source, |extension, is_created| {
+    map_available(source, |extension, is_created| {
         let installed = if is_created { text(extension.version) } else { Datum::Null };
         vec![name(extension.name), text(extension.version), installed, text(extension.comment)]
     })
 }
 
 fn versions(source: &dyn CatalogSource) -> Vec<Row> {
-    all(source, |extension, is_created| {
+    map_available(source, |extension, is_created| {
         let is_built_in = extension.name == BUILT_IN.name;
         vec![
             name(extension.name),

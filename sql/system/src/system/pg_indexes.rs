@@ -1,4 +1,4 @@
-//! `pg_indexes`: indexes, readably.
+//! `pg_indexes`: indexes with their definitions.
 
 use super::cell::*;
 use super::{CatalogSource, Row};
@@ -11,7 +11,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     let mut rows = Vec::new();
     for table in source.relations() {
         let schema = super::schema_name(source, table.schema);
-        for index in table.indexes.iter().filter(|i| visible(&table, i)) {
+        for index in table.indexes.iter().filter(|i| is_index_visible(&table, i)) {
             rows.push(VIEW.row(&[
                 ("schemaname", name(&schema)),
                 ("tablename", name(&table.name)),

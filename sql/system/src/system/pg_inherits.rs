@@ -1,4 +1,4 @@
-//! `pg_inherits`: which tables inherit from others, or are their partitions, and which indexes are parts of others.
+//! `pg_inherits`: the parents of child tables, partitions and partition indexes.
 
 use super::cell::*;
 use super::{CatalogSource, Row};
@@ -8,12 +8,12 @@ view! {
 }
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
-    let row = |child: u32, parent: u32, number: i32, is_leaving: bool| {
+    let row = |child: u32, parent: u32, number: i32, detach_pending: bool| {
         VIEW.row(&[
             ("inhrelid", oid(child)),
             ("inhparent", oid(parent)),
             ("inhseqno", int4(number)),
-            ("inhdetachpending", flag(is_leaving)),
+            ("inhdetachpending", flag(detach_pending)),
         ])
     };
     let mut rows = Vec::new();
@@ -23,7 +23,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
                 .parents
                 .iter()
                 .zip(1..)
-                .map(|(parent, number)| row(table.id, *parent, number, table.is_leaving)),
+                .map(|(parent, number)| row(table.id, *parent, number, table.detach_pending)),
         );
         rows.extend(table.indexes.iter().filter_map(|index| Some(row(index.id, index.parent?, 1, false))));
     }

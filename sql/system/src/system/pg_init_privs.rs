@@ -1,4 +1,4 @@
-//! `pg_init_privs`: rights that were there from the beginning, which pg_dump leaves out.
+//! `pg_init_privs`: the initial privileges of system objects, which pg_dump does not dump.
 
 use super::cell::*;
 use super::{CatalogSource, Row};
@@ -20,7 +20,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
             ("classoid", oid(SCHEMAS)),
             ("objsubid", int4(0)),
             ("privtype", letter(b'i')),
-            ("initprivs", super::grants(&roles, &schema, Part::Whole)),
+            ("initprivs", super::acl_cell(&roles, &schema, Part::Whole)),
         ])
     };
     namespace::built_in().map(row).collect()

@@ -1,4 +1,4 @@
-//! `pg_language`: languages of functions.
+//! `pg_language`: the languages in which functions can be written.
 
 use super::cell::*;
 use super::{CatalogSource, Row};
@@ -17,7 +17,8 @@ fn rows(_: &dyn CatalogSource) -> Vec<Row> {
                 ("lanowner", oid(OWNER)),
                 ("lanispl", flag(language == "plpgsql")),
                 ("lanpltrusted", flag(trusted)),
-                // What is no number of a function here tells clients that it is none of those that are built in.
+                // Clients treat a language with a nonzero call handler as procedural. The value is
+                // not the OID of a real function.
                 ("lanplcallfoid", oid(if language == "plpgsql" { id } else { 0 })),
                 ("laninline", oid(0)),
                 ("lanvalidator", oid(0)),

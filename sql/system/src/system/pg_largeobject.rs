@@ -1,4 +1,5 @@
-//! `pg_largeobject` and `pg_largeobject_metadata`: large objects, which are data of the database.
+//! `pg_largeobject` and `pg_largeobject_metadata`. Their rows are read from storage like user data,
+//! not computed from the catalog.
 
 use super::cell::*;
 use super::{Rows, SystemView};

@@ -1,4 +1,4 @@
-//! `pg_matviews`: materialized views, readably.
+//! `pg_matviews`: materialized views with their definitions.
 
 use super::cell::*;
 use super::{CatalogSource, Row, definition};
@@ -19,8 +19,8 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
             ("schemaname", name(&super::schema_name(source, view.schema))),
             ("matviewname", name(&view.name)),
             ("matviewowner", name(&super::owner_name(&roles, view))),
-            ("hasindexes", flag(view.indexes.iter().any(|index| visible(view, index)))),
-            ("ispopulated", flag(view.view.as_ref().is_some_and(|view| !view.is_empty))),
+            ("hasindexes", flag(view.indexes.iter().any(|index| is_index_visible(view, index)))),
+            ("ispopulated", flag(view.view.as_ref().is_some_and(|view| !view.is_unpopulated))),
             ("definition", definition.map_or(Datum::Null, Datum::text)),
         ])
     };

@@ -16,7 +16,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
                 ("oid", oid(s.id)),
                 ("nspname", name(&s.name)),
                 ("nspowner", oid(s.owner)),
-                ("nspacl", super::grants(&roles, s, Part::Whole)),
+                ("nspacl", super::acl_cell(&roles, s, Part::Whole)),
             ])
         })
         .collect()

@@ -1,9 +1,9 @@
-//! `pg_opclass` and `pg_opfamily`: which operators an index over a type has. All are PostgreSQL's, with its OIDs where it has
-//! fixed ones.
+//! `pg_opclass` and `pg_opfamily`: operator classes and families. They mirror PostgreSQL's, and use
+//! its OIDs where those are fixed.
 
 use super::cell::*;
 use super::{CatalogSource, Row};
-use crate::catalog::operator_class::{Class, classes};
+use crate::catalog::operator_class::{OpClass, classes};
 
 view! {
     PG_CATALOG "pg_opclass" 2616 { "oid" Oid, "opcmethod" Oid, "opcname" Name, "opcnamespace" Oid, "opcowner" Oid, "opcfamily" Oid, "opcintype" Oid, "opcdefault" Bool, "opckeytype" Oid }
@@ -18,7 +18,7 @@ pub(super) static FAMILIES: SystemView = SystemView {
 };
 
 fn rows(_: &dyn CatalogSource) -> Vec<Row> {
-    let row = |method: IndexMethod, class: &Class| {
+    let row = |method: IndexMethod, class: &OpClass| {
         VIEW.row(&[
             ("oid", oid(class.0)),
             ("opcmethod", oid(access_method(method))),
@@ -40,12 +40,12 @@ fn rows(_: &dyn CatalogSource) -> Vec<Row> {
 fn families(_: &dyn CatalogSource) -> Vec<Row> {
     let mut rows: Vec<Row> = Vec::new();
     for method in IndexMethod::ALL {
-        let mut known = Vec::new();
+        let mut seen_families = Vec::new();
         for class in classes(method) {
-            if known.contains(&class.2) {
+            if seen_families.contains(&class.2) {
                 continue;
             }
-            known.push(class.2);
+            seen_families.push(class.2);
             rows.push(FAMILIES.row(&[
                 ("oid", oid(class.2)),
                 ("opfmethod", oid(access_method(method))),

@@ -1,11 +1,11 @@
-//! `pg_operator`: the builtin operators, and the users'.
+//! `pg_operator`: built-in and user-defined operators.
 
 use std::sync::OnceLock;
 
 use super::cell::*;
 use super::{CatalogSource, Row};
-use crate::catalog::operator::{Relationship, partner};
-use crate::func::{Builtin, Comparison, operator_oid, own_operators, proc_oid};
+use crate::catalog::operator::{OperatorLink, find_linked};
+use crate::func::{Builtin, Comparison, cairn_operators, operator_oid, proc_oid};
 use crate::system::listed;
 
 view! {
@@ -15,15 +15,15 @@ view! {
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     static BUILT_IN: OnceLock<Vec<Row>> = OnceLock::new();
     let defined = source.operators();
-    let users = defined.iter().filter_map(|desc| {
+    let user_rows = defined.iter().filter_map(|desc| {
         let operator = desc.operator.as_ref()?;
-        // One that this one names, or that names this one.
-        let other = |relationship: Relationship| {
+        // The link to a commutator or negator may be declared by either operator.
+        let other = |link: OperatorLink| {
             let named = || {
-                let ((schema, symbol), operands) = operator.named(relationship)?;
+                let ((schema, symbol), operands) = operator.linked_signature(link)?;
                 operator_oid(symbol, &operands).filter(|_| *schema == PG_CATALOG_OID)
             };
-            oid(partner(&defined, desc, relationship).map(|other| other.id).or_else(named).unwrap_or(0))
+            oid(find_linked(&defined, desc, link).map(|other| other.id).or_else(named).unwrap_or(0))
         };
         let estimator = |name: &Option<String>| oid(name.as_deref().and_then(proc_oid).unwrap_or(0));
         Some(VIEW.row(&[
@@ -37,23 +37,24 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
             ("oprleft", oid(operator.left.map_or(0, TypeKind::oid))),
             ("oprright", oid(operator.right.oid())),
             ("oprresult", oid(operator.result.oid())),
-            ("oprcom", other(Relationship::Commutator)),
-            ("oprnegate", other(Relationship::Negator)),
+            ("oprcom", other(OperatorLink::Commutator)),
+            ("oprnegate", other(OperatorLink::Negator)),
             ("oprcode", oid(operator.function.oid())),
             ("oprrest", estimator(&operator.restrict)),
             ("oprjoin", estimator(&operator.join)),
         ]))
     });
-    BUILT_IN.get_or_init(built_in).iter().cloned().chain(users).collect()
+    BUILT_IN.get_or_init(built_in).iter().cloned().chain(user_rows).collect()
 }
 
 fn built_in() -> Vec<Row> {
-    let place = VIEW.row(&[("oprnamespace", oid(PG_CATALOG_OID)), ("oprowner", oid(OWNER))]);
-    let theirs = listed::operators().map(|operator| with_fact(&VIEW, place.clone(), operator.fact));
+    let base_row = VIEW.row(&[("oprnamespace", oid(PG_CATALOG_OID)), ("oprowner", oid(OWNER))]);
+    let bootstrap =
+        listed::operators().map(|operator| with_bootstrap_row(&VIEW, base_row.clone(), operator.row));
     let oid_of = |other: Option<&Builtin>| {
         oid(other.and_then(|other| operator_oid(other.symbol, other.args)).unwrap_or(0))
     };
-    let own = own_operators().map(|(id, b)| {
+    let cairn_rows = cairn_operators().map(|(id, b)| {
         let (left, right) = match b.args {
             [right] => (0, right.oid()),
             [left, right] => (left.oid(), right.oid()),
@@ -78,5 +79,5 @@ fn built_in() -> Vec<Row> {
             ("oprjoin", oid(0)),
         ])
     });
-    theirs.chain(own).collect()
+    bootstrap.chain(cairn_rows).collect()
 }

@@ -1,5 +1,5 @@
-//! `pg_policy` and `pg_policies`: policies on rows. Their conditions are shown as people read them, which `pg_get_expr` leaves as it
-//! is.
+//! `pg_policy` and `pg_policies`: row-level security policies. The condition columns hold deparsed
+//! SQL, which `pg_get_expr` returns unchanged.
 
 use std::sync::Arc;
 
@@ -25,22 +25,22 @@ pub(super) static PG_POLICIES: SystemView = SystemView {
         ("qual", Text),
         ("with_check", Text),
     ],
-    rows: Rows::Catalog(readable_rows),
+    rows: Rows::Catalog(pg_policies_rows),
 };
 
-/// What `make` makes of each policy.
-fn all(source: &dyn CatalogSource, make: impl Fn(&Arc<TableDesc>, &PolicyDesc) -> Row) -> Vec<Row> {
+/// Calls `make` for each policy and collects the rows.
+fn map_policies(source: &dyn CatalogSource, make: impl Fn(&Arc<TableDesc>, &PolicyDesc) -> Row) -> Vec<Row> {
     let tables = source.relations();
     tables.iter().flat_map(|table| table.policies.iter().map(|policy| make(table, policy))).collect()
 }
 
 fn condition(source: &dyn CatalogSource, table: &Arc<TableDesc>, stored: Option<&ViewDesc>) -> Datum {
-    let shown = stored.and_then(|stored| definition::policy(source, table, stored));
-    shown.map_or(Datum::Null, Datum::text)
+    let deparsed = stored.and_then(|stored| definition::policy(source, table, stored));
+    deparsed.map_or(Datum::Null, Datum::text)
 }
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
-    all(source, |table, policy| {
+    map_policies(source, |table, policy| {
         let roles = policy.roles.iter().map(|role| oid(*role)).collect();
         vec![
             oid(policy.id),
@@ -55,17 +55,17 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     })
 }
 
-fn readable_rows(source: &dyn CatalogSource) -> Vec<Row> {
+fn pg_policies_rows(source: &dyn CatalogSource) -> Vec<Row> {
     let roles = source.roles();
     let role = |id: &u32| name(roles.get(*id).map_or("public", |role| &role.name));
-    all(source, |table, policy| {
+    map_policies(source, |table, policy| {
         vec![
             name(&super::schema_name(source, table.schema)),
             name(&table.name),
             name(&policy.name),
             text(if policy.is_permissive { "PERMISSIVE" } else { "RESTRICTIVE" }),
             Datum::array(Name, policy.roles.iter().map(&role).collect()),
-            text(policy.command.word()),
+            text(policy.command.keyword()),
             condition(source, table, policy.using.as_ref()),
             condition(source, table, policy.check.as_ref()),
         ]

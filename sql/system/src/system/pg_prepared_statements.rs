@@ -1,4 +1,4 @@
-//! `pg_prepared_statements`: what the session has prepared.
+//! `pg_prepared_statements`: the session's prepared statements.
 
 use super::cell::*;
 use super::{CatalogSource, Row};
@@ -18,7 +18,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
                 "parameter_types",
                 Datum::array(Regtype, prepared.parameters.iter().map(|ty| oid(*ty)).collect()),
             ),
-            ("from_sql", flag(prepared.by_sql)),
+            ("from_sql", flag(prepared.from_sql)),
             ("generic_plans", Datum::Int8(prepared.generic_plans)),
             ("custom_plans", Datum::Int8(prepared.custom_plans)),
         ])

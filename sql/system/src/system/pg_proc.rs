@@ -1,4 +1,4 @@
-//! `pg_proc`: the builtin functions, aggregates and window functions, and the users' routines.
+//! `pg_proc`: built-in functions, aggregates and window functions, and user-defined routines.
 
 use std::sync::OnceLock;
 
@@ -10,9 +10,9 @@ use crate::catalog::dependency::Part;
 use crate::func::aggregate::all_aggregates;
 use crate::func::table::all_table_functions;
 use crate::func::window::all_window_functions;
-use crate::func::{Volatility, all_functions, own_oid, support_functions};
+use crate::func::{Volatility, all_functions, cairn_function_oid, support_functions};
 use crate::system::listed;
-use crate::system::listed::is_own;
+use crate::system::listed::needs_own_row;
 
 view! {
     PG_CATALOG "pg_proc" 1255 { "oid" Oid, "proname" Name, "pronamespace" Oid, "proowner" Oid, "prolang" Oid, "procost" Float4, "prorows" Float4, "provariadic" Oid, "prosupport" Regproc, "prokind" InternalChar, "prosecdef" Bool, "proleakproof" Bool, "proisstrict" Bool, "proretset" Bool, "provolatile" InternalChar, "proparallel" InternalChar, "pronargs" Int2, "pronargdefaults" Int2, "prorettype" Oid, "proargtypes" OidVector, "proallargtypes" OidArray, "proargmodes" CharArray, "proargnames" TextArray, "proargdefaults" PgNodeTree, "protrftypes" OidArray, "prosrc" Text, "probin" Text, "prosqlbody" PgNodeTree, "proconfig" TextArray, "proacl" AclitemArray }
@@ -24,15 +24,21 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     static BUILT_IN: OnceLock<Vec<Row>> = OnceLock::new();
     let (routines, roles) = (source.routines(), source.roles());
     let routines = routines.iter().filter_map(|desc| {
-        let mut row = routine(desc, desc.routine.as_ref()?);
-        VIEW.set(&mut row, &[("proacl", super::grants(&roles, desc, Part::Whole))]);
+        let mut row = routine_row(desc, desc.routine.as_ref()?);
+        VIEW.set(&mut row, &[("proacl", super::acl_cell(&roles, desc, Part::Whole))]);
         Some(row)
     });
-    BUILT_IN.get_or_init(|| of_postgresql().chain(own()).collect()).iter().cloned().chain(routines).collect()
+    BUILT_IN
+        .get_or_init(|| bootstrap_rows().chain(cairn_rows()).collect())
+        .iter()
+        .cloned()
+        .chain(routines)
+        .collect()
 }
 
-/// They have PostgreSQL's rows but for their bodies, which are all internal here.
-fn of_postgresql() -> impl Iterator<Item = Row> {
+/// Returns the rows from PostgreSQL's bootstrap data. All of them are shown with the language
+/// `internal`.
+fn bootstrap_rows() -> impl Iterator<Item = Row> {
     listed::functions().map(|function| {
         let row = VIEW.row(&[
             ("pronamespace", oid(PG_CATALOG_OID)),
@@ -42,16 +48,16 @@ fn of_postgresql() -> impl Iterator<Item = Row> {
             ("pronargs", int2(function.args.len())),
             ("prosrc", text(function.name)),
         ]);
-        with_fact(&VIEW, row, function.fact)
+        with_bootstrap_row(&VIEW, row, function.row)
     })
 }
 
-/// Those of extensions, and Cairn's own.
-fn own() -> Vec<Row> {
-    let functions = all_functions().filter(|(_, f)| is_own(f.name, f.args)).map(|(id, f)| {
-        let volatility = letter_of(f.volatility);
+/// Returns the rows for extension functions and for functions that only Cairn has.
+fn cairn_rows() -> Vec<Row> {
+    let functions = all_functions().filter(|(_, f)| needs_own_row(f.name, f.args)).map(|(id, f)| {
+        let volatility = volatility_letter(f.volatility);
         let variadic = if f.variadic { f.args.last().map_or(0, |k| k.oid()) } else { 0 };
-        let function = Function {
+        let function = ProcRow {
             name: f.name,
             kind: b'f',
             args: oids(f.args),
@@ -64,21 +70,21 @@ fn own() -> Vec<Row> {
     });
     let support = support_functions().map(|(id, f)| {
         let (args, result) = (f.args.clone(), f.result);
-        Function { name: &f.name, kind: b'f', args, result, strict: true, volatility: b's', variadic: 0 }
+        ProcRow { name: &f.name, kind: b'f', args, result, strict: true, volatility: b's', variadic: 0 }
             .row(id)
     });
     let aggregates = all_aggregates().map(|a| (a.name, b'a', a.args, a.result));
     let windows = all_window_functions().map(|w| (w.name, b'w', w.args, w.result));
-    let aggregates = aggregates.chain(windows).filter(|(name, _, args, _)| is_own(name, args)).map(
+    let aggregates = aggregates.chain(windows).filter(|(name, _, args, _)| needs_own_row(name, args)).map(
         |(name, kind, args, result)| {
-            let id = own_oid(name, args);
+            let id = cairn_function_oid(name, args);
             let (args, result) = (oids(args), result.oid());
-            Function { name, kind, args, result, strict: false, volatility: b'i', variadic: 0 }.row(id)
+            ProcRow { name, kind, args, result, strict: false, volatility: b'i', variadic: 0 }.row(id)
         },
     );
-    let sets = all_table_functions().filter(|f| is_own(f.name, f.args)).map(|f| {
+    let sets = all_table_functions().filter(|f| needs_own_row(f.name, f.args)).map(|f| {
         let result = if let [(_, only)] = f.columns { only.oid() } else { TypeKind::Record.oid() };
-        let function = Function {
+        let function = ProcRow {
             name: f.name,
             kind: b'f',
             args: oids(f.args),
@@ -87,25 +93,25 @@ fn own() -> Vec<Row> {
             volatility: b's',
             variadic: 0,
         };
-        let mut row = function.row(own_oid(f.name, f.args));
+        let mut row = function.row(cairn_function_oid(f.name, f.args));
         VIEW.set(&mut row, &[("proretset", flag(true)), ("prorows", float4(1000.0))]);
         row
     });
     functions.chain(support).chain(aggregates).chain(sets).collect()
 }
 
-/// A user's routine.
-fn routine(desc: &TableDesc, routine: &RoutineDesc) -> Row {
+/// Builds the row for a user-defined routine.
+fn routine_row(desc: &TableDesc, routine: &RoutineDesc) -> Row {
     let inputs: Vec<_> = routine.inputs().collect();
     let variadic = routine.args.iter().find(|arg| arg.mode == ArgMode::Variadic);
     let variadic = variadic.map_or(0, |arg| arg.ty.kind.element().unwrap_or(TypeKind::AnyElement).oid());
-    let function = Function {
+    let function = ProcRow {
         name: &desc.name,
         kind: routine.kind(),
         args: inputs.iter().map(|arg| arg.domain.unwrap_or(arg.ty.kind.oid())).collect(),
         result: routine.result.domain.unwrap_or(routine.result.ty.kind.oid()),
         strict: routine.strict,
-        volatility: letter_of(routine.volatility),
+        volatility: volatility_letter(routine.volatility),
         variadic,
     };
     let mut row = function.row(desc.id);
@@ -129,7 +135,7 @@ fn routine(desc: &TableDesc, routine: &RoutineDesc) -> Row {
         VIEW.set(&mut row, &[("prosqlbody", text(body))]);
     }
     if routine.aggregate.is_some() {
-        // There is nothing to call.
+        // An aggregate has no body.
         VIEW.set(&mut row, &[("prolang", oid(INTERNAL_LANGUAGE)), ("prosrc", text("aggregate_dummy"))]);
     }
     if routine.args.iter().any(|arg| arg.mode != ArgMode::In) {
@@ -155,7 +161,7 @@ fn routine(desc: &TableDesc, routine: &RoutineDesc) -> Row {
     row
 }
 
-fn letter_of(volatility: Volatility) -> u8 {
+fn volatility_letter(volatility: Volatility) -> u8 {
     match volatility {
         Volatility::Immutable => b'i',
         Volatility::Stable => b's',
@@ -167,8 +173,8 @@ fn oids(kinds: &[TypeKind]) -> Vec<u32> {
     kinds.iter().map(|kind| kind.oid()).collect()
 }
 
-/// The columns that vary.
-struct Function<'a> {
+/// The columns of `pg_proc` that differ between built-in functions.
+struct ProcRow<'a> {
     name: &'a str,
     kind: u8,
     args: Vec<u32>,
@@ -178,7 +184,7 @@ struct Function<'a> {
     variadic: u32,
 }
 
-impl Function<'_> {
+impl ProcRow<'_> {
     fn row(self, id: u32) -> Row {
         VIEW.row(&[
             ("oid", oid(id)),

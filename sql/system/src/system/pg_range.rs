@@ -1,4 +1,4 @@
-//! `pg_range`: what ranges consist of.
+//! `pg_range`: the subtype and multirange type of each range type.
 
 use super::cell::*;
 use super::{CatalogSource, Row};
@@ -11,19 +11,20 @@ view! {
 }
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
-    let users = source.types();
-    let users = users.iter().filter_map(|ty| ty.type_kind());
-    let kinds = TYPES.iter().map(|info| info.kind).chain(users).filter(|kind| kind.repr() == Repr::Range);
-    let row = |[of, kind, many]: [TypeKind; 3]| {
+    let user_types = source.types();
+    let user_types = user_types.iter().filter_map(|ty| ty.type_kind());
+    let kinds =
+        TYPES.iter().map(|info| info.kind).chain(user_types).filter(|kind| kind.repr() == Repr::Range);
+    let row = |[subtype, kind, multirange]: [TypeKind; 3]| {
         VIEW.row(&[
             ("rngtypid", oid(kind.oid())),
-            ("rngsubtype", oid(of.oid())),
-            ("rngmultitypid", oid(many.oid())),
-            ("rngcollation", oid(collation(of))),
-            ("rngsubopc", oid(operator_class::of_type(IndexMethod::BTree, of.into()))),
+            ("rngsubtype", oid(subtype.oid())),
+            ("rngmultitypid", oid(multirange.oid())),
+            ("rngcollation", oid(collation(subtype))),
+            ("rngsubopc", oid(operator_class::default_opclass(IndexMethod::BTree, subtype.into()))),
             ("rngcanonical", oid(0)),
             ("rngsubdiff", oid(0)),
         ])
     };
-    kinds.filter_map(range::types_of).map(row).collect()
+    kinds.filter_map(range::related_types).map(row).collect()
 }

@@ -1,4 +1,5 @@
-//! `pg_rewrite`: PostgreSQL's rules, one of which makes a view what it is.
+//! `pg_rewrite`: rewrite rules, including the `_RETURN` rule by which PostgreSQL implements each
+//! view.
 
 use super::cell::*;
 use super::{CatalogSource, Row};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::cell::*;
-use super::pg_db_role_setting::shown;
+use super::pg_db_role_setting::config_array;
 use super::{CatalogSource, Row, pg_authid};
 use crate::role::Role;
 
@@ -15,7 +15,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     let roles = source.roles();
     let row = |role: &Arc<Role>| {
         let mut row = VIEW.row(&pg_authid::cells(role));
-        VIEW.set(&mut row, &[("rolpassword", text("********")), ("rolconfig", shown(&role.settings))]);
+        VIEW.set(&mut row, &[("rolpassword", text("********")), ("rolconfig", config_array(&role.settings))]);
         row
     };
     roles.iter().map(row).collect()

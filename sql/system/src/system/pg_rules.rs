@@ -1,9 +1,9 @@
-//! `pg_rules`, and rules as text.
+//! `pg_rules` and `pg_get_ruledef`: rules as SQL text.
 
 use std::sync::Arc;
 
 use super::cell::*;
-use super::definition::{bound, relation_name};
+use super::definition::{relation_name, with_binder};
 use super::{CatalogSource, Row, schema_name};
 use crate::catalog::RuleDesc;
 use crate::types::Oid;
@@ -22,14 +22,14 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
                 ("schemaname", name(&schema_name(source, table.schema))),
                 ("tablename", name(&table.name)),
                 ("rulename", name(&rule.name)),
-                ("definition", text(&shown(source, table, rule, false))),
+                ("definition", text(&deparse_rule(source, table, rule, false))),
             ])
         })
         .collect()
 }
 
-fn shown(source: &dyn CatalogSource, table: &Arc<TableDesc>, rule: &RuleDesc, pretty: bool) -> String {
-    let deparsed = bound(source, &source.text(), |binder| binder.shown_rule(table, rule, pretty));
+fn deparse_rule(source: &dyn CatalogSource, table: &Arc<TableDesc>, rule: &RuleDesc, pretty: bool) -> String {
+    let deparsed = with_binder(source, &source.text(), |binder| binder.deparse_rule(table, rule, pretty));
     let rule = deparsed.as_ref().unwrap_or(rule);
     let short = relation_name(source, table.id).filter(|_| pretty);
     let relation = short.unwrap_or_else(|| {
@@ -43,14 +43,15 @@ fn shown(source: &dyn CatalogSource, table: &Arc<TableDesc>, rule: &RuleDesc, pr
         [one] => format!("{one};"),
         all => format!("({};\n);", all.join(";\n")),
     };
-    let (name, event) = (quote_identifier(&rule.name), rule.event.word());
+    let (name, event) = (quote_identifier(&rule.name), rule.event.keyword());
     format!("CREATE RULE {name} AS\n    ON {event} TO {relation}{condition} DO{instead} {actions}")
 }
 
-/// `pg_get_ruledef`; `pretty`: the relation's name as short as the search path lets it be.
+/// Implements `pg_get_ruledef`. With `pretty`, the relation's name is qualified only if the search
+/// path requires it.
 pub fn definition(source: &dyn CatalogSource, id: Oid, pretty: bool) -> Option<String> {
     let relations = source.relations();
     let mut rules = relations.iter().flat_map(|table| table.rules.iter().map(move |rule| (table, rule)));
     let (table, rule) = rules.find(|(_, rule)| rule.id == id)?;
-    Some(shown(source, table, rule, pretty))
+    Some(deparse_rule(source, table, rule, pretty))
 }

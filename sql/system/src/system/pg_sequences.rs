@@ -1,4 +1,4 @@
-//! `pg_sequences`: sequences, readably.
+//! `pg_sequences`: sequences with their parameters and last values.
 
 use super::cell::*;
 use super::{CatalogSource, Row, SequenceEntry};

@@ -12,7 +12,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     settings
         .iter()
         .map(|s| {
-            let d = &s.described;
+            let d = &s.info;
             let bound = |bound: Option<i64>| bound.map_or(Datum::Null, |bound| text(&bound.to_string()));
             let values = d.values.iter().map(|value| text(value)).collect();
             VIEW.row(&[
@@ -20,7 +20,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
                 ("setting", text(&s.value)),
                 ("unit", d.unit.map_or(Datum::Null, text)),
                 ("category", text("Cairn")),
-                ("short_desc", text(d.about)),
+                ("short_desc", text(d.description)),
                 ("context", text(d.context.name())),
                 ("vartype", text(d.kind)),
                 ("source", text(if s.value == s.reset { "default" } else { "session" })),

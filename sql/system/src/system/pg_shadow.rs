@@ -1,4 +1,5 @@
-//! `pg_shadow`: roles that can log in, with their passwords' verifiers, for superusers; and `pg_user`, without.
+//! `pg_shadow` and `pg_user`: roles that can log in. `pg_shadow` includes the password verifiers,
+//! and only superusers can read it.
 
 use super::cell::*;
 use super::pg_authid::{password, valid_until};
@@ -37,7 +38,7 @@ fn logins(source: &dyn CatalogSource, password: fn(&Role) -> Datum) -> Vec<Row> 
                 ("usecreatedb", flag(r.creates_databases)),
                 ("usesuper", flag(r.is_superuser)),
                 ("userepl", flag(r.replicates)),
-                ("usebypassrls", flag(r.bypasses_policies)),
+                ("usebypassrls", flag(r.bypasses_rls)),
                 ("passwd", password(r)),
                 ("valuntil", valid_until(r)),
             ])

@@ -15,11 +15,11 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
         .iter()
         .map(|s| {
             let role = roles.find(&s.user);
-            let shown = |value: Datum| if s.is_hidden { Datum::Null } else { value };
-            let time = |micros: Option<i64>| shown(micros.map_or(Datum::Null, Datum::Timestamp));
-            let awaited = locks.iter().find(|lock| !lock.granted && lock.who.session == s.pid as u64);
+            let if_visible = |value: Datum| if s.is_hidden { Datum::Null } else { value };
+            let time = |micros: Option<i64>| if_visible(micros.map_or(Datum::Null, Datum::Timestamp));
+            let awaited = locks.iter().find(|lock| !lock.granted && lock.requester.session == s.pid as u64);
             let (kind, event) =
-                match awaited.map(|lock| ("Lock", pg_locks::kind(source, lock))).or(s.wait_event) {
+                match awaited.map(|lock| ("Lock", pg_locks::lock_type(source, lock))).or(s.wait_event) {
                     Some((kind, event)) => (text(kind), text(event)),
                     None if s.state != "active" => (text("Client"), text("ClientRead")),
                     None => (Datum::Null, Datum::Null),
@@ -35,17 +35,17 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
                 ("usesysid", role.map_or(Datum::Null, |r| oid(r.id))),
                 ("usename", name(&s.user)),
                 ("application_name", text(&s.application)),
-                ("client_addr", shown(address)),
-                ("client_port", shown(port)),
+                ("client_addr", if_visible(address)),
+                ("client_port", if_visible(port)),
                 ("backend_start", time(Some(s.backend_start))),
                 ("xact_start", time(s.xact_start)),
                 ("query_start", time(s.query_start)),
                 ("state_change", time(s.state_change)),
-                ("wait_event_type", shown(kind)),
-                ("wait_event", shown(event)),
-                ("state", shown(text(s.state))),
+                ("wait_event_type", if_visible(kind)),
+                ("wait_event", if_visible(event)),
+                ("state", if_visible(text(s.state))),
                 ("query", text(if s.is_hidden { "<insufficient privilege>" } else { &s.query })),
-                ("backend_type", shown(text("client backend"))),
+                ("backend_type", if_visible(text("client backend"))),
             ])
         })
         .collect()

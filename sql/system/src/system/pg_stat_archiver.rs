@@ -1,4 +1,4 @@
-//! `pg_stat_archiver`: nothing archives a log here.
+//! `pg_stat_archiver`. Cairn has no WAL archiving, so the counters are 0.
 
 use super::cell::*;
 use super::{CatalogSource, Row};

@@ -1,4 +1,4 @@
-//! `pg_stat_bgwriter`: there are no checkpoints of shared buffers, and nobody writes any.
+//! `pg_stat_bgwriter`. Cairn has no shared buffers and no background writer, so the counters are 0.
 
 use super::cell::*;
 use super::{CatalogSource, Row};
@@ -11,7 +11,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     let none = |(name, kind): &(&'static str, TypeKind)| match *kind {
         TypeKind::Int8 => (*name, Datum::Int8(0)),
         TypeKind::Float8 => (*name, Datum::Float8(0.0)),
-        // It is what statistics begin with.
+        // `stats_reset`: statistics start when the node does.
         _ => (*name, Datum::Timestamp(source.started())),
     };
     vec![VIEW.row(&VIEW.columns.iter().map(none).collect::<Vec<_>>())]

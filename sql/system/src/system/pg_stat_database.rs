@@ -1,4 +1,5 @@
-//! `pg_stat_database`: what is known of databases as a whole; nobody counts the rest.
+//! `pg_stat_database` and `pg_stat_database_conflicts`. Only the number of sessions is tracked.
+//! Untracked counters are NULL.
 
 use super::cell::*;
 use super::{CatalogSource, Row, Rows};
@@ -17,14 +18,14 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
                 ("datid", oid(database.id)),
                 ("datname", name(&database.name)),
                 ("numbackends", int4(present as i32)),
-                // Those with recovery, on a standby.
+                // Conflicts with recovery occur only on a PostgreSQL standby.
                 ("conflicts", Datum::Int8(0)),
             ])
         })
         .collect()
 }
 
-/// `pg_stat_database_conflicts`: queries that recovery has cancelled.
+/// `pg_stat_database_conflicts`: queries cancelled by recovery. Always 0.
 pub(super) static CONFLICTS: SystemView = SystemView {
     schema: PG_CATALOG,
     name: "pg_stat_database_conflicts",

@@ -1,4 +1,5 @@
-//! Statistics of tables, indexes and sequences: row changes and maintenance are counted, reads are not.
+//! The `pg_stat_*` and `pg_statio_*` views of tables, indexes and sequences. Row changes and
+//! maintenance commands are counted, but reads are not.
 
 use super::cell::*;
 use super::{CatalogSource, Row, Rows};
@@ -36,8 +37,8 @@ fn tables(view: &SystemView, source: &dyn CatalogSource) -> Vec<Row> {
 fn indexes(view: &SystemView, source: &dyn CatalogSource) -> Vec<Row> {
     let mut rows = Vec::new();
     for table in source.relations() {
-        let shown = table.indexes.iter().filter(|index| visible(&table, index));
-        rows.extend(shown.map(|index| row(view, source, &table, Some((index.id, &index.name)))));
+        let indexes = table.indexes.iter().filter(|index| is_index_visible(&table, index));
+        rows.extend(indexes.map(|index| row(view, source, &table, Some((index.id, &index.name)))));
     }
     rows
 }
@@ -48,7 +49,7 @@ fn sequences(view: &SystemView, source: &dyn CatalogSource) -> Vec<Row> {
     sequences.map(|sequence| row(view, source, sequence, None)).collect()
 }
 
-/// What is known of a relation, or of its index.
+/// Builds the row for a relation or, if `index` is given, for one of its indexes.
 fn row(view: &SystemView, source: &dyn CatalogSource, table: &TableDesc, index: Option<(u32, &str)>) -> Row {
     let activity = source.activity(table);
     let cell = |(column, _): &(&str, TypeKind)| match (*column, index) {
@@ -56,7 +57,7 @@ fn row(view: &SystemView, source: &dyn CatalogSource, table: &TableDesc, index: 
         ("schemaname", _) => name(&super::schema_name(source, table.schema)),
         ("relname", _) => name(&table.name),
         ("indexrelid", Some((id, _))) => oid(id),
-        ("indexrelname", Some((_, called))) => name(called),
+        ("indexrelname", Some((_, index_name))) => name(index_name),
         (counter, _) => activity.column(counter),
     };
     view.columns.iter().map(cell).collect()

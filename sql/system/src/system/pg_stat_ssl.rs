@@ -1,4 +1,4 @@
-//! `pg_stat_ssl`: how the connections of the node's sessions are encrypted.
+//! `pg_stat_ssl`: the TLS status of this node's sessions.
 
 use super::cell::*;
 use super::{CatalogSource, Row};
@@ -8,7 +8,7 @@ view! {
     PG_CATALOG "pg_stat_ssl" 12249 { "pid" Int4, "ssl" Bool, "version" Text, "cipher" Text, "bits" Int4, "client_dn" Text, "client_serial" Numeric, "issuer_dn" Text }
 }
 
-/// Bits of the key, as the names of the algorithms tell.
+/// Returns the key length in bits, derived from the cipher suite's name.
 fn bits(cipher: &str) -> i32 {
     if cipher.contains("AES_128") { 128 } else { 256 }
 }

@@ -1,4 +1,5 @@
-//! What statements have taken on this node, as the extension of this name shows it.
+//! `pg_stat_statements` and `pg_stat_statements_info`: this node's statement statistics, in the
+//! format of PostgreSQL's extension.
 
 use super::cell::*;
 use super::{CatalogSource, Row};
@@ -11,10 +12,10 @@ views! { PG_CATALOG {
 
 fn statements(source: &dyn CatalogSource) -> Vec<Row> {
     let row = |statement: StatementEntry| {
-        let taken = statement.taken;
-        // Whose they are is told to everybody, what they are is not.
+        let stats = statement.stats;
+        // Every role can see who ran a statement, but its id and text may be hidden.
         let (id, query) = match statement.text {
-            Some(shown) => (Datum::Int8(statement.key.id), text(&shown)),
+            Some(sql) => (Datum::Int8(statement.key.id), text(&sql)),
             None => (Datum::Null, text("<insufficient privilege>")),
         };
         let mut row = STATEMENTS.row(&[
@@ -23,15 +24,16 @@ fn statements(source: &dyn CatalogSource) -> Vec<Row> {
             ("toplevel", flag(true)),
             ("queryid", id),
             ("query", query),
-            ("calls", Datum::Int8(taken.calls)),
-            ("total_exec_time", Datum::Float8(taken.total)),
-            ("min_exec_time", Datum::Float8(taken.least)),
-            ("max_exec_time", Datum::Float8(taken.most)),
-            ("mean_exec_time", Datum::Float8(taken.mean)),
-            ("stddev_exec_time", Datum::Float8(taken.deviation())),
-            ("rows", Datum::Int8(taken.rows)),
+            ("calls", Datum::Int8(stats.calls)),
+            ("total_exec_time", Datum::Float8(stats.total)),
+            ("min_exec_time", Datum::Float8(stats.min)),
+            ("max_exec_time", Datum::Float8(stats.max)),
+            ("mean_exec_time", Datum::Float8(stats.mean)),
+            ("stddev_exec_time", Datum::Float8(stats.stddev())),
+            ("rows", Datum::Int8(stats.rows)),
         ]);
-        // Planning is not measured, as by default, and nothing is compiled. Nobody counts blocks.
+        // Planning is not tracked, as in PostgreSQL's default, and there is no JIT, so those
+        // columns are 0. Block counters are not tracked and stay NULL.
         for (cell, (column, kind)) in row.iter_mut().zip(STATEMENTS.columns) {
             if *column == "plans" || column.ends_with("_plan_time") || column.starts_with("jit_") {
                 *cell = if *kind == Int8 { Datum::Int8(0) } else { Datum::Float8(0.0) };
@@ -43,6 +45,6 @@ fn statements(source: &dyn CatalogSource) -> Vec<Row> {
 }
 
 fn info(source: &dyn CatalogSource) -> Vec<Row> {
-    let (evictions, since) = source.statement_history();
+    let (evictions, since) = source.statement_stats_info();
     vec![vec![Datum::Int8(evictions), Datum::Timestamp(since)]]
 }

@@ -1,4 +1,4 @@
-//! `pg_stats`: statistics of columns, as ANALYZE left them.
+//! `pg_stats`: the column statistics collected by ANALYZE.
 
 use super::cell::*;
 use super::{CatalogSource, Row};
@@ -11,9 +11,11 @@ view! {
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     let mut rows = Vec::new();
     for table in super::tables(source) {
-        let Some(stats) = source.statistics(&table).filter(|_| !source.is_held(&table)) else { continue };
+        let Some(stats) = source.statistics(&table).filter(|_| !source.is_rls_enforced(&table)) else {
+            continue;
+        };
         let schema = super::schema_name(source, table.schema);
-        // They have values in them.
+        // Statistics contain column values, so they require the privilege to read the column.
         let may_see = |column: &ColumnDesc| !column.hidden && source.may_read(&table, column.attnum);
         for (column, s) in table.columns.iter().zip(&stats.columns).filter(|(c, _)| may_see(c)) {
             let list = |items: Vec<Datum>, element| match items.as_slice() {

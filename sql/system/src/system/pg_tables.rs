@@ -1,4 +1,4 @@
-//! `pg_tables`: tables, readably.
+//! `pg_tables`: tables with their schemas and owners.
 
 use super::cell::*;
 use super::{CatalogSource, Row};
@@ -17,7 +17,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
                 ("schemaname", name(&super::schema_name(source, t.schema))),
                 ("tablename", name(&t.name)),
                 ("tableowner", name(&super::owner_name(&roles, t))),
-                ("hasindexes", flag(t.indexes.iter().any(|i| visible(t, i)))),
+                ("hasindexes", flag(t.indexes.iter().any(|i| is_index_visible(t, i)))),
                 ("hasrules", flag(false)),
                 ("hastriggers", flag(false)),
                 ("rowsecurity", flag(t.row_security)),

@@ -1,4 +1,4 @@
-//! `pg_tablespace`: tablespaces: the names that clients expect.
+//! `pg_tablespace`. Cairn has no tablespaces, but lists the two that clients expect.
 
 use super::cell::*;
 use super::{CatalogSource, Row};

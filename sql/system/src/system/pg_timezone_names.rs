@@ -1,4 +1,4 @@
-//! `pg_timezone_names`: time zones as they are now.
+//! `pg_timezone_names`: time zones with their current offsets.
 
 use super::cell::*;
 use super::{CatalogSource, Row};

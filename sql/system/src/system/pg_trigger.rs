@@ -1,4 +1,5 @@
-//! `pg_trigger`: triggers; what foreign keys do is none.
+//! `pg_trigger`: user-defined triggers. Unlike in PostgreSQL, foreign keys have no internal
+//! triggers.
 
 use super::cell::*;
 use super::{CatalogSource, Row};
@@ -14,8 +15,8 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     tables.iter().flat_map(|table| table.triggers.iter().map(|trigger| row(table, trigger))).collect()
 }
 
-/// Bits of `tgtype`.
-fn kind(trigger: &TriggerDesc) -> i16 {
+/// Returns the bit mask `tgtype`.
+fn tgtype(trigger: &TriggerDesc) -> i16 {
     let before = trigger.timing == TriggerTiming::Before;
     let instead = trigger.timing == TriggerTiming::InsteadOf;
     let bits = [
@@ -39,7 +40,7 @@ fn row(table: &TableDesc, trigger: &TriggerDesc) -> Row {
         ("tgparentid", oid(trigger.parent.unwrap_or(0))),
         ("tgname", name(&trigger.name)),
         ("tgfoid", oid(trigger.function)),
-        ("tgtype", Datum::Int2(kind(trigger))),
+        ("tgtype", Datum::Int2(tgtype(trigger))),
         ("tgenabled", letter(trigger.enabled.letter())),
         ("tgisinternal", flag(false)),
         ("tgconstrrelid", oid(trigger.referenced.unwrap_or(0))),

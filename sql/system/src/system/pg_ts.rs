@@ -1,8 +1,9 @@
-//! Text search: the configurations that there are, and what they are made of.
+//! The `pg_ts_*` catalogs: the built-in text search configurations, dictionaries, parser and
+//! templates.
 
 use super::cell::*;
 use super::{CatalogSource, Row};
-use crate::types::configuration;
+use crate::types::regconfig;
 
 views! { PG_CATALOG {
     CONFIG "pg_ts_config" 3602 configs { "oid" Oid, "cfgname" Name, "cfgnamespace" Oid, "cfgowner" Oid, "cfgparser" Oid }
@@ -14,28 +15,28 @@ views! { PG_CATALOG {
 
 /// OID of the only parser.
 const DEFAULT_PARSER: u32 = 3722;
-/// Dictionaries with their templates: OIDs and names, and options of the dictionary.
+/// Each entry is (dictionary OID, dictionary name, template OID, template name, options).
 const DICTIONARIES: [(u32, &str, u32, &str, Option<&str>); 2] = [
     (3765, "simple", 3727, "simple", None),
     (13_163, "english_stem", 13_162, "snowball", Some("language = 'english', stopwords = 'english'")),
 ];
-/// Kinds of tokens that are searched for, by their numbers (`ts_token_type`).
-const SEARCHED: [i32; 19] = [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 15, 16, 17, 18, 19, 20, 21, 22];
-/// Those that are words of a language.
-const WORDS: [i32; 6] = [1, 2, 10, 11, 16, 17];
+/// The token types that are indexed, numbered as in `ts_token_type`.
+const INDEXED_TOKEN_TYPES: [i32; 19] = [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 15, 16, 17, 18, 19, 20, 21, 22];
+/// The token types that are natural-language words, and are therefore stemmed.
+const WORD_TOKEN_TYPES: [i32; 6] = [1, 2, 10, 11, 16, 17];
 
 fn configs(_: &dyn CatalogSource) -> Vec<Row> {
-    let row = |(id, called): (u32, &str)| {
-        vec![oid(id), name(called), oid(PG_CATALOG_OID), oid(OWNER), oid(DEFAULT_PARSER)]
+    let row = |(id, object_name): (u32, &str)| {
+        vec![oid(id), name(object_name), oid(PG_CATALOG_OID), oid(OWNER), oid(DEFAULT_PARSER)]
     };
-    configuration::ALL.into_iter().map(row).collect()
+    regconfig::ALL.into_iter().map(row).collect()
 }
 
 fn maps(_: &dyn CatalogSource) -> Vec<Row> {
     let mut rows = Vec::new();
-    for (id, called) in configuration::ALL {
-        for token in SEARCHED {
-            let is_stemmed = called != "simple" && WORDS.contains(&token);
+    for (id, object_name) in regconfig::ALL {
+        for token in INDEXED_TOKEN_TYPES {
+            let is_stemmed = object_name != "simple" && WORD_TOKEN_TYPES.contains(&token);
             let dictionary = DICTIONARIES[usize::from(is_stemmed)].0;
             rows.push(vec![oid(id), int4(token), int4(1), oid(dictionary)]);
         }
@@ -44,9 +45,9 @@ fn maps(_: &dyn CatalogSource) -> Vec<Row> {
 }
 
 fn dictionaries(_: &dyn CatalogSource) -> Vec<Row> {
-    let row = |(id, called, template, _, options): (u32, &str, u32, &str, Option<&str>)| {
+    let row = |(id, object_name, template, _, options): (u32, &str, u32, &str, Option<&str>)| {
         let options = options.map_or(Datum::Null, text);
-        vec![oid(id), name(called), oid(PG_CATALOG_OID), oid(OWNER), oid(template), options]
+        vec![oid(id), name(object_name), oid(PG_CATALOG_OID), oid(OWNER), oid(template), options]
     };
     DICTIONARIES.into_iter().map(row).collect()
 }
@@ -65,8 +66,8 @@ fn parsers(_: &dyn CatalogSource) -> Vec<Row> {
 }
 
 fn templates(_: &dyn CatalogSource) -> Vec<Row> {
-    let row = |(_, _, id, called, _): (u32, &str, u32, &str, Option<&str>)| {
-        vec![oid(id), name(called), oid(PG_CATALOG_OID), oid(0), oid(0)]
+    let row = |(_, _, id, object_name, _): (u32, &str, u32, &str, Option<&str>)| {
+        vec![oid(id), name(object_name), oid(PG_CATALOG_OID), oid(0), oid(0)]
     };
     DICTIONARIES.into_iter().map(row).collect()
 }

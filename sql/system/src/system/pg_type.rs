@@ -6,21 +6,21 @@ use std::sync::LazyLock;
 use super::cell::*;
 use super::definition::expression;
 use super::{CatalogSource, Row};
-use crate::catalog::system::DESCRIBED;
+use crate::catalog::system::DESCRIPTORS;
 use crate::catalog::{RelationKind, TypeForm};
 use crate::func::proc_oid;
-use crate::func::support::{CONVERSIONS, STEMS};
+use crate::func::support::{EXTENSION_PREFIXES, IO_FUNCTIONS};
 use crate::types::array::delimiter;
 use crate::types::builtin::TYPES;
-use crate::types::domain::array_over;
-use crate::types::{Category, Repr, facts};
+use crate::types::domain::array_oid;
+use crate::types::{Category, Repr, bootstrap};
 
 view! {
     PG_CATALOG "pg_type" 1247 { "oid" Oid, "typname" Name, "typnamespace" Oid, "typowner" Oid, "typlen" Int2, "typbyval" Bool, "typtype" InternalChar, "typcategory" InternalChar, "typispreferred" Bool, "typisdefined" Bool, "typdelim" InternalChar, "typrelid" Oid, "typsubscript" Regproc, "typelem" Oid, "typarray" Oid, "typinput" Regproc, "typoutput" Regproc, "typreceive" Regproc, "typsend" Regproc, "typmodin" Regproc, "typmodout" Regproc, "typanalyze" Regproc, "typalign" InternalChar, "typstorage" InternalChar, "typnotnull" Bool, "typbasetype" Oid, "typtypmod" Int4, "typndims" Int4, "typcollation" Oid, "typdefaultbin" PgNodeTree, "typdefault" Text, "typacl" AclitemArray }
 }
 
-/// What distinguishes a type's row from others.
-struct Entry<'a> {
+/// The columns of `pg_type` that cannot be derived from the type kind alone.
+struct TypeRow<'a> {
     kind: TypeKind,
     name: &'a str,
     schema: u32,
@@ -35,7 +35,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     let mut rows = Vec::new();
     for info in TYPES {
         let pseudo = info.category == Category::Pseudo || info.name == "unknown";
-        rows.push(row(&Entry {
+        rows.push(row(&TypeRow {
             kind: info.kind,
             name: info.name,
             schema: super::schema_of_builtin(source, info.kind),
@@ -52,24 +52,24 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     for ty in source.types().iter().map(|ty| &**ty).chain(super::STANDARD_DOMAINS.iter()) {
         let (Some(kind), Some(definition)) = (ty.type_kind(), &ty.definition) else { continue };
         let entry =
-            Entry { kind, name: &ty.name, schema: ty.schema, owner: ty.owner, class: b'b', relation: 0 };
+            TypeRow { kind, name: &ty.name, schema: ty.schema, owner: ty.owner, class: b'b', relation: 0 };
         match &definition.form {
-            TypeForm::Enum(_) => rows.push(row(&Entry { class: b'e', ..entry })),
-            TypeForm::Range { .. } => rows.push(row(&Entry { class: b'r', ..entry })),
+            TypeForm::Enum(_) => rows.push(row(&TypeRow { class: b'e', ..entry })),
+            TypeForm::Range { .. } => rows.push(row(&TypeRow { class: b'r', ..entry })),
             TypeForm::Multirange(_) => {
-                rows.push(row(&Entry { class: b'm', ..entry }));
+                rows.push(row(&TypeRow { class: b'm', ..entry }));
             }
             TypeForm::Composite(_) => {
-                rows.push(row(&Entry { class: b'c', relation: ty.id, ..entry }));
+                rows.push(row(&TypeRow { class: b'c', relation: ty.id, ..entry }));
             }
             TypeForm::Domain(domain) => {
-                let mut of_domain = row(&Entry { class: b'd', ..entry });
+                let mut domain_row = row(&TypeRow { class: b'd', ..entry });
                 let default = domain
                     .default
                     .as_ref()
                     .map_or(Datum::Null, |d| text(&expression(source, d, &[], false).text));
                 VIEW.set(
-                    &mut of_domain,
+                    &mut domain_row,
                     &[
                         ("oid", oid(ty.id)),
                         ("typinput", function("domain_in")),
@@ -78,40 +78,40 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
                         ("typmodout", oid(0)),
                         ("typsubscript", oid(0)),
                         ("typelem", oid(0)),
-                        ("typarray", oid(kind.array().map_or(0, |_| array_over(ty.id)))),
+                        ("typarray", oid(kind.array().map_or(0, |_| array_oid(ty.id)))),
                         ("typcollation", oid(collation_of(domain.collation.as_deref(), kind))),
                         ("typnotnull", flag(domain.not_null)),
-                        ("typbasetype", oid(domain.over.unwrap_or(kind.oid()))),
+                        ("typbasetype", oid(domain.parent_domain.unwrap_or(kind.oid()))),
                         ("typtypmod", int4(domain.base.modifier)),
                         ("typdefaultbin", domain.default.as_deref().map_or(Datum::Null, text)),
                         ("typdefault", default),
                     ],
                 );
-                rows.push(of_domain);
+                rows.push(domain_row);
                 if let Some(array) = kind.array() {
                     let name = format!("_{}", ty.name);
-                    let mut of_array = row(&Entry { kind: array, name: &name, ..entry });
+                    let mut array_row = row(&TypeRow { kind: array, name: &name, ..entry });
                     let collation = collation_of(domain.collation.as_deref(), kind);
-                    let own = [
-                        ("oid", oid(array_over(ty.id))),
+                    let cells = [
+                        ("oid", oid(array_oid(ty.id))),
                         ("typelem", oid(ty.id)),
                         ("typcollation", oid(collation)),
                     ];
-                    VIEW.set(&mut of_array, &own);
-                    rows.push(of_array);
+                    VIEW.set(&mut array_row, &cells);
+                    rows.push(array_row);
                 }
                 continue;
             }
         }
         if let Some(array) = kind.array() {
             let name = format!("_{}", ty.name);
-            rows.push(row(&Entry { kind: array, name: &name, ..entry }));
+            rows.push(row(&TypeRow { kind: array, name: &name, ..entry }));
         }
     }
     let relations = source.relations();
-    let relations = relations.iter().map(|table| &**table).chain(DESCRIBED.values());
+    let relations = relations.iter().map(|table| &**table).chain(DESCRIPTORS.values());
     for table in relations.filter(|table| table.kind != RelationKind::Sequence) {
-        let entry = Entry {
+        let entry = TypeRow {
             kind: table.row_type(),
             name: &table.name,
             schema: table.schema,
@@ -122,15 +122,15 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
         rows.push(row(&entry));
         rows.extend(table.row_type().array().map(|array| {
             let name = format!("_{}", table.name);
-            row(&Entry { kind: array, name: &name, class: b'b', relation: 0, ..entry })
+            row(&TypeRow { kind: array, name: &name, class: b'b', relation: 0, ..entry })
         }));
     }
     rows.sort_by_key(|r| r[0].as_i64());
     rows
 }
 
-fn row(entry: &Entry<'_>) -> Row {
-    let Entry { kind, .. } = *entry;
+fn row(entry: &TypeRow<'_>) -> Row {
+    let TypeRow { kind, .. } = *entry;
     let info = kind.info();
     let mut row = VIEW.row(&[
         ("oid", oid(kind.oid())),
@@ -148,7 +148,7 @@ fn row(entry: &Entry<'_>) -> Row {
         ("typelem", oid(element(kind))),
         ("typarray", oid(kind.array().map_or(0, TypeKind::oid))),
         ("typalign", letter(alignment(kind))),
-        ("typstorage", letter(natural_storage(kind))),
+        ("typstorage", letter(default_storage(kind))),
         ("typnotnull", flag(false)),
         ("typbasetype", oid(0)),
         ("typtypmod", int4(-1)),
@@ -159,42 +159,47 @@ fn row(entry: &Entry<'_>) -> Row {
     row
 }
 
-/// Stands for all enums, which have no built-in type to go by.
+/// The map key for the support functions of enums. No built-in enum type exists whose OID could
+/// serve.
 const ENUMS: u32 = 0;
 
-type Functions = Vec<(&'static str, Datum)>;
+type SupportFunctions = Vec<(&'static str, Datum)>;
 
-/// The columns that name a type's functions.
+/// Returns the columns that name a type's support functions.
 fn functions(kind: TypeKind) -> &'static [(&'static str, Datum)] {
-    static BY_TYPE: LazyLock<BTreeMap<u32, Functions>> = LazyLock::new(|| {
-        let of_type = |fact: &facts::Fact| -> Functions {
-            // Behind its OID and its name.
-            fact.cells().skip(2).map(|(column, _)| (column, oid(fact.oid(column)))).collect()
+    static BY_TYPE: LazyLock<BTreeMap<u32, SupportFunctions>> = LazyLock::new(|| {
+        let to_cells = |bootstrap_row: &bootstrap::BootstrapRow| -> SupportFunctions {
+            // Skip the `oid` and `typname` columns.
+            bootstrap_row
+                .cells()
+                .skip(2)
+                .map(|(column, _)| (column, oid(bootstrap_row.oid(column))))
+                .collect()
         };
-        let mut all: BTreeMap<u32, Functions> =
-            facts::TYPES.iter().map(|(id, fact)| (*id, of_type(fact))).collect();
-        for (kind, stem) in STEMS.into_iter().chain([(TypeKind::AnyEnum, "enum_")]) {
-            let own = CONVERSIONS.map(|(column, end)| (column, function(&format!("{stem}{end}"))));
+        let mut all: BTreeMap<u32, SupportFunctions> =
+            bootstrap::TYPES.iter().map(|(id, bootstrap_row)| (*id, to_cells(bootstrap_row))).collect();
+        for (kind, stem) in EXTENSION_PREFIXES.into_iter().chain([(TypeKind::AnyEnum, "enum_")]) {
+            let cells = IO_FUNCTIONS.map(|(column, end)| (column, function(&format!("{stem}{end}"))));
             let none = ["typsubscript", "typanalyze", "typmodin", "typmodout"].map(|column| (column, oid(0)));
-            all.insert(if kind.is_extension() { kind.oid() } else { ENUMS }, [own, none].concat());
+            all.insert(if kind.is_extension() { kind.oid() } else { ENUMS }, [cells, none].concat());
         }
         all
     });
-    let like = || match kind.repr() {
+    let fallback = || match kind.repr() {
         Repr::Enum => ENUMS,
         Repr::Range => TypeKind::Int4Range.oid(),
         Repr::Multirange => TypeKind::Int4Multirange.oid(),
         Repr::Record => TypeKind::Record.oid(),
         _ => TypeKind::TextArray.oid(),
     };
-    BY_TYPE.get(&kind.oid()).unwrap_or_else(|| &BY_TYPE[&like()])
+    BY_TYPE.get(&kind.oid()).unwrap_or_else(|| &BY_TYPE[&fallback()])
 }
 
 fn function(name: &str) -> Datum {
     oid(proc_oid(name).unwrap_or(0))
 }
 
-/// `typelem`; names give single characters, too.
+/// Returns `typelem`. As in PostgreSQL, `name` has the element type `"char"`.
 fn element(kind: TypeKind) -> u32 {
     let element = if kind == Name { Some(InternalChar) } else { kind.element() };
     element.map_or(0, TypeKind::oid)

@@ -1,4 +1,4 @@
-//! `pg_views`: views, readably.
+//! `pg_views`: views with their definitions.
 
 use super::cell::*;
 use super::{CatalogSource, Row, definition, views};

@@ -1,28 +1,26 @@
-//! Relations as clients see them: tables, sequences, indexes and the system views alike.
+//! A uniform view of everything that has a row in `pg_class`: tables, sequences, indexes, views,
+//! composite types and system views.
 
 use std::sync::Arc;
 
-use super::cell::{PG_CATALOG, visible};
+use super::cell::{PG_CATALOG, is_index_visible};
 use super::{CatalogSource, SystemView, all_views};
 use crate::catalog::{
     ColumnStorage, Identity, IndexColumn, IndexMethod, Inherited, RelationKind, TableDesc, oids,
 };
 use crate::types::{Field, Oid, Type, TypeKind};
 
-/// A relation.
+/// A relation as the system catalogs present it.
 #[derive(Clone, Debug)]
 pub enum Relation {
-    /// A table.
+    /// A table or materialized view.
     Table(Arc<TableDesc>),
-    /// A sequence.
     Sequence(Arc<TableDesc>),
-    /// An index, by its position in the table.
+    /// An index, given by its table and its position in that table.
     Index(Arc<TableDesc>, usize),
-    /// A system view.
-    View(&'static SystemView),
-    /// A composite type.
+    SystemView(&'static SystemView),
     Composite(Arc<TableDesc>),
-    /// A user's view.
+    /// A user-defined view.
     UserView(Arc<TableDesc>),
 }
 
@@ -45,29 +43,27 @@ pub(super) struct RelationColumn {
 }
 
 impl Relation {
-    /// Its OID.
     pub fn oid(&self) -> Oid {
         match self {
             Relation::Table(t) | Relation::Sequence(t) | Relation::Composite(t) | Relation::UserView(t) => {
                 t.id
             }
             Relation::Index(t, i) => t.indexes[*i].id,
-            Relation::View(v) => v.oid,
+            Relation::SystemView(v) => v.oid,
         }
     }
 
-    /// Its name.
     pub fn name(&self) -> &str {
         match self {
             Relation::Table(t) | Relation::Sequence(t) | Relation::Composite(t) | Relation::UserView(t) => {
                 &t.name
             }
             Relation::Index(t, i) => &t.indexes[*i].name,
-            Relation::View(v) => v.name,
+            Relation::SystemView(v) => v.name,
         }
     }
 
-    /// OID of the role that owns it.
+    /// Returns the OID of the owning role.
     pub fn owner(&self) -> Oid {
         match self {
             Relation::Table(t)
@@ -75,11 +71,11 @@ impl Relation {
             | Relation::Index(t, _)
             | Relation::Composite(t)
             | Relation::UserView(t) => t.owner,
-            Relation::View(_) => oids::POSTGRES_ROLE,
+            Relation::SystemView(_) => oids::POSTGRES_ROLE,
         }
     }
 
-    /// OID of its schema.
+    /// Returns the OID of the schema.
     pub fn schema(&self) -> Oid {
         match self {
             Relation::Table(t)
@@ -87,8 +83,8 @@ impl Relation {
             | Relation::Index(t, _)
             | Relation::Composite(t)
             | Relation::UserView(t) => t.schema,
-            Relation::View(v) if v.schema == PG_CATALOG => oids::PG_CATALOG,
-            Relation::View(_) => oids::INFORMATION_SCHEMA,
+            Relation::SystemView(v) if v.schema == PG_CATALOG => oids::PG_CATALOG,
+            Relation::SystemView(_) => oids::INFORMATION_SCHEMA,
         }
     }
 
@@ -100,7 +96,7 @@ impl Relation {
         }
     }
 
-    /// Its columns, without hidden ones.
+    /// Returns the columns, excluding hidden ones.
     pub(super) fn columns(&self) -> Vec<RelationColumn> {
         let plain = |name: &str, number: usize, ty: Type| RelationColumn {
             name: name.to_owned(),
@@ -121,7 +117,7 @@ impl Relation {
                 .columns
                 .iter()
                 .filter(|c| !c.hidden)
-                .map(|c| (c, c.shown_default().map(str::to_owned)))
+                .map(|c| (c, c.visible_default().map(str::to_owned)))
                 .map(|(c, default)| RelationColumn {
                     name: c.name.clone(),
                     number: c.attnum,
@@ -149,11 +145,11 @@ impl Relation {
             }
             Relation::Index(t, i) => {
                 let index = &t.indexes[*i];
-                // A hash is kept instead of the value.
+                // In PostgreSQL, a hash index stores an `int4` hash instead of the value.
                 let is_hash = index.method == IndexMethod::Hash;
                 let ty = |part: &IndexColumn| if is_hash { TypeKind::Int4.into() } else { part.ty(t) };
                 let types = index.columns.iter().map(ty);
-                let types = types.chain(index.included.iter().map(|at| t.columns[*at].ty));
+                let types = types.chain(index.included.iter().map(|position| t.columns[*position].ty));
                 let names = index.column_names(t).into_iter();
                 names.zip(types).zip(1..).map(|((name, ty), number)| plain(&name, number, ty)).collect()
             }
@@ -165,7 +161,7 @@ impl Relation {
                 };
                 fields.map(column).collect()
             }
-            Relation::View(v) => v
+            Relation::SystemView(v) => v
                 .columns
                 .iter()
                 .zip(1..)
@@ -175,37 +171,40 @@ impl Relation {
     }
 }
 
-fn of_table(table: &Arc<TableDesc>) -> Vec<Relation> {
+fn table_and_indexes(table: &Arc<TableDesc>) -> Vec<Relation> {
     let mut all = vec![match table.kind {
         RelationKind::Sequence => Relation::Sequence(table.clone()),
         RelationKind::View => Relation::UserView(table.clone()),
         _ => Relation::Table(table.clone()),
     }];
-    let shown = (0..table.indexes.len()).filter(|i| visible(table, &table.indexes[*i]));
-    all.extend(shown.map(|i| Relation::Index(table.clone(), i)));
+    let indexes = (0..table.indexes.len()).filter(|i| is_index_visible(table, &table.indexes[*i]));
+    all.extend(indexes.map(|i| Relation::Index(table.clone(), i)));
     all
 }
 
-/// All relations.
 pub(super) fn relations(source: &dyn CatalogSource) -> Vec<Relation> {
     let tables = source.relations();
     let composites = source.types().into_iter().filter(|ty| ty.fields().is_some()).map(Relation::Composite);
-    all_views().map(Relation::View).chain(tables.iter().flat_map(of_table)).chain(composites).collect()
+    all_views()
+        .map(Relation::SystemView)
+        .chain(tables.iter().flat_map(table_and_indexes))
+        .chain(composites)
+        .collect()
 }
 
-/// A relation by OID.
+/// Finds a relation by OID.
 pub fn find_relation(source: &dyn CatalogSource, oid: Oid) -> Option<Relation> {
     if let Some(view) = all_views().find(|v| v.oid == oid) {
-        return Some(Relation::View(view));
+        return Some(Relation::SystemView(view));
     }
     if let Some(table) = source.relation(oid) {
-        return of_table(&table).into_iter().next();
+        return table_and_indexes(&table).into_iter().next();
     }
     relations(source).into_iter().find(|r| r.oid() == oid)
 }
 
-/// A relation by name, in a schema or along the search path (`pg_catalog` first, unless the path
-/// says otherwise).
+/// Finds a relation by name, in `schema` or along the search path. `pg_catalog` is searched first
+/// unless the path lists it.
 pub(super) fn find_by_name(source: &dyn CatalogSource, schema: Option<&str>, name: &str) -> Option<Relation> {
     let path = match schema {
         Some(schema) => vec![schema.to_owned()],
@@ -224,7 +223,7 @@ fn effective_path(source: &dyn CatalogSource) -> Vec<String> {
     path
 }
 
-/// Whether a relation's bare name finds it.
+/// Returns whether the relation's unqualified name resolves to it.
 pub fn is_visible(source: &dyn CatalogSource, relation: &Relation) -> bool {
     find_by_name(source, None, relation.name()).is_some_and(|found| found.oid() == relation.oid())
 }

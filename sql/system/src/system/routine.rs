@@ -1,24 +1,25 @@
-//! The definitions of users' routines and triggers as SQL: `pg_get_functiondef` and its like.
+//! Deparses user-defined routines and triggers: `pg_get_functiondef`, `pg_get_triggerdef` and
+//! related functions.
 
 use std::fmt::Write;
 use std::sync::Arc;
 
-use super::definition::{condition_of_trigger, expression};
+use super::definition::{expression, trigger_condition};
 use super::{CatalogSource, schema_name};
 use crate::ast::{ArgMode, TriggerTiming};
 use crate::catalog::routine::ArgDesc;
 use crate::catalog::{RoutineDesc, TableDesc, TriggerDesc};
-use crate::func::{UPDATE_TRIGGER, Volatility, quote_literal};
+use crate::func::{TSVECTOR_UPDATE_TRIGGER, Volatility, quote_literal};
 use crate::types::keyword::quote_identifier;
 use crate::types::{Oid, TextContext, Type};
 use crate::{Result, SqlError, SqlState};
 
-/// A user's routine by OID.
+/// Finds a user-defined routine by OID.
 fn find(source: &dyn CatalogSource, oid: Oid) -> Option<Arc<TableDesc>> {
     source.routines().into_iter().find(|desc| desc.id == oid)
 }
 
-fn shown_type(ty: Type, domain: Option<Oid>, context: &TextContext) -> String {
+fn format_declared_type(ty: Type, domain: Option<Oid>, context: &TextContext) -> String {
     domain.and_then(|oid| context.domain_name(oid)).unwrap_or_else(|| context.type_name(ty))
 }
 
@@ -31,39 +32,40 @@ fn argument(arg: &ArgDesc, is_procedure: bool, context: &TextContext) -> String 
         ArgMode::Variadic => "VARIADIC ",
     };
     let name = if arg.name.is_empty() { String::new() } else { quote_identifier(&arg.name) + " " };
-    format!("{mode}{name}{}", shown_type(arg.ty, arg.domain, context))
+    format!("{mode}{name}{}", format_declared_type(arg.ty, arg.domain, context))
 }
 
-/// The arguments as CREATE has them; without defaults where they are to tell the routine from others.
+/// Formats the argument list as in CREATE FUNCTION. Without `defaults`, this is
+/// `pg_get_function_identity_arguments`.
 pub fn arguments(source: &dyn CatalogSource, oid: Oid, defaults: bool) -> Option<String> {
     let (desc, context) = (find(source, oid)?, source.text());
     let routine = desc.routine.as_ref()?;
     let args = routine.args.iter().filter(|arg| arg.mode != ArgMode::Table);
-    let shown = args.map(|arg| {
+    let formatted = args.map(|arg| {
         let text = argument(arg, routine.is_procedure, &context);
         match arg.default.as_ref().filter(|_| defaults) {
             Some(default) => format!("{text} DEFAULT {}", expression(source, default, &[], false).text),
             None => text,
         }
     });
-    let shown: Vec<String> = shown.collect();
-    let Some(direct) = routine.aggregate.as_ref().and_then(|aggregate| aggregate.direct) else {
-        return Some(shown.join(", "));
+    let formatted: Vec<String> = formatted.collect();
+    let Some(direct) = routine.aggregate.as_ref().and_then(|aggregate| aggregate.direct_arg_count) else {
+        return Some(formatted.join(", "));
     };
-    let (before, sorted) = shown.split_at(direct);
+    let (before, sorted) = formatted.split_at(direct);
     let space = if direct == 0 { "" } else { " " };
     Some(format!("{}{space}ORDER BY {}", before.join(", "), sorted.join(", ")))
 }
 
-/// The default of an argument, which are counted from 1.
+/// Deparses the default of the argument with this 1-based number.
 pub fn default(source: &dyn CatalogSource, oid: Oid, number: i32) -> Option<String> {
     let desc = find(source, oid)?;
-    let place = usize::try_from(number).ok()?.checked_sub(1)?;
-    let default = desc.routine.as_ref()?.args.get(place)?.default.as_ref()?;
+    let position = usize::try_from(number).ok()?.checked_sub(1)?;
+    let default = desc.routine.as_ref()?.args.get(position)?.default.as_ref()?;
     Some(expression(source, default, &[], false).text)
 }
 
-/// What stands behind RETURNS; procedures have nothing there.
+/// Formats the RETURNS clause. Returns `None` for a procedure.
 pub fn result(source: &dyn CatalogSource, oid: Oid) -> Option<String> {
     let (desc, context) = (find(source, oid)?, source.text());
     let routine = desc.routine.as_ref().filter(|routine| !routine.is_procedure)?;
@@ -73,10 +75,10 @@ pub fn result(source: &dyn CatalogSource, oid: Oid) -> Option<String> {
         return Some(format!("TABLE({})", columns.join(", ")));
     }
     let set = if routine.result.is_set { "SETOF " } else { "" };
-    Some(format!("{set}{}", shown_type(routine.result.ty, routine.result.domain, &context)))
+    Some(format!("{set}{}", format_declared_type(routine.result.ty, routine.result.domain, &context)))
 }
 
-/// What is not as it would be if nothing was said.
+/// Formats the attributes that differ from their defaults.
 fn options(routine: &RoutineDesc) -> String {
     let mut out = String::new();
     out.push_str(match routine.volatility {
@@ -89,59 +91,60 @@ fn options(routine: &RoutineDesc) -> String {
         b'r' => " PARALLEL RESTRICTED",
         _ => "",
     });
-    for (is_set, word) in [
+    for (is_set, keyword) in [
         (routine.strict, " STRICT"),
         (routine.is_definer, " SECURITY DEFINER"),
         (routine.leakproof, " LEAKPROOF"),
     ] {
         if is_set {
-            out.push_str(word);
+            out.push_str(keyword);
         }
     }
     if routine.cost != 100.0 {
-        write!(out, " COST {}", routine.cost).expect("strings take all");
+        write!(out, " COST {}", routine.cost).expect("writing to a String cannot fail");
     }
     if routine.rows > 0.0 && routine.rows != 1000.0 {
-        write!(out, " ROWS {}", routine.rows).expect("strings take all");
+        write!(out, " ROWS {}", routine.rows).expect("writing to a String cannot fail");
     }
     out
 }
 
-/// `pg_get_functiondef`
+/// Implements `pg_get_functiondef`.
 pub fn definition(source: &dyn CatalogSource, oid: Oid) -> Result<Option<String>> {
     let Some(desc) = find(source, oid) else { return Ok(None) };
     if desc.routine.as_ref().is_some_and(|routine| routine.aggregate.is_some()) {
         let message = format!("\"{}\" is an aggregate function", desc.name);
         return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, message));
     }
-    Ok(written(source, &desc))
+    Ok(format_definition(source, &desc))
 }
 
 /// `pg_get_function_sqlbody`: a body with RETURN or BEGIN ATOMIC, with current object names.
 pub fn sql_body(source: &dyn CatalogSource, oid: Oid) -> Option<String> {
     let desc = find(source, oid)?;
     let stored = desc.routine.as_ref()?.sql_body.as_ref()?;
-    let shown = super::definition::bound(source, &source.text(), |binder| binder.shown_body(&desc));
-    shown.flatten().or_else(|| Some(stored.clone()))
+    let formatted =
+        super::definition::with_binder(source, &source.text(), |binder| binder.deparse_body(&desc));
+    formatted.flatten().or_else(|| Some(stored.clone()))
 }
 
-fn written(source: &dyn CatalogSource, desc: &TableDesc) -> Option<String> {
+fn format_definition(source: &dyn CatalogSource, desc: &TableDesc) -> Option<String> {
     let (routine, oid) = (desc.routine.as_ref()?, desc.id);
-    let word = if routine.is_procedure { "procedure" } else { "function" };
+    let keyword = if routine.is_procedure { "procedure" } else { "function" };
     let schema = quote_identifier(&schema_name(source, desc.schema));
     let mut out = format!(
         "CREATE OR REPLACE {} {schema}.{}({})\n",
-        word.to_uppercase(),
+        keyword.to_uppercase(),
         quote_identifier(&desc.name),
         arguments(source, oid, true)?
     );
     if let Some(result) = result(source, oid) {
-        writeln!(out, " RETURNS {result}").expect("strings take all");
+        writeln!(out, " RETURNS {result}").expect("writing to a String cannot fail");
     }
-    writeln!(out, " LANGUAGE {}", routine.language.name()).expect("strings take all");
+    writeln!(out, " LANGUAGE {}", routine.language.name()).expect("writing to a String cannot fail");
     let options = options(routine);
     if !options.is_empty() {
-        writeln!(out, "{options}").expect("strings take all");
+        writeln!(out, "{options}").expect("writing to a String cannot fail");
     }
     for (name, value) in &routine.settings {
         let values: Vec<String> = match name.as_str() {
@@ -150,33 +153,35 @@ fn written(source: &dyn CatalogSource, desc: &TableDesc) -> Option<String> {
             }
             _ => vec![quote_literal(value)],
         };
-        writeln!(out, " SET {} TO {}", quote_identifier(name), values.join(", ")).expect("strings take all");
+        writeln!(out, " SET {} TO {}", quote_identifier(name), values.join(", "))
+            .expect("writing to a String cannot fail");
     }
     match &sql_body(source, oid) {
         Some(body) => out.push_str(body),
         None => {
-            let mut tag = format!("${word}");
+            let mut tag = format!("${keyword}");
             while routine.source.contains(&tag) {
                 tag.push('x');
             }
-            write!(out, "AS {tag}${}{tag}$", routine.source).expect("strings take all");
+            write!(out, "AS {tag}${}{tag}$", routine.source).expect("writing to a String cannot fail");
         }
     }
     out.push('\n');
     Some(out)
 }
 
-/// `EXECUTE FUNCTION f('a')`
-pub fn call_of_trigger(source: &dyn CatalogSource, trigger: &TriggerDesc) -> String {
+/// Formats a trigger's action: `EXECUTE FUNCTION f('a')`.
+pub fn trigger_action(source: &dyn CatalogSource, trigger: &TriggerDesc) -> String {
     let names = source.text().names;
     let name = names
         .and_then(|names| names.routine(trigger.function))
-        .map_or_else(|| UPDATE_TRIGGER.0.into(), |(name, _)| name);
+        .map_or_else(|| TSVECTOR_UPDATE_TRIGGER.0.into(), |(name, _)| name);
     let arguments: Vec<String> = trigger.arguments.iter().map(|arg| quote_literal(arg)).collect();
     format!("EXECUTE FUNCTION {name}({})", arguments.join(", "))
 }
 
-/// `pg_get_triggerdef`; `pretty`: the table's name as short as the search path lets it be.
+/// Implements `pg_get_triggerdef`. With `pretty`, table names are qualified only if the search path
+/// requires it.
 pub fn trigger(source: &dyn CatalogSource, oid: Oid, pretty: bool) -> Option<String> {
     let tables = source.relations();
     let found = tables.iter().find_map(|t| Some((t, t.triggers.iter().find(|trigger| trigger.id == oid)?)));
@@ -195,7 +200,8 @@ pub fn trigger(source: &dyn CatalogSource, oid: Oid, pretty: bool) -> Option<Str
         TriggerTiming::InsteadOf => "INSTEAD OF",
     };
     let columns = trigger.columns.iter().filter_map(|attnum| table.position_of(*attnum));
-    let columns: Vec<String> = columns.map(|at| quote_identifier(&table.columns[at].name)).collect();
+    let columns: Vec<String> =
+        columns.map(|position| quote_identifier(&table.columns[position].name)).collect();
     let update =
         if columns.is_empty() { "UPDATE".to_owned() } else { format!("UPDATE OF {}", columns.join(", ")) };
     let events = [
@@ -214,23 +220,24 @@ pub fn trigger(source: &dyn CatalogSource, oid: Oid, pretty: bool) -> Option<Str
     );
     if trigger.is_constraint {
         if let Some(referenced) = trigger.referenced.and_then(relation) {
-            write!(out, "FROM {referenced} ").expect("strings take all");
+            write!(out, "FROM {referenced} ").expect("writing to a String cannot fail");
         }
         out += if trigger.deferrable { "DEFERRABLE " } else { "NOT DEFERRABLE " };
         out += if trigger.deferred { "INITIALLY DEFERRED " } else { "INITIALLY IMMEDIATE " };
     }
     if trigger.old_table.is_some() || trigger.new_table.is_some() {
         out += "REFERENCING ";
-        for (word, name) in [("OLD", &trigger.old_table), ("NEW", &trigger.new_table)] {
+        for (keyword, name) in [("OLD", &trigger.old_table), ("NEW", &trigger.new_table)] {
             if let Some(name) = name {
-                write!(out, "{word} TABLE AS {} ", quote_identifier(name)).expect("strings take all");
+                write!(out, "{keyword} TABLE AS {} ", quote_identifier(name))
+                    .expect("writing to a String cannot fail");
             }
         }
     }
     out += if trigger.for_each_row { "FOR EACH ROW " } else { "FOR EACH STATEMENT " };
     if let Some(condition) = &trigger.condition {
-        let condition = condition_of_trigger(source, table, condition, pretty);
-        write!(out, "WHEN ({condition}) ").expect("strings take all");
+        let condition = trigger_condition(source, table, condition, pretty);
+        write!(out, "WHEN ({condition}) ").expect("writing to a String cannot fail");
     }
-    Some(out + &call_of_trigger(source, trigger))
+    Some(out + &trigger_action(source, trigger))
 }

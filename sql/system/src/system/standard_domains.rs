@@ -8,11 +8,12 @@ use crate::catalog::{RelationKind, TableDesc, TypeDesc, TypeForm, oids};
 use crate::types::domain::{Domain, DomainCheck};
 use crate::types::{Oid, Type, TypeKind};
 
-/// Their descriptors, the same in every database. Stored definitions refer to the OIDs.
+/// The descriptors of these domains, shared by all databases. Stored definitions refer to their
+/// OIDs, so those must not change.
 pub static STANDARD_DOMAINS: LazyLock<[TableDesc; 5]> = LazyLock::new(|| {
     let over = |kind, modifier| Domain {
         base: Type { kind, modifier },
-        over: None,
+        parent_domain: None,
         collation: matches!(kind, TypeKind::Name | TypeKind::Varchar).then(|| "C".into()),
         not_null: false,
         default: None,

@@ -1,16 +1,16 @@
-//! `bit` and `varbit`: strings of bits.
+//! The bit string types `bit` and `varbit`.
 
 use std::cmp::Ordering;
 
 use crate::interrupt::{self, Interruptible};
 use crate::{Result, SqlError, SqlState};
 
-/// A string of bits, the first one in the highest place of the first byte; unused places are zero.
+/// A bit string. The first bit is the most significant bit of the first byte. Padding bits are
+/// zero.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bits {
-    /// How many.
+    /// Length in bits.
     pub length: usize,
-    /// The bits.
     pub bytes: Vec<u8>,
 }
 
@@ -18,13 +18,12 @@ pub struct Bits {
 pub const LENGTH_MISMATCH: SqlState = SqlState(*b"22026");
 
 impl Bits {
-    /// So many zeroes.
+    /// Creates a string of `length` zero bits.
     pub fn zeroes(length: usize) -> Bits {
         Bits { length, bytes: vec![0; length.div_ceil(8)] }
     }
 
-    /// Bits one by one.
-    pub fn of(bits: impl IntoIterator<Item = bool>) -> Bits {
+    pub fn from_bits(bits: impl IntoIterator<Item = bool>) -> Bits {
         let mut all = Bits::zeroes(0);
         for bit in bits {
             if all.length.is_multiple_of(8) {
@@ -39,12 +38,13 @@ impl Bits {
         all
     }
 
-    /// The last `length` bits of a number.
-    pub fn of_number(value: i64, length: usize) -> Bits {
-        Bits::of((0..length).rev().map(|place| value >> place.min(63) & 1 == 1))
+    /// Returns the low `length` bits of `value`, sign-extended if `length` exceeds 64.
+    pub fn from_number(value: i64, length: usize) -> Bits {
+        Bits::from_bits((0..length).rev().map(|shift| value >> shift.min(63) & 1 == 1))
     }
 
-    /// The number whose bits they are, in two's complement of `width` bits; `None`: they are more.
+    /// Interprets the bits as a two's complement integer of `width` bits. Returns `None` if the
+    /// string is longer than `width`.
     pub fn to_number(&self, width: usize) -> Option<i64> {
         if self.length > width {
             return None;
@@ -53,40 +53,37 @@ impl Bits {
         Some(if width == 32 { i64::from(value as i32) } else { value })
     }
 
-    /// Bit `i`.
     pub fn get(&self, i: usize) -> bool {
         self.bytes[i / 8] >> (7 - i % 8) & 1 == 1
     }
 
-    /// Changes bit `i`.
     pub fn set(&mut self, i: usize, bit: bool) {
-        let place = 1 << (7 - i % 8);
-        if bit { self.bytes[i / 8] |= place } else { self.bytes[i / 8] &= !place }
+        let shift = 1 << (7 - i % 8);
+        if bit { self.bytes[i / 8] |= shift } else { self.bytes[i / 8] &= !shift }
     }
 
-    /// All bits.
     pub fn iter(&self) -> impl Iterator<Item = bool> + '_ {
         (0..self.length).interruptible().map(|i| self.get(i))
     }
 
-    /// Cut to a length, or with zeroes behind.
+    /// Truncates or right-pads with zeros to `length` bits.
     pub fn resized(&self, length: usize) -> Bits {
-        Bits::of((0..length).map(|i| i < self.length && self.get(i)))
+        Bits::from_bits((0..length).map(|i| i < self.length && self.get(i)))
     }
 
-    /// Their order: as bytes, then by length.
+    /// Compares bytewise, then by length.
     pub fn compare(&self, other: &Bits) -> Ordering {
         let common = self.bytes.len().min(other.bytes.len());
         self.bytes[..common].cmp(&other.bytes[..common]).then_with(|| self.length.cmp(&other.length))
     }
 
-    /// The binary form, which is also what a row stores: length and bytes.
+    /// Appends the binary form: the length, then the bytes. Rows are stored in the same format.
     pub fn write_binary(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&(self.length as i32).to_be_bytes());
         out.extend_from_slice(&self.bytes);
     }
 
-    /// Reads [`Bits::write_binary`]'s bytes.
+    /// Parses the output of [`Bits::write_binary`].
     pub fn read_binary(input: &[u8]) -> Result<Bits> {
         let invalid = || SqlError::new(SqlState::INVALID_BINARY, "invalid length in external bit string");
         let (length, bytes) = input.split_first_chunk().ok_or_else(invalid)?;
@@ -110,7 +107,7 @@ impl std::fmt::Display for Bits {
     }
 }
 
-/// Reads binary digits, or hexadecimal ones behind an `x`.
+/// Parses binary digits, or hexadecimal digits after an `x` prefix.
 pub fn parse(input: &str) -> Result<Bits> {
     let (digits, radix) = match input.as_bytes().first() {
         Some(b'x' | b'X') => (&input[1..], 16),
@@ -128,20 +125,21 @@ pub fn parse(input: &str) -> Result<Bits> {
             ));
         };
         let width = if radix == 16 { 4 } else { 1 };
-        bits.extend((0..width).rev().map(|place| digit >> place & 1 == 1));
+        bits.extend((0..width).rev().map(|shift| digit >> shift & 1 == 1));
     }
-    Ok(Bits::of(bits))
+    Ok(Bits::from_bits(bits))
 }
 
-/// Brings bits to the length of their type: `bit(n)` has just so many, `varbit(n)` so many at most.
-pub fn fit(bits: &Bits, length: usize, varies: bool, explicit: bool) -> Result<Bits> {
-    if bits.length == length || varies && bits.length < length {
+/// Applies a length modifier: `bit(n)` has exactly n bits, and `varbit(n)` at most n. An explicit
+/// cast truncates or pads instead of failing.
+pub fn coerce_length(bits: &Bits, length: usize, is_varying: bool, explicit: bool) -> Result<Bits> {
+    if bits.length == length || is_varying && bits.length < length {
         return Ok(bits.clone());
     }
     if explicit {
         return Ok(bits.resized(length));
     }
-    Err(if varies {
+    Err(if is_varying {
         let message = format!("bit string too long for type bit varying({length})");
         SqlError::new(SqlState::STRING_TRUNCATION, message)
     } else {

@@ -1,4 +1,5 @@
-//! The built-in types: constants that name them, and their descriptors.
+//! The table of built-in types, corresponding to PostgreSQL's `pg_type.dat`. A macro generates a
+//! [`TypeKind`] constant and a [`TypeInfo`] for each type and its array type.
 
 use super::{Repr, TypeKind};
 
@@ -25,20 +26,19 @@ pub enum Category {
     Internal = b'Z',
 }
 
-/// What the catalog knows of a type.
+/// The `pg_type` properties of a type.
 #[derive(Debug)]
 pub struct TypeInfo {
-    /// Which.
     pub kind: TypeKind,
     /// `pg_type.typname`.
     pub name: &'static str,
-    /// As `format_type` shows it.
+    /// The name that `format_type` prints.
     pub display: &'static str,
     /// `pg_type.typlen`: -1 for variable length.
     pub length: i16,
-    /// Category.
+    /// `pg_type.typcategory`.
     pub category: Category,
-    /// Preferred in its category.
+    /// `pg_type.typispreferred`.
     pub preferred: bool,
 }
 
@@ -47,22 +47,22 @@ macro_rules! types {
         $kind:ident $oid:literal $name:literal $display:literal $length:literal $category:ident $preferred:literal
         $repr:ident $(of $element:ident)? $(, $array:ident $array_oid:literal)?;
     )*) => {
-        #[expect(non_upper_case_globals, reason = "they are written like variants, also in patterns")]
+        #[expect(non_upper_case_globals, reason = "used like enum variants, including in patterns")]
         #[expect(missing_docs, reason = "named like PostgreSQL's types")]
         impl TypeKind {
             $(
                 pub const $kind: TypeKind = types!(@kind $oid $repr $($element)? $(, $array_oid)?);
-                $(pub const $array: TypeKind = TypeKind::$kind.array().expect("it has one");)?
+                $(pub const $array: TypeKind = TypeKind::$kind.array().expect("type has an array type");)?
             )*
         }
 
         $(
-            #[expect(non_upper_case_globals, reason = "as TypeKind's")]
-            #[expect(missing_docs, reason = "as TypeKind's")]
+            #[expect(non_upper_case_globals, reason = "alias of a TypeKind constant")]
+            #[expect(missing_docs, reason = "alias of a TypeKind constant")]
             pub const $kind: TypeKind = TypeKind::$kind;
             $(
-                #[expect(non_upper_case_globals, reason = "as TypeKind's")]
-                #[expect(missing_docs, reason = "as TypeKind's")]
+                #[expect(non_upper_case_globals, reason = "alias of a TypeKind constant")]
+                #[expect(missing_docs, reason = "alias of a TypeKind constant")]
                 pub const $array: TypeKind = TypeKind::$array;
             )?
         )*
@@ -83,7 +83,8 @@ macro_rules! types {
     (@kind $oid:literal $repr:ident $element:ident) => { TypeKind::vector($oid, TypeKind::$element) };
 }
 
-// Extensions' types have OIDs between those that PostgreSQL gives and those of users: drivers know the former, or refuse them.
+// Extension types have OIDs above PostgreSQL's built-in OIDs and below the user range. Drivers
+// either know an OID in the built-in range or reject it.
 types! {
     Bool 16 "bool" "boolean" 1 Boolean true Bool, BoolArray 1000;
     Bytea 17 "bytea" "bytea" -1 User false Bytea, ByteaArray 1001;
@@ -96,7 +97,7 @@ types! {
     Regproc 24 "regproc" "regproc" 4 Numeric false Oid, RegprocArray 1008;
     Text 25 "text" "text" -1 String true Text, TextArray 1009;
     Oid 26 "oid" "oid" 4 Numeric true Oid, OidArray 1028;
-    Tid 27 "tid" "tid" 6 User false Word, TidArray 1010;
+    Tid 27 "tid" "tid" 6 User false Packed64, TidArray 1010;
     Xid 28 "xid" "xid" 4 User false Oid, XidArray 1011;
     Cid 29 "cid" "cid" 4 User false Oid, CidArray 1012;
     OidVector 30 "oidvector" "oidvector" -1 Array false Array of Oid;
@@ -111,8 +112,8 @@ types! {
     Polygon 604 "polygon" "polygon" -1 Geometric false Geometry, PolygonArray 1027;
     Line 628 "line" "line" 24 Geometric false Geometry, LineArray 629;
     Circle 718 "circle" "circle" 24 Geometric false Geometry, CircleArray 719;
-    MacAddr8 774 "macaddr8" "macaddr8" 8 User false Word, MacAddr8Array 775;
-    Money 790 "money" "money" 8 Numeric false Word, MoneyArray 791;
+    MacAddr8 774 "macaddr8" "macaddr8" 8 User false Packed64, MacAddr8Array 775;
+    Money 790 "money" "money" 8 Numeric false Packed64, MoneyArray 791;
     MacAddr 829 "macaddr" "macaddr" 6 User false MacAddr, MacAddrArray 1040;
     Inet 869 "inet" "inet" -1 Network true Inet, InetArray 1041;
     Bit 1560 "bit" "bit" -1 BitString false Bits, BitArray 1561;
@@ -137,7 +138,7 @@ types! {
     Bpchar 1042 "bpchar" "character" -1 String false Bpchar, BpcharArray 1014;
     Varchar 1043 "varchar" "character varying" -1 String false Text, VarcharArray 1015;
     Citext 16100 "citext" "citext" -1 String false Citext, CitextArray 16101;
-    Hstore 16102 "hstore" "hstore" -1 User false Search, HstoreArray 16103;
+    Hstore 16102 "hstore" "hstore" -1 User false CanonicalText, HstoreArray 16103;
     Date 1082 "date" "date" 4 DateTime false Date, DateArray 1182;
     Time 1083 "time" "time without time zone" 8 DateTime false Time, TimeArray 1183;
     Timestamp 1114 "timestamp" "timestamp without time zone" 8 DateTime false Timestamp, TimestampArray 1115;
@@ -151,15 +152,15 @@ types! {
     Regoperator 2204 "regoperator" "regoperator" 4 Numeric false Oid, RegoperatorArray 2209;
     Regclass 2205 "regclass" "regclass" 4 Numeric false Oid, RegclassArray 2210;
     Regtype 2206 "regtype" "regtype" 4 Numeric false Oid, RegtypeArray 2211;
-    TsVector 3614 "tsvector" "tsvector" -1 User false Search, TsVectorArray 3643;
-    TsQuery 3615 "tsquery" "tsquery" -1 User false Search, TsQueryArray 3645;
+    TsVector 3614 "tsvector" "tsvector" -1 User false CanonicalText, TsVectorArray 3643;
+    TsQuery 3615 "tsquery" "tsquery" -1 User false CanonicalText, TsQueryArray 3645;
     Regconfig 3734 "regconfig" "regconfig" 4 Numeric false Oid, RegconfigArray 3735;
     Regnamespace 4089 "regnamespace" "regnamespace" 4 Numeric false Oid, RegnamespaceArray 4090;
     Regrole 4096 "regrole" "regrole" 4 Numeric false Oid, RegroleArray 4097;
-    PgLsn 3220 "pg_lsn" "pg_lsn" 8 User false Word, PgLsnArray 3221;
-    Xid8 5069 "xid8" "xid8" 8 User false Word, Xid8Array 271;
-    PgSnapshot 5038 "pg_snapshot" "pg_snapshot" -1 User false Search, PgSnapshotArray 5039;
-    TxidSnapshot 2970 "txid_snapshot" "txid_snapshot" -1 User false Search, TxidSnapshotArray 2949;
+    PgLsn 3220 "pg_lsn" "pg_lsn" 8 User false Packed64, PgLsnArray 3221;
+    Xid8 5069 "xid8" "xid8" 8 User false Packed64, Xid8Array 271;
+    PgSnapshot 5038 "pg_snapshot" "pg_snapshot" -1 User false CanonicalText, PgSnapshotArray 5039;
+    TxidSnapshot 2970 "txid_snapshot" "txid_snapshot" -1 User false CanonicalText, TxidSnapshotArray 2949;
     Uuid 2950 "uuid" "uuid" 16 User false Uuid, UuidArray 2951;
     Void 2278 "void" "void" 4 Pseudo false Pseudo;
     Trigger 2279 "trigger" "trigger" 4 Pseudo false Pseudo;
@@ -183,42 +184,43 @@ types! {
 /// Every built-in type.
 pub static TYPES: &[TypeInfo] = ALL;
 
-/// By OID: its place in `TYPES` and one more; 0 where there is no type.
-static PLACES: [u8; 16_384] = {
-    let mut places = [0; 16_384];
+/// Maps an OID to its index in `TYPES` plus 1, or to 0 if no built-in type has that OID.
+static INDEX_BY_OID: [u8; 16_384] = {
+    let mut indexes = [0; 16_384];
     let mut i = 0;
     while i < ALL.len() {
-        assert!(i < 255, "a place fits a byte");
-        places[ALL[i].kind.oid() as usize] = i as u8 + 1;
+        assert!(i < 255, "type index must fit in a byte");
+        indexes[ALL[i].kind.oid() as usize] = i as u8 + 1;
         i += 1;
     }
-    places
+    indexes
 };
 
-/// Descriptors that the users' types have by their representation.
-static ENUM: TypeInfo = user(Repr::Enum, 4, Category::Enum);
-static COMPOSITE: TypeInfo = user(Repr::Record, -1, Category::Composite);
-static RANGE: TypeInfo = user(Repr::Range, -1, Category::Range);
-static MULTIRANGE: TypeInfo = user(Repr::Multirange, -1, Category::Range);
-static ARRAY: TypeInfo = user(Repr::Array, -1, Category::Array);
+/// Shared descriptors for user-defined types, one per representation.
+static ENUM: TypeInfo = user_type_info(Repr::Enum, 4, Category::Enum);
+static COMPOSITE: TypeInfo = user_type_info(Repr::Record, -1, Category::Composite);
+static RANGE: TypeInfo = user_type_info(Repr::Range, -1, Category::Range);
+static MULTIRANGE: TypeInfo = user_type_info(Repr::Multirange, -1, Category::Range);
+static ARRAY: TypeInfo = user_type_info(Repr::Array, -1, Category::Array);
 
-const fn user(repr: Repr, length: i16, category: Category) -> TypeInfo {
+const fn user_type_info(repr: Repr, length: i16, category: Category) -> TypeInfo {
     let kind = TypeKind::scalar(0, 0, repr);
     TypeInfo { kind, name: "???", display: "???", length, category, preferred: false }
 }
 
 impl TypeKind {
     fn builtin(oid: u32) -> Option<&'static TypeInfo> {
-        let place = *PLACES.get(oid as usize)?;
-        TYPES.get(usize::from(place).checked_sub(1)?)
+        let index = *INDEX_BY_OID.get(oid as usize)?;
+        TYPES.get(usize::from(index).checked_sub(1)?)
     }
 
-    /// The built-in type of an OID.
+    /// Returns the built-in type with this OID.
     pub fn from_oid(oid: u32) -> Option<TypeKind> {
         TypeKind::builtin(oid).map(|info| info.kind)
     }
 
-    /// What is known of the type without the catalog: of a user's one everything but its names.
+    /// Returns the properties that are known without the catalog. For a user-defined type, the
+    /// names are placeholders.
     pub fn info(self) -> &'static TypeInfo {
         TypeKind::builtin(self.oid()).unwrap_or(match self.repr() {
             Repr::Enum => &ENUM,
@@ -244,7 +246,7 @@ impl TypeKind {
         self.info().preferred
     }
 
-    /// Whether it stands for other types in signatures.
+    /// Returns true for pseudo-types that match other types in function signatures.
     pub fn is_polymorphic(self) -> bool {
         matches!(
             self,
@@ -264,7 +266,8 @@ impl TypeKind {
         )
     }
 
-    /// Whether it is a type that an extension has with PostgreSQL, and that lies in any schema.
+    /// Returns true for types that PostgreSQL provides through an extension. These can be in any
+    /// schema.
     pub fn is_extension(self) -> bool {
         matches!(self.oid(), 16_100..16_384)
     }

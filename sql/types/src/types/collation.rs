@@ -1,19 +1,17 @@
-//! Collations: bytewise order, which is that of the characters, under each of its names.
+//! The supported collations. All of them compare bytewise, which for UTF-8 is code point order.
 
-/// A collation.
+/// A row of `pg_collation`.
 #[derive(Debug)]
 pub struct Collation {
-    /// OID.
     pub oid: u32,
-    /// Name.
     pub name: &'static str,
-    /// `pg_collation.collencoding`: the number of UTF8, or -1 for all.
+    /// `pg_collation.collencoding`: the ID of UTF8, or -1 for any encoding.
     pub encoding: i32,
-    /// The locale that PostgreSQL has it of; `None`: that of the database.
+    /// The locale that PostgreSQL reports for the collation. `None` means the database's locale.
     pub locale: Option<&'static str>,
 }
 
-/// All of them, that of the database first.
+/// All collations. The first is the database default.
 pub static ALL: [Collation; 5] = [
     Collation { oid: 100, name: "default", encoding: -1, locale: None },
     Collation { oid: 950, name: "C", encoding: -1, locale: Some("C") },
@@ -22,7 +20,6 @@ pub static ALL: [Collation; 5] = [
     Collation { oid: 12_341, name: "C.utf8", encoding: 6, locale: Some("C.utf8") },
 ];
 
-/// A collation by name.
-pub fn named(name: &str) -> Option<&'static Collation> {
+pub fn by_name(name: &str) -> Option<&'static Collation> {
     ALL.iter().find(|collation| collation.name == name)
 }

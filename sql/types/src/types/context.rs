@@ -1,84 +1,80 @@
-//! What input and output depend on besides the value: the session's settings and, for `regclass` and its like and for
-//! the users' types, names in the catalog.
+//! Context for type input and output: the session settings that affect formatting, and the catalog
+//! lookups that `regclass`, the other OID alias types and user-defined types need.
 
 use std::fmt;
 use std::sync::Arc;
 
 use jiff::tz::TimeZone;
 
-use super::{Datum, Domain, Field, Labels, Type, TypeKind, domain, name};
+use super::{Datum, Domain, EnumLabels, Field, Type, TypeKind, domain, name};
 use crate::Result;
 
-/// Names of catalog objects, for input and output.
+/// Catalog lookups for type input and output. Returned names are schema-qualified unless the object
+/// is visible in the search path.
 pub trait ObjectNames: Send + Sync {
-    /// The relation's name as `regclass` shows it: qualified unless the search path finds it.
+    /// Returns a relation's name as `regclass` prints it.
     fn relation_name(&self, oid: u32) -> Option<String>;
     /// Finds a relation by name, along the search path when `schema` is `None`.
     fn relation_oid(&self, schema: Option<&str>, name: &str) -> Option<u32>;
-    /// A schema's name.
     fn schema_name(&self, oid: u32) -> Option<String>;
-    /// A schema's OID.
     fn schema_oid(&self, name: &str) -> Option<u32>;
-    /// A role's name.
     fn role_name(&self, oid: u32) -> Option<String>;
-    /// A role's OID.
     fn role_oid(&self, name: &str) -> Option<u32>;
-    /// A user's type by OID, also an array type; the type below a domain.
+    /// Looks up a user-defined type or array type by OID. For a domain, returns the base type.
     fn type_of(&self, oid: u32) -> Option<TypeKind> {
         let _ = oid;
         None
     }
-    /// A user's type by name, but no domain.
-    fn type_named(&self, schema: Option<&str>, name: &str) -> Option<TypeKind> {
+    /// Looks up a user-defined type by name. Does not find domains.
+    fn type_by_name(&self, schema: Option<&str>, name: &str) -> Option<TypeKind> {
         let _ = (schema, name);
         None
     }
-    /// The name of a user's type that is no array: qualified unless the search path finds it.
+    /// Returns the name of a user-defined type that is not an array type.
     fn type_name(&self, oid: u32) -> Option<String> {
         let _ = oid;
         None
     }
-    /// The labels of an enum type.
-    fn labels(&self, oid: u32) -> Option<&Labels> {
+    /// Returns the labels of an enum type.
+    fn labels(&self, oid: u32) -> Option<&EnumLabels> {
         let _ = oid;
         None
     }
-    /// A domain by name.
-    fn domain_named(&self, schema: Option<&str>, name: &str) -> Option<u32> {
+    /// Looks up a domain's OID by name.
+    fn domain_by_name(&self, schema: Option<&str>, name: &str) -> Option<u32> {
         let _ = (schema, name);
         None
     }
-    /// A domain.
     fn domain(&self, oid: u32) -> Option<&Domain> {
         let _ = oid;
         None
     }
-    /// Fails for a value that does not belong to a domain.
+    /// Fails if `value` violates a constraint of the domain.
     fn check_domain(&self, oid: u32, value: &Datum) -> Result<()> {
         let _ = (oid, value);
         Ok(())
     }
-    /// The name of a user's routine, qualified unless the search path finds it, and the types of its arguments.
+    /// Returns the name and argument types of a user-defined routine.
     fn routine(&self, oid: u32) -> Option<(String, Vec<TypeKind>)> {
         let _ = oid;
         None
     }
-    /// The users' routines of a name, likewise.
-    fn routines_named(&self, schema: Option<&str>, name: &str) -> Vec<(u32, Vec<TypeKind>)> {
+    /// Returns the OID and argument types of each user-defined routine with this name.
+    fn routines_by_name(&self, schema: Option<&str>, name: &str) -> Vec<(u32, Vec<TypeKind>)> {
         let _ = (schema, name);
         Vec::new()
     }
-    /// The symbol of a user's operator, behind its schema unless the search path finds it, and the types of its operands.
+    /// Returns the symbol and operand types of a user-defined operator.
     fn operator(&self, oid: u32) -> Option<(String, Vec<TypeKind>)> {
         let _ = oid;
         None
     }
-    /// The users' operators of a symbol, with the types of their operands.
-    fn operators_named(&self, schema: Option<&str>, symbol: &str) -> Vec<(u32, Vec<TypeKind>)> {
+    /// Returns the OID and operand types of each user-defined operator with this symbol.
+    fn operators_by_symbol(&self, schema: Option<&str>, symbol: &str) -> Vec<(u32, Vec<TypeKind>)> {
         let _ = (schema, symbol);
         Vec::new()
     }
-    /// The fields of a composite type.
+    /// Returns the fields of a composite type.
     fn fields(&self, oid: u32) -> Option<&[Field]> {
         let _ = oid;
         None
@@ -88,13 +84,14 @@ pub trait ObjectNames: Send + Sync {
         let _ = oid;
         Ok(())
     }
-    /// Returns the same catalog as `role` sees it through `search_path`; `None` if there is no such role.
+    /// Returns the same catalog as `role` sees it through `search_path`; `None` if there is no such
+    /// role.
     fn for_role(&self, role: u32, search_path: Arc<[String]>) -> Option<Arc<dyn ObjectNames>> {
         let _ = (role, search_path);
         None
     }
-    /// Whether the role may read a column in all rows of a table.
-    fn may_see(&self, table: u32, attnum: i16) -> bool {
+    /// Returns true if the current role may read the column in every row of the table.
+    fn can_read_column(&self, table: u32, attnum: i16) -> bool {
         let _ = (table, attnum);
         true
     }
@@ -111,7 +108,7 @@ pub enum DateOrder {
     Ymd,
 }
 
-/// How dates are written.
+/// Output format for dates (the `DateStyle` setting).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DateStyle {
     /// `2001-12-25 04:05:06-08`
@@ -124,7 +121,7 @@ pub enum DateStyle {
     German,
 }
 
-/// How intervals are written.
+/// Output format for intervals (the `IntervalStyle` setting).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IntervalStyle {
     /// `1 year 2 mons -3 days 04:05:06`
@@ -142,19 +139,21 @@ pub enum IntervalStyle {
 pub struct TextContext {
     /// `TimeZone`.
     pub time_zone: TimeZone,
-    /// Order of ambiguous dates in input, and of some styles (`DateStyle`).
+    /// Field order for ambiguous date input and for some output styles (`DateStyle`).
     pub date_order: DateOrder,
-    /// How dates are written (`DateStyle`).
+    /// Output format for dates (`DateStyle`).
     pub date_style: DateStyle,
-    /// `extra_float_digits`: above zero (default): shortest exact; else rounded to 15 (6) digits plus it.
+    /// `extra_float_digits`. A positive value (the default) selects the shortest text that
+    /// round-trips. Otherwise output is rounded to 15 digits (6 for float4) plus this value.
     pub extra_float_digits: i32,
     /// `bytea_output` is `escape` rather than `hex`.
     pub bytea_escape: bool,
     /// `IntervalStyle`.
     pub interval_style: IntervalStyle,
-    /// Start of the transaction, microseconds since 2000 in UTC: the meaning of `now` and `today`.
+    /// Transaction start time in microseconds since 2000-01-01 UTC. Defines the inputs `now` and
+    /// `today`.
     pub transaction_time: i64,
-    /// Catalog names, where there is a catalog.
+    /// Catalog lookups, if a catalog is available.
     pub names: Option<Arc<dyn ObjectNames>>,
     /// Labels of enum types go by their places ([`crate::expr::readable`]).
     pub is_stored: bool,
@@ -177,64 +176,66 @@ impl Default for TextContext {
 }
 
 impl TextContext {
-    /// The type's name as PostgreSQL prints it, modifier included.
+    /// Returns the type's name as PostgreSQL prints it, including the modifier.
     pub fn type_name(&self, ty: impl Into<Type>) -> String {
-        name::shown(ty.into(), self.names.as_deref())
+        name::format_type_with_names(ty.into(), self.names.as_deref())
     }
 
-    /// The type of an OID.
+    /// Looks up a built-in or user-defined type by OID.
     pub fn type_of(&self, oid: u32) -> Option<TypeKind> {
         TypeKind::from_oid(oid).or_else(|| self.names.as_ref()?.type_of(oid))
     }
 
-    /// The name of a schema.
     pub fn schema_name(&self, oid: u32) -> Option<String> {
         self.names.as_ref()?.schema_name(oid)
     }
 
-    /// Fails where the role may not look for names in the schema that a name says, if it does.
-    pub fn check_schema(&self, said: Option<&str>) -> Result<()> {
-        let Some((said, names)) = said.zip(self.names.as_ref()).filter(|_| !self.is_stored) else {
+    /// Fails if a name is qualified with a schema on which the current role lacks USAGE. Stored
+    /// text is not checked.
+    pub fn check_schema(&self, qualifier: Option<&str>) -> Result<()> {
+        let Some((qualifier, names)) = qualifier.zip(self.names.as_ref()).filter(|_| !self.is_stored) else {
             return Ok(());
         };
-        names.schema_oid(said).map_or(Ok(()), |schema| self.check_schema_by_oid(schema))
+        names.schema_oid(qualifier).map_or(Ok(()), |schema| self.check_schema_by_oid(schema))
     }
 
-    /// The same of a schema that has been found.
+    /// Fails if the current role lacks USAGE on the schema.
     pub fn check_schema_by_oid(&self, schema: u32) -> Result<()> {
         self.names.as_ref().map_or(Ok(()), |names| names.check_schema(schema))
     }
 
-    /// Whether errors may tell what a column of a table holds.
-    pub fn may_see(&self, table: u32, attnum: i16) -> bool {
-        self.names.as_ref().is_none_or(|names| names.may_see(table, attnum))
+    /// Returns true if error messages may reveal the values of this column.
+    pub fn can_read_column(&self, table: u32, attnum: i16) -> bool {
+        self.names.as_ref().is_none_or(|names| names.can_read_column(table, attnum))
     }
 
-    /// The name of a domain.
+    /// Returns the name of a domain or of a domain's array type.
     pub fn domain_name(&self, oid: u32) -> Option<String> {
         let names = self.names.as_ref()?;
-        let (oid, is_array) = domain::split(oid);
+        let (oid, is_array) = domain::split_oid(oid);
         names
             .domain(oid)
             .and_then(|_| names.type_name(oid))
             .map(|name| if is_array { name + "[]" } else { name })
     }
 
-    /// A user's operator as expressions have it.
+    /// Returns a user-defined operator as written in an expression: the symbol, or
+    /// `OPERATOR(schema.symbol)`.
     pub fn operator_name(&self, oid: u32) -> Option<String> {
         let (name, _) = self.names.as_ref()?.operator(oid)?;
-        // No symbol has a dot.
+        // Operator symbols cannot contain a dot, so a dot means that the name is qualified.
         Some(if name.contains('.') { format!("OPERATOR({name})") } else { name })
     }
 
-    /// The labels of an enum type.
-    pub fn labels(&self, kind: TypeKind) -> Option<&Labels> {
+    /// Returns the labels of an enum type. Returns `None` for stored text, which uses positions.
+    pub fn labels(&self, kind: TypeKind) -> Option<&EnumLabels> {
         self.names.as_ref().filter(|_| !self.is_stored)?.labels(kind.oid())
     }
 
-    /// A value that must belong to a domain, if there is one.
-    pub fn belonging(&self, value: Datum, domain: Option<u32>) -> Result<Datum> {
-        if let (Some((domain, is_array)), Some(names)) = (domain.map(domain::split), &self.names) {
+    /// Checks `value` against `domain`, if given, and returns it. For a domain's array type, checks
+    /// each element.
+    pub fn check_domain(&self, value: Datum, domain: Option<u32>) -> Result<Datum> {
+        if let (Some((domain, is_array)), Some(names)) = (domain.map(domain::split_oid), &self.names) {
             match &value {
                 _ if !is_array => names.check_domain(domain, &value)?,
                 Datum::Array(array) => {
@@ -246,14 +247,14 @@ impl TextContext {
         Ok(value)
     }
 
-    /// The fields of a composite type.
+    /// Returns the fields of a composite type.
     pub fn fields(&self, kind: TypeKind) -> Option<&[Field]> {
-        // The catalog finds a type by the OID of its arrays, too.
+        // Exclude arrays: the catalog would resolve an array OID to its element type.
         self.names.as_ref().filter(|_| !kind.is_array())?.fields(kind.oid())
     }
 
-    /// Returns true if index keys of a type sort like its values. Keys hold `tsvector` and `tsquery`
-    /// as text, so indexes on types that contain them can answer only equality.
+    /// Returns true if index keys of a type sort like its values. Keys hold `tsvector` and
+    /// `tsquery` as text, so indexes on types that contain them can answer only equality.
     pub fn has_ordered_keys(&self, kind: TypeKind) -> bool {
         let mut pending = Vec::new();
         let mut next = Some(kind);
@@ -296,7 +297,8 @@ impl TextContext {
         }
     }
 
-    /// What stored text is read with: it depends on no setting and on no name that may change.
+    /// Returns the context for text stored in the catalog. It depends neither on session settings
+    /// nor on names that can change.
     #[must_use]
     pub fn stored(&self) -> TextContext {
         TextContext { names: self.names.clone(), is_stored: true, ..TextContext::default() }
@@ -306,7 +308,7 @@ impl TextContext {
 impl fmt::Debug for TextContext {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("TextContext")
-            // Whole: a zone that is only an offset has no name.
+            // Print the whole zone, because a fixed-offset zone has no name.
             .field("time_zone", &self.time_zone)
             .field("date_order", &self.date_order)
             .field("date_style", &self.date_style)

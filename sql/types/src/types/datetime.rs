@@ -1,35 +1,37 @@
-//! Dates and timestamps: the calendar, text output and input.
+//! Dates and timestamps: calendar arithmetic, range limits and ISO output. Input and the other
+//! output styles are in the submodules.
+//!
+//! As in PostgreSQL, a date counts days and a timestamp counts microseconds since 2000-01-01, in
+//! the proleptic Gregorian calendar.
 
+mod format;
 mod parse;
-mod pieces;
-mod show;
+mod tokenize;
 
 use jiff::tz::TimeZone;
 
 use super::timezone;
 use crate::{SqlError, SqlState};
 
-pub(super) use parse::Failure;
+pub use format::{format_date, format_timestamp};
+pub(super) use parse::DateTimeError;
 pub use parse::{parse_date, parse_offset, parse_time, parse_timestamp, parse_timestamptz, parse_timetz};
-pub(super) use pieces::{Look, Piece, cut};
-pub use show::{show_date, show_timestamp};
+pub(super) use tokenize::{DateToken, DateTokenKind, tokenize};
 
-/// Microseconds of a second.
 pub const MICROS_PER_SECOND: i64 = 1_000_000;
-/// Microseconds of a day.
 pub const MICROS_PER_DAY: i64 = 86_400 * MICROS_PER_SECOND;
-/// 2000-01-01 in microseconds of the Unix epoch.
+/// 2000-01-01 in microseconds since the Unix epoch.
 pub const EPOCH_UNIX_MICROS: i64 = 10_957 * MICROS_PER_DAY;
-/// First day: 4714-11-24 BC, Julian day 0.
+/// The earliest date: 4714-11-24 BC, Julian day 0.
 pub const MIN_DATE: i32 = -2_451_545;
-/// Above the last day: 5874898-01-01.
+/// Exclusive upper bound for dates: 5874898-01-01.
 pub const END_DATE: i32 = 2_145_031_949;
-/// First timestamp.
+/// The earliest timestamp.
 pub const MIN_TIMESTAMP: i64 = MIN_DATE as i64 * MICROS_PER_DAY;
-/// Above the last timestamp: 294277-01-01.
+/// Exclusive upper bound for timestamps: 294277-01-01.
 pub const END_TIMESTAMP: i64 = 9_223_371_331_200_000_000;
 
-/// Days since 2000-01-01 of a date in the proleptic Gregorian calendar (year 0 is 1 BC).
+/// Converts a proleptic Gregorian date to days since 2000-01-01. Year 0 is 1 BC.
 pub fn days_from_civil(year: i32, month: u32, day: u32) -> i64 {
     // Years begin in March, so that the leap day is the last of its year.
     let y = i64::from(year) - i64::from(month <= 2);
@@ -40,7 +42,7 @@ pub fn days_from_civil(year: i32, month: u32, day: u32) -> i64 {
     era * 146_097 + year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + day_of_year - 730_425
 }
 
-/// The date of a day since 2000-01-01.
+/// Converts days since 2000-01-01 to (year, month, day).
 pub fn civil_from_days(days: i64) -> (i32, u32, u32) {
     let z = days + 730_425;
     let era = z.div_euclid(146_097);
@@ -54,7 +56,6 @@ pub fn civil_from_days(days: i64) -> (i32, u32, u32) {
     (year as i32, month, day)
 }
 
-/// Days of a month.
 pub fn days_in_month(year: i32, month: u32) -> u32 {
     match month {
         4 | 6 | 9 | 11 => 30,
@@ -64,12 +65,12 @@ pub fn days_in_month(year: i32, month: u32) -> u32 {
     }
 }
 
-/// 22008 `timestamp out of range`.
+/// Returns the error `timestamp out of range` (22008).
 pub fn timestamp_out_of_range() -> SqlError {
     SqlError::new(SqlState::DATETIME_OVERFLOW, "timestamp out of range")
 }
 
-/// Checks a finite timestamp's range.
+/// Fails if a finite timestamp is out of range.
 pub fn check_timestamp(micros: i128) -> crate::Result<i64> {
     if (i128::from(MIN_TIMESTAMP)..i128::from(END_TIMESTAMP)).contains(&micros) {
         Ok(micros as i64)
@@ -78,44 +79,45 @@ pub fn check_timestamp(micros: i128) -> crate::Result<i64> {
     }
 }
 
-/// The local time of an instant, microseconds since 2000.
+/// Converts a UTC timestamp to local time in `zone`.
 pub fn to_local(instant: i64, zone: &TimeZone) -> i64 {
     instant + i64::from(timezone::offset_at(zone, instant)) * MICROS_PER_SECOND
 }
 
-/// The instant of a local time.
+/// Converts local time in `zone` to a UTC timestamp.
 pub fn from_local(local: i64, zone: &TimeZone) -> i64 {
     local - i64::from(timezone::offset_of_local(zone, local)) * MICROS_PER_SECOND
 }
 
-fn two(value: u32, out: &mut Vec<u8>) {
+fn write_two_digits(value: u32, out: &mut Vec<u8>) {
     out.extend_from_slice(&[b'0' + (value / 10 % 10) as u8, b'0' + (value % 10) as u8]);
 }
 
-fn civil(days: i64, out: &mut Vec<u8>) -> bool {
+/// Appends `YYYY-MM-DD`. Returns true if the date is BC.
+fn write_ymd(days: i64, out: &mut Vec<u8>) -> bool {
     let (year, month, day) = civil_from_days(days);
-    let (shown, bc) = if year > 0 { (year, false) } else { (1 - year, true) };
-    if shown < 10_000 {
-        two(shown as u32 / 100, out);
-        two(shown as u32 % 100, out);
+    let (display_year, bc) = if year > 0 { (year, false) } else { (1 - year, true) };
+    if display_year < 10_000 {
+        write_two_digits(display_year as u32 / 100, out);
+        write_two_digits(display_year as u32 % 100, out);
     } else {
-        out.extend_from_slice(shown.to_string().as_bytes());
+        out.extend_from_slice(display_year.to_string().as_bytes());
     }
     out.push(b'-');
-    two(month, out);
+    write_two_digits(month, out);
     out.push(b'-');
-    two(day, out);
+    write_two_digits(day, out);
     bc
 }
 
 /// Appends `HH:MM:SS[.ffffff]`.
 pub fn write_time(micros: i64, out: &mut Vec<u8>) {
     let seconds = micros / MICROS_PER_SECOND;
-    two((seconds / 3600) as u32, out);
+    write_two_digits((seconds / 3600) as u32, out);
     out.push(b':');
-    two((seconds / 60 % 60) as u32, out);
+    write_two_digits((seconds / 60 % 60) as u32, out);
     out.push(b':');
-    two((seconds % 60) as u32, out);
+    write_two_digits((seconds % 60) as u32, out);
     write_fraction((micros % MICROS_PER_SECOND) as u32, out);
 }
 
@@ -133,21 +135,21 @@ pub fn write_fraction(mut fraction: u32, out: &mut Vec<u8>) {
     }
 }
 
-/// Appends a date as ISO 8601 has it.
+/// Appends a date in ISO 8601 format.
 pub fn write_date(days: i32, out: &mut Vec<u8>) {
     match days {
         i32::MAX => out.extend_from_slice(b"infinity"),
         i32::MIN => out.extend_from_slice(b"-infinity"),
         _ => {
-            if civil(days.into(), out) {
+            if write_ymd(days.into(), out) {
                 out.extend_from_slice(b" BC");
             }
         }
     }
 }
 
-/// Appends a timestamp as ISO 8601 has it, but for a blank before the time; with a zone, an instant in that zone's time
-/// and its offset.
+/// Appends a timestamp in ISO 8601 format, with a space instead of `T`. If `zone` is given,
+/// converts the value from UTC to that zone and appends the offset.
 pub fn write_timestamp(micros: i64, zone: Option<&TimeZone>, out: &mut Vec<u8>) {
     match micros {
         i64::MAX => return out.extend_from_slice(b"infinity"),
@@ -156,7 +158,7 @@ pub fn write_timestamp(micros: i64, zone: Option<&TimeZone>, out: &mut Vec<u8>) 
     }
     let offset = zone.map_or(0, |zone| timezone::offset_at(zone, micros));
     let local = micros + i64::from(offset) * MICROS_PER_SECOND;
-    let bc = civil(local.div_euclid(MICROS_PER_DAY), out);
+    let bc = write_ymd(local.div_euclid(MICROS_PER_DAY), out);
     out.push(b' ');
     write_time(local.rem_euclid(MICROS_PER_DAY), out);
     if zone.is_some() {
@@ -171,13 +173,13 @@ pub fn write_timestamp(micros: i64, zone: Option<&TimeZone>, out: &mut Vec<u8>) 
 pub fn write_offset(offset: i32, out: &mut Vec<u8>) {
     out.push(if offset < 0 { b'-' } else { b'+' });
     let offset = offset.unsigned_abs();
-    two(offset / 3600, out);
+    write_two_digits(offset / 3600, out);
     if !offset.is_multiple_of(3600) {
         out.push(b':');
-        two(offset / 60 % 60, out);
+        write_two_digits(offset / 60 % 60, out);
         if !offset.is_multiple_of(60) {
             out.push(b':');
-            two(offset % 60, out);
+            write_two_digits(offset % 60, out);
         }
     }
 }

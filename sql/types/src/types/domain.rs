@@ -1,19 +1,20 @@
-//! Domains: types whose values are some of another's.
+//! Domains (`CREATE DOMAIN`): a base type with additional constraints.
 //!
-//! A domain is there where names are resolved and where values come in. Columns, expressions and results are of the type
-//! below it, so that nothing else has to know of domains. An array over a domain is like a domain over arrays, whose
-//! condition is that all elements belong to the other one: it has an OID, and no descriptor.
+//! Domains matter only during name resolution and value input. Columns, expressions and results
+//! have the base type, so the rest of the system need not know about domains. An array of a domain
+//! is treated as a domain over the base type's array type, with the constraint that every element
+//! satisfies the element domain. It has an OID but no descriptor.
 
 use super::{Type, TypeKind};
 
-/// A domain.
+/// The definition of a domain.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Domain {
-    /// The type of its values, which is no domain.
+    /// The underlying type, which is never a domain.
     pub base: Type,
-    /// OID of the domain that it is over.
-    pub over: Option<u32>,
-    /// COLLATE, which its columns get, where it is not that of the type.
+    /// OID of the parent domain, if this domain is defined over another one.
+    pub parent_domain: Option<u32>,
+    /// The collation that columns of this domain inherit, if it differs from the base type's.
     pub collation: Option<String>,
     /// NOT NULL.
     pub not_null: bool,
@@ -26,21 +27,21 @@ pub struct Domain {
 /// A CHECK constraint of a domain.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DomainCheck {
-    /// Name.
     pub name: String,
     /// The condition on VALUE, as SQL text.
     pub condition: String,
-    /// Not NOT VALID.
+    /// False if the constraint is marked NOT VALID.
     pub validated: bool,
 }
 
-/// The OID of the type of arrays over a domain, which is made like that of arrays over a table's rows.
-pub fn array_over(domain: u32) -> u32 {
-    TypeKind::of_rows(domain).array().map_or(0, TypeKind::oid)
+/// Returns the OID of a domain's array type. It is derived in the same way as for a table's row
+/// type.
+pub fn array_oid(domain: u32) -> u32 {
+    TypeKind::row_type(domain).array().map_or(0, TypeKind::oid)
 }
 
-/// The domain that an OID is of, and whether it is that of the arrays over it.
-pub fn split(oid: u32) -> (u32, bool) {
-    let domain = TypeKind::table_of_rows(oid);
+/// Splits the OID of a domain or of its array type into the domain's OID and an "is array" flag.
+pub fn split_oid(oid: u32) -> (u32, bool) {
+    let domain = TypeKind::row_type_table(oid);
     (domain, domain != oid)
 }

@@ -1,4 +1,4 @@
-//! Text form of float4 and float8.
+//! Text input and output for float4 and float8, matching PostgreSQL digit for digit.
 
 use std::io::Write;
 
@@ -31,12 +31,13 @@ impl Scratch {
         Scratch { bytes: [0; 40], len: 0 }
     }
 
-    fn shown(&self) -> &[u8] {
+    fn as_bytes(&self) -> &[u8] {
         &self.bytes[..self.len]
     }
 }
 
-fn special(value: f64, out: &mut Vec<u8>) -> bool {
+/// Appends NaN, an infinity or a zero. Returns false for any other value.
+fn write_special(value: f64, out: &mut Vec<u8>) -> bool {
     let text: &[u8] = if value.is_nan() {
         b"NaN"
     } else if value == f64::INFINITY {
@@ -52,70 +53,70 @@ fn special(value: f64, out: &mut Vec<u8>) -> bool {
     true
 }
 
-/// Appends a float8: with `extra_digits` above zero the shortest text that reads back the same, else
-/// rounded to 15 significant digits plus it.
+/// Appends a float8. If `extra_digits` is positive, writes the shortest text that round-trips.
+/// Otherwise rounds to 15 + `extra_digits` significant digits.
 pub fn write_f64(value: f64, extra_digits: i32, out: &mut Vec<u8>) {
-    if special(value, out) {
+    if write_special(value, out) {
         return;
     }
     let mut scratch = Scratch::new();
     if extra_digits <= 0 {
         let digits = (14 + extra_digits).max(0) as usize;
-        write!(scratch, "{value:.digits$e}").expect("a float fits");
-        return layout(scratch.shown(), digits as i32 + 1, true, out);
+        write!(scratch, "{value:.digits$e}").expect("float fits in the buffer");
+        return write_formatted(scratch.as_bytes(), digits as i32 + 1, true, out);
     }
-    write!(scratch, "{value:e}").expect("a float fits");
+    write!(scratch, "{value:e}").expect("float fits in the buffer");
     let (mantissa, power) = parts_f64(value);
-    if on_boundary(mantissa, power, scratch.shown()) {
-        // PostgreSQL takes a digit more rather than a decimal halfway between two floats.
+    if is_halfway(mantissa, power, scratch.as_bytes()) {
+        // PostgreSQL prints more digits rather than a decimal that is halfway between two floats.
         for digits in 1..=16 {
             let mut longer = Scratch::new();
-            write!(longer, "{value:.digits$e}").expect("a float fits");
-            let text = std::str::from_utf8(longer.shown()).expect("ASCII");
-            if text.parse() == Ok(value) && !on_boundary(mantissa, power, longer.shown()) {
+            write!(longer, "{value:.digits$e}").expect("float fits in the buffer");
+            let text = std::str::from_utf8(longer.as_bytes()).expect("ASCII");
+            if text.parse() == Ok(value) && !is_halfway(mantissa, power, longer.as_bytes()) {
                 scratch = longer;
                 break;
             }
         }
     }
-    layout(scratch.shown(), 15, false, out);
+    write_formatted(scratch.as_bytes(), 15, false, out);
 }
 
 /// Appends a float4.
 pub fn write_f32(value: f32, extra_digits: i32, out: &mut Vec<u8>) {
-    if special(value.into(), out) {
+    if write_special(value.into(), out) {
         return;
     }
     let mut scratch = Scratch::new();
     if extra_digits <= 0 {
         let digits = (5 + extra_digits).max(0) as usize;
-        write!(scratch, "{value:.digits$e}").expect("a float fits");
-        layout(scratch.shown(), digits as i32 + 1, true, out);
+        write!(scratch, "{value:.digits$e}").expect("float fits in the buffer");
+        write_formatted(scratch.as_bytes(), digits as i32 + 1, true, out);
     } else {
-        write!(scratch, "{value:e}").expect("a float fits");
+        write!(scratch, "{value:e}").expect("float fits in the buffer");
         let (mantissa, power) = parts_f32(value);
-        if on_boundary(mantissa, power, scratch.shown()) {
+        if is_halfway(mantissa, power, scratch.as_bytes()) {
             for digits in 1..=8 {
                 let mut longer = Scratch::new();
-                write!(longer, "{value:.digits$e}").expect("a float fits");
-                let text = std::str::from_utf8(longer.shown()).expect("ASCII");
-                if text.parse() == Ok(value) && !on_boundary(mantissa, power, longer.shown()) {
+                write!(longer, "{value:.digits$e}").expect("float fits in the buffer");
+                let text = std::str::from_utf8(longer.as_bytes()).expect("ASCII");
+                if text.parse() == Ok(value) && !is_halfway(mantissa, power, longer.as_bytes()) {
                     scratch = longer;
                     break;
                 }
             }
         }
-        layout(scratch.shown(), 6, false, out);
+        write_formatted(scratch.as_bytes(), 6, false, out);
     }
 }
 
-/// Whether a short decimal lies exactly halfway between a float (`mantissa` × 2^`power`) and its
-/// neighbour, which can only be for large even mantissas.
-fn on_boundary(mantissa: u64, power: i64, shown: &[u8]) -> bool {
+/// Returns true if the decimal text lies exactly halfway between the float `mantissa` × 2^`power`
+/// and an adjacent float. This happens only for large values with an even mantissa.
+fn is_halfway(mantissa: u64, power: i64, decimal_text: &[u8]) -> bool {
     if !(1..=110).contains(&power) || mantissa & 1 == 1 {
         return false;
     }
-    let text = std::str::from_utf8(shown).expect("ASCII").trim_start_matches('-');
+    let text = std::str::from_utf8(decimal_text).expect("ASCII").trim_start_matches('-');
     let (digits, exponent) = text.split_once('e').expect("scientific format has an exponent");
     let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
     let exponent: i64 = exponent.parse().expect("an exponent is an integer");
@@ -140,8 +141,9 @@ fn parts_f32(value: f32) -> (u64, i64) {
     (u64::from(bits & ((1 << 23) - 1)) | 1 << 23, i64::from(bits >> 23) - 150)
 }
 
-/// Lays out `d.ddde±x`: plain from 1e-4 up to 10^`limit`, else scientific with two digits of exponent.
-fn layout(scientific: &[u8], limit: i32, trim: bool, out: &mut Vec<u8>) {
+/// Reformats `d.ddde±x`. Uses fixed notation from 1e-4 up to 10^`limit`, and otherwise scientific
+/// notation with an exponent of at least 2 digits.
+fn write_formatted(scientific: &[u8], limit: i32, trim: bool, out: &mut Vec<u8>) {
     let at = scientific.iter().position(|b| *b == b'e').expect("scientific format has an exponent");
     let exponent: i32 = std::str::from_utf8(&scientific[at + 1..])
         .expect("ASCII")
@@ -168,7 +170,8 @@ fn layout(scientific: &[u8], limit: i32, trim: bool, out: &mut Vec<u8>) {
             out.push(b'.');
             out.extend_from_slice(&digits[1..]);
         }
-        write!(out, "e{}{:02}", if exponent < 0 { '-' } else { '+' }, exponent.abs()).expect("a Vec grows");
+        write!(out, "e{}{:02}", if exponent < 0 { '-' } else { '+' }, exponent.abs())
+            .expect("writing to a Vec cannot fail");
     } else if exponent < 0 {
         out.extend_from_slice(b"0.");
         out.extend(std::iter::repeat_n(b'0', (-exponent - 1) as usize));
@@ -186,7 +189,8 @@ fn layout(scientific: &[u8], limit: i32, trim: bool, out: &mut Vec<u8>) {
     }
 }
 
-/// Whether the text is a number that `strtod` takes (Rust's parser takes the same, less hex).
+/// Parses the syntax that `strtod` accepts, except hexadecimal. The returned flag is true if the
+/// input spells out NaN or infinity.
 fn parse<F: std::str::FromStr + Copy>(input: &str, type_name: &str) -> Result<(F, bool)> {
     let text = input.trim_matches(BLANKS);
     let invalid = || {
@@ -196,11 +200,11 @@ fn parse<F: std::str::FromStr + Copy>(input: &str, type_name: &str) -> Result<(F
         )
     };
     let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
-    let named = unsigned.bytes().next().is_some_and(|b| b.is_ascii_alphabetic());
-    if named && !["nan", "inf", "infinity"].iter().any(|name| unsigned.eq_ignore_ascii_case(name)) {
+    let is_special = unsigned.bytes().next().is_some_and(|b| b.is_ascii_alphabetic());
+    if is_special && !["nan", "inf", "infinity"].iter().any(|name| unsigned.eq_ignore_ascii_case(name)) {
         return Err(invalid());
     }
-    Ok((text.parse().map_err(|_| invalid())?, named))
+    Ok((text.parse().map_err(|_| invalid())?, is_special))
 }
 
 /// Whether the digits before the exponent are all zero.
@@ -217,8 +221,8 @@ fn out_of_range(input: &str, type_name: &str) -> SqlError {
 
 /// Parses a float8.
 pub fn parse_f64(input: &str) -> Result<f64> {
-    let (value, named): (f64, bool) = parse(input, "double precision")?;
-    if !named && (value.is_infinite() || (value == 0.0 && !is_zero(input))) {
+    let (value, is_special): (f64, bool) = parse(input, "double precision")?;
+    if !is_special && (value.is_infinite() || (value == 0.0 && !is_zero(input))) {
         return Err(out_of_range(input, "double precision"));
     }
     Ok(value)
@@ -226,8 +230,8 @@ pub fn parse_f64(input: &str) -> Result<f64> {
 
 /// Parses a float4.
 pub fn parse_f32(input: &str) -> Result<f32> {
-    let (value, named): (f32, bool) = parse(input, "real")?;
-    if !named && (value.is_infinite() || (value == 0.0 && !is_zero(input))) {
+    let (value, is_special): (f32, bool) = parse(input, "real")?;
+    if !is_special && (value.is_infinite() || (value == 0.0 && !is_zero(input))) {
         return Err(out_of_range(input, "real"));
     }
     Ok(value)

@@ -1,16 +1,16 @@
-//! Points, lines and figures of the plane.
+//! Input and output of the geometric types, after PostgreSQL's `geo_ops.c`.
 //!
-//! All are lists of numbers, of which the type says what they are:
+//! Every value is a flat list of `f64`. The type determines the layout:
 //!
 //! | type | numbers |
 //! |---|---|
 //! | point | x, y |
-//! | lseg | both ends |
-//! | box | the upper right corner, the lower left one |
+//! | lseg | both endpoints |
+//! | box | the upper right corner, then the lower left corner |
 //! | line | A, B, C of Ax + By + C = 0 |
-//! | circle | the center, the radius |
-//! | polygon | its points |
-//! | path | 1 where it is closed, else 0; its points |
+//! | circle | the center, then the radius |
+//! | polygon | the vertices |
+//! | path | 1 if closed or 0 if open, then the points |
 
 use std::sync::Arc;
 
@@ -19,10 +19,9 @@ use super::{Datum, TypeKind, builtin, float};
 use crate::interrupt;
 use crate::{Result, SqlError, SqlState};
 
-/// Coordinates that differ by less are the same.
+/// Tolerance for comparing coordinates.
 pub const EPSILON: f64 = 1e-6;
 
-/// A figure's value.
 pub fn datum(numbers: impl Into<Arc<[f64]>>) -> Datum {
     Datum::Geometry(numbers.into())
 }
@@ -67,23 +66,23 @@ fn write_points(numbers: &[f64], digits: i32, out: &mut Vec<u8>) {
     }
 }
 
-/// Reads the text form.
+/// Parses the text form.
 pub fn parse(input: &str, kind: TypeKind) -> Result<Datum> {
-    let mut reader = Reader { rest: input.trim_start_matches(BLANKS), input, kind };
+    let mut reader = GeometryParser { rest: input.trim_start_matches(BLANKS), input, kind };
     let numbers = match kind {
         builtin::Point => reader.point()?.to_vec(),
         builtin::Lseg => reader.points(2, true)?.1,
         builtin::Box => {
             let (_, corners) = reader.points(2, false)?;
-            corners_of([corners[0], corners[1]], [corners[2], corners[3]]).to_vec()
+            box_from_corners([corners[0], corners[1]], [corners[2], corners[3]]).to_vec()
         }
         builtin::Polygon => {
-            let count = reader.count()?;
+            let count = reader.count_points()?;
             reader.points(count, false)?.1
         }
         builtin::Path => {
-            let count = reader.count()?;
-            // All of it may stand in one more pair of parentheses.
+            let count = reader.count_points()?;
+            // The whole list may be enclosed in an extra pair of parentheses.
             let is_wrapped = reader.rest.starts_with('(') && reader.rest.rfind('(') == Some(0);
             if is_wrapped {
                 reader.eat('(');
@@ -102,14 +101,14 @@ pub fn parse(input: &str, kind: TypeKind) -> Result<Datum> {
     if reader.rest.is_empty() { Ok(datum(numbers)) } else { Err(reader.invalid()) }
 }
 
-/// A box between two corners: the upper right one comes first.
-pub fn corners_of(a: [f64; 2], b: [f64; 2]) -> [f64; 4] {
+/// Returns the box spanned by two opposite corners, with the upper right corner first.
+pub fn box_from_corners(a: [f64; 2], b: [f64; 2]) -> [f64; 4] {
     let order = |a: f64, b: f64| if a > b { (a, b) } else { (b, a) };
     let ((right, left), (top, bottom)) = (order(a[0], b[0]), order(a[1], b[1]));
     [right, top, left, bottom]
 }
 
-/// The line through a point with a slope.
+/// Returns the coefficients of the line through `point` with the given slope.
 pub fn line_through(point: [f64; 2], slope: f64) -> [f64; 3] {
     let [x, y] = point;
     if slope.is_infinite() {
@@ -118,39 +117,39 @@ pub fn line_through(point: [f64; 2], slope: f64) -> [f64; 3] {
         [0.0, -1.0, y]
     } else {
         let c = y - slope * x;
-        // No zero with a sign.
+        // Normalize -0.0 to 0.0.
         [slope, -1.0, if c == 0.0 { 0.0 } else { c }]
     }
 }
 
-/// The slope of what leads from one point to another.
+/// Returns the slope of the line through two points. A vertical line has infinite slope.
 pub fn slope(a: [f64; 2], b: [f64; 2]) -> f64 {
-    if same(a[0], b[0]) {
+    if approx_eq(a[0], b[0]) {
         f64::INFINITY
-    } else if same(a[1], b[1]) {
+    } else if approx_eq(a[1], b[1]) {
         0.0
     } else {
         (a[1] - b[1]) / (a[0] - b[0])
     }
 }
 
-/// Whether two coordinates are the same.
-pub fn same(a: f64, b: f64) -> bool {
+/// Returns true if two coordinates differ by at most [`EPSILON`], or are both NaN.
+pub fn approx_eq(a: f64, b: f64) -> bool {
     a == b || (a - b).abs() <= EPSILON || a.is_nan() && b.is_nan()
 }
 
-struct Reader<'a> {
+struct GeometryParser<'a> {
     rest: &'a str,
     input: &'a str,
     kind: TypeKind,
 }
 
-impl Reader<'_> {
+impl GeometryParser<'_> {
     fn invalid(&self) -> SqlError {
         invalid_syntax(self.kind.name(), self.input)
     }
 
-    /// Takes a sign and the blanks behind it.
+    /// Consumes `sign` and any whitespace after it. Returns false if it is not the next character.
     fn eat(&mut self, sign: char) -> bool {
         match self.rest.strip_prefix(sign) {
             Some(rest) => {
@@ -162,8 +161,8 @@ impl Reader<'_> {
     }
 
     fn number(&mut self) -> Result<f64> {
-        let belongs = |c: char| c.is_ascii_alphanumeric() || matches!(c, '+' | '-' | '.');
-        let end = self.rest.find(|c: char| !belongs(c)).unwrap_or(self.rest.len());
+        let is_number_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '+' | '-' | '.');
+        let end = self.rest.find(|c: char| !is_number_char(c)).unwrap_or(self.rest.len());
         let (number, rest) = self.rest.split_at(end);
         let value = float::parse_f64(number).map_err(|error| match error.state() {
             SqlState::INVALID_TEXT => self.invalid(),
@@ -186,13 +185,14 @@ impl Reader<'_> {
         Ok([x, y])
     }
 
-    /// How many points there are, by the commas.
-    fn count(&self) -> Result<usize> {
+    /// Computes the number of points from the number of commas.
+    fn count_points(&self) -> Result<usize> {
         let commas = self.rest.matches(',').count();
         if commas % 2 == 1 { Ok(commas.div_ceil(2)) } else { Err(self.invalid()) }
     }
 
-    /// Points, perhaps in parentheses, or in brackets, which leave a path open.
+    /// Parses `count` points, optionally enclosed in parentheses or in brackets. Brackets denote an
+    /// open path, which the returned flag reports.
     fn points(&mut self, count: usize, may_be_open: bool) -> Result<(bool, Vec<f64>)> {
         let is_open = self.rest.starts_with('[');
         let wrapped = if is_open {
@@ -234,13 +234,13 @@ impl Reader<'_> {
     }
 
     fn line(&mut self) -> Result<Vec<f64>> {
-        let wrong =
+        let invalid_line =
             |what| SqlError::new(SqlState::INVALID_TEXT, format!("invalid line specification: {what}"));
         if !self.eat('{') {
             let (_, ends) = self.points(2, true)?;
             let (a, b) = ([ends[0], ends[1]], [ends[2], ends[3]]);
-            if same(a[0], b[0]) && same(a[1], b[1]) {
-                return Err(wrong("must be two distinct points"));
+            if approx_eq(a[0], b[0]) && approx_eq(a[1], b[1]) {
+                return Err(invalid_line("must be two distinct points"));
             }
             return Ok(line_through(a, slope(a, b)).to_vec());
         }
@@ -250,14 +250,14 @@ impl Reader<'_> {
         if !self.eat('}') {
             return Err(self.invalid());
         }
-        if same(a, 0.0) && same(b, 0.0) {
-            return Err(wrong("A and B cannot both be zero"));
+        if approx_eq(a, 0.0) && approx_eq(b, 0.0) {
+            return Err(invalid_line("A and B cannot both be zero"));
         }
         Ok(vec![a, b, c])
     }
 }
 
-/// Appends the binary form: numbers, behind the count of points where that may differ.
+/// Appends the binary form. For paths and polygons, the point count precedes the coordinates.
 pub fn write_binary(numbers: &[f64], kind: TypeKind, out: &mut Vec<u8>) {
     let points = match kind {
         builtin::Path => {
@@ -272,7 +272,7 @@ pub fn write_binary(numbers: &[f64], kind: TypeKind, out: &mut Vec<u8>) {
     points.iter().for_each(|number| out.extend_from_slice(&number.to_be_bytes()));
 }
 
-/// Reads the binary form. `None`: it is malformed.
+/// Parses the binary form. Returns `None` if it is malformed.
 pub fn read_binary(input: &[u8], kind: TypeKind) -> Option<Datum> {
     let mut rest = input;
     let mut numbers = Vec::new();
@@ -285,19 +285,20 @@ pub fn read_binary(input: &[u8], kind: TypeKind) -> Option<Datum> {
         builtin::Lseg | builtin::Box => 4,
         builtin::Line | builtin::Circle => 3,
         _ => {
-            let (count, behind) = rest.split_first_chunk()?;
-            rest = behind;
+            let (count, tail) = rest.split_first_chunk()?;
+            rest = tail;
             usize::try_from(i32::from_be_bytes(*count)).ok().filter(|count| *count > 0)?.checked_mul(2)?
         }
     };
     if rest.len() != count.checked_mul(8)? {
         return None;
     }
-    numbers
-        .extend(rest.chunks_exact(8).map(|bytes| f64::from_be_bytes(bytes.try_into().expect("eight bytes"))));
+    numbers.extend(
+        rest.chunks_exact(8).map(|bytes| f64::from_be_bytes(bytes.try_into().expect("chunk has 8 bytes"))),
+    );
     if kind == builtin::Box {
         let [a, b, c, d] = numbers[..] else { return None };
-        return Some(datum(corners_of([a, b], [c, d])));
+        return Some(datum(box_from_corners([a, b], [c, d])));
     }
     Some(datum(numbers))
 }

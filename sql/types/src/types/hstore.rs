@@ -1,22 +1,23 @@
-//! Texts by key, as `hstore` holds them: `"a"=>"1", "b"=>NULL`.
+//! The `hstore` type, a map from text keys to nullable text values: `"a"=>"1", "b"=>NULL`. Follows
+//! PostgreSQL's `contrib/hstore`.
 
 use std::fmt;
 
 use crate::interrupt;
 use crate::{Result, SqlError, SqlState};
 
-/// A key and its text; `None` is NULL.
+/// A key and its value. `None` is NULL.
 pub type Pair = (String, Option<String>);
 
-/// Texts by key, each key once: shorter ones first, then by their bytes.
+/// An hstore value.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Hstore {
-    /// All of them.
+    /// Sorted by key length, then bytewise by key. Keys are unique.
     pub pairs: Vec<Pair>,
 }
 
 impl Hstore {
-    /// Of some pairs; where several have a key, the first counts.
+    /// Sorts the pairs and removes duplicate keys, keeping the first occurrence.
     pub fn new(mut pairs: Vec<Pair>) -> Hstore {
         pairs.sort_by(|(a, _), (b, _)| {
             interrupt::checkpoint();
@@ -26,21 +27,22 @@ impl Hstore {
         Hstore { pairs }
     }
 
-    /// The pair of a key.
     pub fn get(&self, key: &str) -> Option<&Pair> {
-        let found = self.pairs.binary_search_by(|(own, _)| (own.len(), own.as_str()).cmp(&(key.len(), key)));
+        let found = self
+            .pairs
+            .binary_search_by(|(candidate, _)| (candidate.len(), candidate.as_str()).cmp(&(key.len(), key)));
         found.ok().map(|at| &self.pairs[at])
     }
 
-    /// Reads the text form.
+    /// Parses the text form.
     pub fn parse(input: &str) -> Result<Hstore> {
-        let mut reader = Reader { text: input, at: 0 };
+        let mut reader = HstoreParser { text: input, pos: 0 };
         let mut pairs = Vec::new();
-        while let Some((key, _)) = reader.word('=')? {
+        while let Some((key, _)) = reader.parse_token('=')? {
             interrupt::checkpoint();
             reader.expect('=')?;
-            reader.expect_at_once('>')?;
-            let (text, is_quoted) = reader.word(',')?.ok_or_else(|| reader.unexpected())?;
+            reader.expect_immediate('>')?;
+            let (text, is_quoted) = reader.parse_token(',')?.ok_or_else(|| reader.unexpected())?;
             let is_null = !is_quoted && text.eq_ignore_ascii_case("null");
             pairs.push((key, (!is_null).then_some(text)));
             if reader.next_is_end() {
@@ -51,7 +53,8 @@ impl Hstore {
         Ok(Hstore::new(pairs))
     }
 
-    /// Appends the binary form: the number of pairs, and each text behind its length, which is -1 for NULL.
+    /// Appends the binary form: the number of pairs, then each key and value with a length prefix.
+    /// A length of -1 means NULL.
     pub fn write_binary(&self, out: &mut Vec<u8>) {
         let put = |text: &str, out: &mut Vec<u8>| {
             out.extend_from_slice(&(text.len() as i32).to_be_bytes());
@@ -67,7 +70,7 @@ impl Hstore {
         }
     }
 
-    /// Reads the binary form. `None`: it is malformed.
+    /// Parses the binary form. Returns `None` if it is malformed.
     pub fn read_binary(mut input: &[u8]) -> Option<Hstore> {
         let mut pairs = Vec::new();
         for _ in 0..take_number(&mut input)? {
@@ -107,25 +110,25 @@ impl fmt::Display for Hstore {
     }
 }
 
-struct Reader<'a> {
+struct HstoreParser<'a> {
     text: &'a str,
-    at: usize,
+    pos: usize,
 }
 
-impl Reader<'_> {
+impl HstoreParser<'_> {
     fn peek(&self) -> Option<char> {
-        self.text[self.at..].chars().next()
+        self.text[self.pos..].chars().next()
     }
 
     fn take(&mut self) -> Option<char> {
         let next = self.peek()?;
-        self.at += next.len_utf8();
+        self.pos += next.len_utf8();
         Some(next)
     }
 
     fn skip_blanks(&mut self) {
         while self.peek().is_some_and(is_blank) {
-            self.at += 1;
+            self.pos += 1;
         }
     }
 
@@ -139,28 +142,28 @@ impl Reader<'_> {
         SqlError::new(
             SqlState::INTERNAL,
             match self.peek() {
-                Some(next) => format!("Syntax error near \"{next}\" at position {}", self.at),
+                Some(next) => format!("Syntax error near \"{next}\" at position {}", self.pos),
                 None => "Unexpected end of string".to_owned(),
             },
         )
     }
 
-    fn expect(&mut self, wanted: char) -> Result<()> {
+    fn expect(&mut self, expected: char) -> Result<()> {
         self.skip_blanks();
-        self.expect_at_once(wanted)
+        self.expect_immediate(expected)
     }
 
-    fn expect_at_once(&mut self, wanted: char) -> Result<()> {
-        if self.peek() != Some(wanted) {
+    fn expect_immediate(&mut self, expected: char) -> Result<()> {
+        if self.peek() != Some(expected) {
             return Err(self.unexpected());
         }
-        self.at += 1;
+        self.pos += 1;
         Ok(())
     }
 
-    /// A key, which ends before `=`, or a text, which ends before a comma; blanks end both. Tells whether quotes were around
-    /// it. `None`: there is nothing more.
-    fn word(&mut self, end: char) -> Result<Option<(String, bool)>> {
+    /// Parses a key (`end` is `=`) or a value (`end` is `,`). Whitespace also ends an unquoted
+    /// token. Returns the text and whether it was quoted, or `None` at the end of input.
+    fn parse_token(&mut self, end: char) -> Result<Option<(String, bool)>> {
         self.skip_blanks();
         let is_quoted = match self.peek() {
             None => return Ok(None),
@@ -169,9 +172,9 @@ impl Reader<'_> {
         };
         let mut word = String::new();
         if is_quoted {
-            self.at += 1;
+            self.pos += 1;
         } else if self.peek() != Some('\\') {
-            // Whatever begins it belongs to it.
+            // The first character always belongs to the token, even if it is a delimiter.
             word.extend(self.take());
         }
         loop {
@@ -180,16 +183,16 @@ impl Reader<'_> {
                 None if is_quoted => return Err(self.unexpected()),
                 None => break,
                 Some('\\') => {
-                    self.at += 1;
+                    self.pos += 1;
                     word.push(self.take().ok_or_else(|| self.unexpected())?);
                 }
                 Some('"') if is_quoted => {
-                    self.at += 1;
+                    self.pos += 1;
                     break;
                 }
                 Some(next) if !is_quoted && (next == end || is_blank(next)) => break,
                 Some(next) => {
-                    self.at += next.len_utf8();
+                    self.pos += next.len_utf8();
                     word.push(next);
                 }
             }
@@ -207,8 +210,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts_are_read_as_postgresql_reads_them() {
-        for (input, shown) in [
+    fn parses_like_postgresql() {
+        for (input, expected_text) in [
             ("", ""),
             (
                 " a => 1 , bb=>NULL, \"c d\"=>\"NuLL\", b=>\"x\\\"y\\\\z\", a=>2,",
@@ -219,8 +222,8 @@ mod tests {
             ("ab=>é, é=>2, z=>1", r#""z"=>"1", "ab"=>"é", "é"=>"2""#),
         ] {
             let read = Hstore::parse(input).unwrap();
-            assert_eq!(read.to_string(), shown);
-            assert_eq!(Hstore::parse(shown).unwrap(), read);
+            assert_eq!(read.to_string(), expected_text);
+            assert_eq!(Hstore::parse(expected_text).unwrap(), read);
             let mut binary = Vec::new();
             read.write_binary(&mut binary);
             assert_eq!(Hstore::read_binary(&binary), Some(read));
@@ -238,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_bytes_are_refused() {
+    fn rejects_malformed_binary_input() {
         assert_eq!(Hstore::read_binary(&[0, 0, 0, 1]), None);
         assert_eq!(Hstore::read_binary(&[0, 0, 0, 0, 7]), None);
         assert_eq!(Hstore::read_binary(&[0, 0, 0, 1, 255, 255, 255, 255]), None);

@@ -1,37 +1,41 @@
-//! The syntax of JSON: a reader with PostgreSQL's errors, and what is asked of text that was read before.
+//! JSON syntax: an event-based parser with PostgreSQL's error messages, and accessors for JSON text
+//! that has already been validated.
 //!
-//! `json` keeps its text, `jsonb` is built from the events of the same reader ([`super::jsonb`]).
+//! The `json` type stores its text unchanged. `jsonb` is built from the events of the same parser
+//! (see [`super::jsonb`]).
 
 use std::borrow::Cow;
 
 use crate::interrupt;
 use crate::{Result, SqlError, SqlState};
 
-/// Most containers within each other.
+/// Maximum nesting depth of arrays and objects.
 const MAX_DEPTH: usize = 6_000;
 
-/// What a reader meets. A text of JSON is one value: an event of a scalar, or those between a start and its end.
-pub trait Events {
-    /// Whether strings are wanted without their escapes, which then must stand for characters.
-    const READS_STRINGS: bool;
+/// Receives the parser's events. A document is either one scalar event, or a `start`, the events of
+/// its contents and an `end`.
+pub trait JsonVisitor {
+    /// Whether the parser should unescape strings. If true, every escape must denote a valid
+    /// character.
+    const UNESCAPES_STRINGS: bool;
     /// `{` or `[`
     fn start(&mut self, is_object: bool) -> Result<()>;
     /// `}` or `]`
     fn end(&mut self, is_object: bool) -> Result<()>;
     /// The key of the value that follows.
     fn key(&mut self, key: Cow<'_, str>) -> Result<()>;
-    /// A string.
     fn string(&mut self, text: Cow<'_, str>) -> Result<()>;
-    /// A number as it is written.
+    /// A number, in its source spelling.
     fn number(&mut self, digits: &str) -> Result<()>;
     /// `true`, `false` or `null`
-    fn word(&mut self, value: Option<bool>) -> Result<()>;
+    fn literal(&mut self, value: Option<bool>) -> Result<()>;
 }
 
-struct Nothing;
+/// Ignores all events. Used for validation.
+struct NoopVisitor;
 
-impl Events for Nothing {
-    const READS_STRINGS: bool = false;
+impl JsonVisitor for NoopVisitor {
+    const UNESCAPES_STRINGS: bool = false;
 
     fn start(&mut self, _: bool) -> Result<()> {
         Ok(())
@@ -53,33 +57,33 @@ impl Events for Nothing {
         Ok(())
     }
 
-    fn word(&mut self, _: Option<bool>) -> Result<()> {
+    fn literal(&mut self, _: Option<bool>) -> Result<()> {
         Ok(())
     }
 }
 
 /// Fails unless the text is one JSON value.
 pub fn validate(input: &str) -> Result<()> {
-    read(input, &mut Nothing)
+    parse(input, &mut NoopVisitor)
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Token {
     String,
     Number,
-    Word(Option<bool>),
+    Literal(Option<bool>),
     Punctuation(u8),
     End,
 }
 
-/// Reads a text that must be one JSON value.
-pub fn read<E: Events>(input: &str, events: &mut E) -> Result<()> {
+/// Parses exactly one JSON value and reports it to the visitor.
+pub fn parse<E: JsonVisitor>(input: &str, visitor: &mut E) -> Result<()> {
     let mut lexer = Lexer { input, start: 0, end: 0, line: 1, line_start: 0, text: Cow::Borrowed("") };
     // Open containers: true for objects.
     let mut open: Vec<bool> = Vec::new();
     let mut token = lexer.next::<E>()?;
     loop {
-        // A value.
+        // Parse a value.
         match token {
             Token::Punctuation(b @ (b'{' | b'[')) => {
                 let is_object = b == b'{';
@@ -87,11 +91,11 @@ pub fn read<E: Events>(input: &str, events: &mut E) -> Result<()> {
                     return Err(too_deep());
                 }
                 open.push(is_object);
-                events.start(is_object)?;
+                visitor.start(is_object)?;
                 token = lexer.next::<E>()?;
                 match (is_object, token) {
                     (true, Token::String) => {
-                        token = lexer.field(events)?;
+                        token = lexer.finish_key(visitor)?;
                         continue;
                     }
                     (true, Token::Punctuation(b'}')) | (false, Token::Punctuation(b']')) => {}
@@ -100,20 +104,21 @@ pub fn read<E: Events>(input: &str, events: &mut E) -> Result<()> {
                 }
             }
             Token::String => {
-                events.string(std::mem::take(&mut lexer.text))?;
+                visitor.string(std::mem::take(&mut lexer.text))?;
                 token = lexer.next::<E>()?;
             }
             Token::Number => {
-                events.number(&input[lexer.start..lexer.end])?;
+                visitor.number(&input[lexer.start..lexer.end])?;
                 token = lexer.next::<E>()?;
             }
-            Token::Word(value) => {
-                events.word(value)?;
+            Token::Literal(value) => {
+                visitor.literal(value)?;
                 token = lexer.next::<E>()?;
             }
             _ => return Err(lexer.expected(token, "JSON value")),
         }
-        // What is behind it: ends of containers, then a comma or the end.
+        // After a value: close any containers that end here, then expect a comma or the end of
+        // input.
         loop {
             let Some(is_object) = open.last().copied() else {
                 return match token {
@@ -124,7 +129,7 @@ pub fn read<E: Events>(input: &str, events: &mut E) -> Result<()> {
             match (is_object, token) {
                 (true, Token::Punctuation(b'}')) | (false, Token::Punctuation(b']')) => {
                     open.pop();
-                    events.end(is_object)?;
+                    visitor.end(is_object)?;
                     token = lexer.next::<E>()?;
                 }
                 (true, Token::Punctuation(b',')) => {
@@ -132,7 +137,7 @@ pub fn read<E: Events>(input: &str, events: &mut E) -> Result<()> {
                     if token != Token::String {
                         return Err(lexer.expected(token, "string"));
                     }
-                    token = lexer.field(events)?;
+                    token = lexer.finish_key(visitor)?;
                     break;
                 }
                 (false, Token::Punctuation(b',')) => {
@@ -146,20 +151,20 @@ pub fn read<E: Events>(input: &str, events: &mut E) -> Result<()> {
     }
 }
 
-/// 54001, for what is nested too deeply.
+/// Returns the error for excessive nesting (54001).
 pub fn too_deep() -> SqlError {
     SqlError::new(SqlState::STATEMENT_TOO_COMPLEX, "stack depth limit exceeded")
 }
 
 struct Lexer<'a> {
     input: &'a str,
-    /// The present token.
+    /// Byte range of the current token.
     start: usize,
     end: usize,
-    /// Number of the line, and where it begins.
+    /// Current line number, and the offset at which that line starts.
     line: usize,
     line_start: usize,
-    /// The present string without escapes, where that is asked for.
+    /// The unescaped text of the current string token, if the visitor needs it.
     text: Cow<'a, str>,
 }
 
@@ -168,9 +173,9 @@ fn is_alphanumeric(b: u8) -> bool {
 }
 
 impl<'a> Lexer<'a> {
-    /// Passes a key and its colon: the token behind them.
-    fn field<E: Events>(&mut self, events: &mut E) -> Result<Token> {
-        events.key(std::mem::take(&mut self.text))?;
+    /// Reports the current string as a key, consumes the colon and returns the next token.
+    fn finish_key<E: JsonVisitor>(&mut self, visitor: &mut E) -> Result<Token> {
+        visitor.key(std::mem::take(&mut self.text))?;
         let token = self.next::<E>()?;
         if token != Token::Punctuation(b':') {
             return Err(self.expected(token, "\":\""));
@@ -178,7 +183,7 @@ impl<'a> Lexer<'a> {
         self.next::<E>()
     }
 
-    fn next<E: Events>(&mut self) -> Result<Token> {
+    fn next<E: JsonVisitor>(&mut self) -> Result<Token> {
         interrupt::checkpoint();
         let bytes = self.input.as_bytes();
         let mut at = self.end;
@@ -198,15 +203,15 @@ impl<'a> Lexer<'a> {
                 self.end = at + 1;
                 Ok(Token::Punctuation(*first))
             }
-            b'"' => self.string(E::READS_STRINGS).map(|()| Token::String),
+            b'"' => self.string(E::UNESCAPES_STRINGS).map(|()| Token::String),
             b'-' | b'0'..=b'9' => self.number().map(|()| Token::Number),
             _ => {
                 let length = bytes[at..].iter().take_while(|b| is_alphanumeric(**b)).count();
                 self.end = at + length.max(1);
                 match &bytes[at..self.end] {
-                    b"true" => Ok(Token::Word(Some(true))),
-                    b"false" => Ok(Token::Word(Some(false))),
-                    b"null" => Ok(Token::Word(None)),
+                    b"true" => Ok(Token::Literal(Some(true))),
+                    b"false" => Ok(Token::Literal(Some(false))),
+                    b"null" => Ok(Token::Literal(None)),
                     _ => Err(self.invalid_token()),
                 }
             }
@@ -236,19 +241,19 @@ impl<'a> Lexer<'a> {
             at += usize::from(matches!(bytes.get(at), Some(b'+' | b'-')));
             is_valid &= digits(&mut at);
         }
-        // What follows directly belongs to the token that is refused.
+        // Include trailing alphanumeric characters in the token that the error reports.
         let junk = bytes[at..].iter().take_while(|b| is_alphanumeric(**b)).count();
         self.end = at + junk;
         if is_valid && junk == 0 { Ok(()) } else { Err(self.invalid_token()) }
     }
 
-    fn string(&mut self, reads: bool) -> Result<()> {
+    fn string(&mut self, unescape: bool) -> Result<()> {
         let bytes = self.input.as_bytes();
         let mut text = String::new();
-        // Begin of what is not copied yet; all of it while there was no escape.
+        // Start of the input not yet copied to `text`. Nothing is copied before the first escape.
         let mut from = self.start + 1;
         let mut at = from;
-        // The first half of a character that two escapes stand for.
+        // A high surrogate that is waiting for its low surrogate.
         let mut high: Option<u32> = None;
         loop {
             interrupt::checkpoint();
@@ -270,7 +275,7 @@ impl<'a> Lexer<'a> {
                 at += 1;
                 continue;
             }
-            if reads {
+            if unescape {
                 text.push_str(&self.input[from..at]);
             }
             at += 1;
@@ -282,7 +287,7 @@ impl<'a> Lexer<'a> {
                 let code = self.code_point(at + 1)?;
                 at += 5;
                 from = at;
-                if !reads {
+                if !unescape {
                     continue;
                 }
                 let code = match (high.take(), code) {
@@ -300,13 +305,13 @@ impl<'a> Lexer<'a> {
                 };
                 if code == 0 {
                     self.end = at;
-                    return Err(self.refused(
+                    return Err(self.error_with_context(
                         SqlState(*b"22P05"),
                         "unsupported Unicode escape sequence",
                         "\\u0000 cannot be converted to text.",
                     ));
                 }
-                text.push(char::from_u32(code).expect("surrogates were put together"));
+                text.push(char::from_u32(code).expect("surrogate pairs have been combined"));
                 continue;
             }
             if high.is_some() {
@@ -320,17 +325,17 @@ impl<'a> Lexer<'a> {
                 b'r' => b'\r',
                 b't' => b'\t',
                 _ => {
-                    // Just the escape sequence is shown.
+                    // Report only the escape sequence.
                     (self.start, self.end) = (at, self.character_end(at));
-                    let shown = &self.input[self.start..self.end];
-                    return Err(self.invalid(format!("Escape sequence \"\\{shown}\" is invalid.")));
+                    let excerpt = &self.input[self.start..self.end];
+                    return Err(self.invalid(format!("Escape sequence \"\\{excerpt}\" is invalid.")));
                 }
             };
             text.push(char::from(character));
             at += 1;
             from = at;
         }
-        if reads {
+        if unescape {
             self.text = if from == self.start + 1 {
                 Cow::Borrowed(&self.input[from..at])
             } else {
@@ -342,7 +347,7 @@ impl<'a> Lexer<'a> {
         Ok(())
     }
 
-    /// The four hexadecimal digits at `from`.
+    /// Parses the four hexadecimal digits at `from`.
     fn code_point(&mut self, from: usize) -> Result<u32> {
         let mut code = 0;
         for at in from..from + 4 {
@@ -372,7 +377,7 @@ impl<'a> Lexer<'a> {
         self.invalid(format!("Token \"{}\" is invalid.", &self.input[self.start..self.end]))
     }
 
-    /// The error where something else than `token` must stand.
+    /// Builds the error for finding `token` instead of `what`.
     fn expected(&self, token: Token, what: &str) -> SqlError {
         if token == Token::End {
             return self.invalid("The input string ended unexpectedly.");
@@ -381,11 +386,17 @@ impl<'a> Lexer<'a> {
     }
 
     fn invalid(&self, detail: impl Into<String>) -> SqlError {
-        self.refused(SqlState::INVALID_TEXT, "invalid input syntax for type json", detail)
+        self.error_with_context(SqlState::INVALID_TEXT, "invalid input syntax for type json", detail)
     }
 
-    /// An error that shows the line up to the end of the present token, at most its last fifty bytes.
-    fn refused(&self, state: SqlState, message: &'static str, detail: impl Into<String>) -> SqlError {
+    /// Builds an error whose context shows the current line up to the end of the current token,
+    /// limited to about 50 bytes.
+    fn error_with_context(
+        &self,
+        state: SqlState,
+        message: &'static str,
+        detail: impl Into<String>,
+    ) -> SqlError {
         let line_start = self.line_start.min(self.end);
         let mut from = line_start;
         while self.end - from >= 50 {
@@ -401,14 +412,14 @@ impl<'a> Lexer<'a> {
         } else {
             "..."
         };
-        let shown = &self.input[from..self.end];
+        let excerpt = &self.input[from..self.end];
         SqlError::new(state, message)
             .detail(detail)
-            .context(format!("JSON data, line {}: {before}{shown}{after}", self.line))
+            .context(format!("JSON data, line {}: {before}{excerpt}{after}", self.line))
     }
 }
 
-/// Appends a string of JSON.
+/// Appends `text` as a quoted and escaped JSON string.
 pub fn write_string(text: &str, out: &mut Vec<u8>) {
     const HEX: &[u8; 16] = b"0123456789abcdef";
     out.push(b'"');
@@ -444,22 +455,22 @@ pub fn write_string(text: &str, out: &mut Vec<u8>) {
     out.push(b'"');
 }
 
-/// A value within a text that was read before.
+/// A value inside JSON text that has already been validated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Text<'a>(&'a str);
+pub struct RawJson<'a>(&'a str);
 
-impl<'a> Text<'a> {
-    /// The value of a text that is valid.
-    pub fn new(text: &'a str) -> Text<'a> {
-        Text(text.trim_matches([' ', '\t', '\n', '\r']))
+impl<'a> RawJson<'a> {
+    /// Wraps valid JSON text.
+    pub fn new(text: &'a str) -> RawJson<'a> {
+        RawJson(text.trim_matches([' ', '\t', '\n', '\r']))
     }
 
-    /// As it is written.
+    /// Returns the source text of the value.
     pub fn as_str(self) -> &'a str {
         self.0
     }
 
-    /// `json_typeof`
+    /// Returns the result of `json_typeof`.
     pub fn type_name(self) -> &'static str {
         match self.0.as_bytes().first() {
             Some(b'{') => "object",
@@ -471,17 +482,16 @@ impl<'a> Text<'a> {
         }
     }
 
-    /// Whether it is an object.
     pub fn is_object(self) -> bool {
         self.0.starts_with('{')
     }
 
-    /// Whether it is an array.
     pub fn is_array(self) -> bool {
         self.0.starts_with('[')
     }
 
-    /// As text: a string without quotes and escapes, nothing for `null`.
+    /// Converts the value to text as `->>` does. Strings are unquoted and unescaped, and `null`
+    /// yields `None`.
     pub fn unquoted(self) -> Result<Option<Cow<'a, str>>> {
         match self.0.as_bytes().first() {
             Some(b'"') => {
@@ -501,8 +511,9 @@ impl<'a> Text<'a> {
         }
     }
 
-    /// The members of an object, or the elements of an array without keys, in the order in which they are written.
-    pub fn members(self) -> impl Iterator<Item = (Text<'a>, Text<'a>)> {
+    /// Iterates over the (key, value) pairs of an object in source order. For an array, the keys
+    /// are empty.
+    pub fn members(self) -> impl Iterator<Item = (RawJson<'a>, RawJson<'a>)> {
         let is_object = self.is_object();
         let mut rest = if is_object || self.is_array() { self.0[1..].trim_ascii_start() } else { "" };
         std::iter::from_fn(move || {
@@ -510,7 +521,7 @@ impl<'a> Text<'a> {
             if rest.is_empty() || rest.starts_with(['}', ']']) {
                 return None;
             }
-            let mut key = Text("");
+            let mut key = RawJson("");
             if is_object {
                 key = take_value(&mut rest);
                 rest = rest.strip_prefix(':').unwrap_or(rest).trim_ascii_start();
@@ -519,17 +530,17 @@ impl<'a> Text<'a> {
         })
     }
 
-    /// The elements of an array.
-    pub fn elements(self) -> impl Iterator<Item = Text<'a>> {
+    /// Iterates over the elements of an array.
+    pub fn elements(self) -> impl Iterator<Item = RawJson<'a>> {
         self.members().map(|(_, value)| value)
     }
 
-    /// The last member of a key, which counts where there are several.
-    pub fn member(self, wanted: &str) -> Result<Option<Text<'a>>> {
+    /// Looks up an object member. If the key occurs more than once, the last occurrence wins.
+    pub fn member(self, name: &str) -> Result<Option<RawJson<'a>>> {
         let mut found = None;
         if self.is_object() {
             for (key, value) in self.members() {
-                if key.unquoted()?.as_deref() == Some(wanted) {
+                if key.unquoted()?.as_deref() == Some(name) {
                     found = Some(value);
                 }
             }
@@ -537,8 +548,8 @@ impl<'a> Text<'a> {
         Ok(found)
     }
 
-    /// An element of an array; negative numbers count from the end.
-    pub fn element(self, at: i64) -> Option<Text<'a>> {
+    /// Returns an array element. A negative index counts from the end.
+    pub fn element(self, at: i64) -> Option<RawJson<'a>> {
         if !self.is_array() {
             return None;
         }
@@ -547,8 +558,8 @@ impl<'a> Text<'a> {
     }
 }
 
-/// Takes a value of valid JSON from the front, and the blanks behind it.
-fn take_value<'a>(rest: &mut &'a str) -> Text<'a> {
+/// Consumes one value and its trailing whitespace from the front of valid JSON text.
+fn take_value<'a>(rest: &mut &'a str) -> RawJson<'a> {
     let bytes = rest.as_bytes();
     let (mut at, mut depth) = (0, 0usize);
     while let Some(b) = bytes.get(at) {
@@ -569,7 +580,7 @@ fn take_value<'a>(rest: &mut &'a str) -> Text<'a> {
         at += 1;
     }
     let at = at.min(bytes.len());
-    let value = Text::new(&rest[..at]);
+    let value = RawJson::new(&rest[..at]);
     *rest = &rest[at..];
     value
 }

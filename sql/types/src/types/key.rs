@@ -1,8 +1,9 @@
-//! Values as elements of keys.
+//! Order-preserving encoding of values as index key elements.
 //!
-//! The order of the bytes is the order of [`super::compare`]. Where that order is coarser than the
-//! values' bytes (numeric scale, -0.0, trailing blanks, equal intervals), the element does not give
-//! the original back: [`key_is_exact`] says so, and the row's value holds the original.
+//! Encoded keys sort bytewise in the order of [`super::compare`]. Values that compare equal have
+//! the same key even if they are distinguishable (numeric scale, -0.0, trailing spaces, equivalent
+//! intervals). For such types the key does not reproduce the original value: [`key_is_exact`]
+//! returns false, and the original is also stored in the row's value.
 
 use std::sync::Arc;
 
@@ -12,13 +13,13 @@ use super::array::Dimension;
 use super::bits::Bits;
 use super::network::Inet;
 use super::numeric::{self, Numeric};
-use super::order::{counted, moment};
+use super::order::{comparison_text, timetz_sort_key};
 use super::{Array, Datum, Repr, TypeKind, jsonb};
 use crate::interrupt;
 use crate::{Result, SqlError, SqlState};
 
-/// Stands before the dimensions of an array, where no item can begin.
-const SHAPE: u8 = 0;
+/// Marks the start of an array's dimensions. No encoded element starts with this byte.
+const DIMENSIONS_MARKER: u8 = 0;
 
 /// Appends a value as a key element.
 pub fn put_key(out: &mut Vec<u8>, value: &Datum, kind: TypeKind, direction: Direction, nulls_first: bool) {
@@ -35,7 +36,7 @@ pub fn put_key(out: &mut Vec<u8>, value: &Datum, kind: TypeKind, direction: Dire
         Datum::Float4(v) => encoding::put_f64(out, (*v).into(), direction),
         Datum::Float8(v) => encoding::put_f64(out, *v, direction),
         Datum::Numeric(v) => encoding::put_decimal(out, &v.to_decimal(), direction),
-        Datum::Text(v) => encoding::put_bytes(out, counted(v, kind).as_bytes(), direction),
+        Datum::Text(v) => encoding::put_bytes(out, comparison_text(v, kind).as_bytes(), direction),
         Datum::Bytea(v) => encoding::put_bytes(out, v, direction),
         Datum::Uuid(v) => encoding::put_bytes(out, v, direction),
         Datum::Inet(v) => encoding::put_bytes(out, &v.key(), direction),
@@ -52,9 +53,9 @@ pub fn put_key(out: &mut Vec<u8>, value: &Datum, kind: TypeKind, direction: Dire
             encoding::put_bytes(out, &range, direction);
         }
         Datum::TimeTz(time, west) => {
-            let (moment, west) = moment(*time, *west);
+            let (utc_micros, west) = timetz_sort_key(*time, *west);
             let mut bytes = [0; 12];
-            bytes[..8].copy_from_slice(&(moment as u64 ^ 1 << 63).to_be_bytes());
+            bytes[..8].copy_from_slice(&(utc_micros as u64 ^ 1 << 63).to_be_bytes());
             bytes[8..].copy_from_slice(&(west as u32 ^ 1 << 31).to_be_bytes());
             encoding::put_bytes(out, &bytes, direction);
         }
@@ -69,7 +70,7 @@ pub fn put_key(out: &mut Vec<u8>, value: &Datum, kind: TypeKind, direction: Dire
             encoding::put_bytes(out, &ranges, direction);
         }
         Datum::Interval(v) => {
-            // Flipping the sign bit makes the bytes of a signed number order like the number.
+            // Flipping the sign bit makes a signed integer sort correctly as bytes.
             let span = (v.span() as u128) ^ (1 << 127);
             encoding::put_bytes(out, &span.to_be_bytes(), direction);
         }
@@ -81,7 +82,7 @@ pub fn put_key(out: &mut Vec<u8>, value: &Datum, kind: TypeKind, direction: Dire
                 put_key(&mut items, item, a.element, Direction::Asc, false);
             }
             if let Some(shape) = &a.shape {
-                items.extend([SHAPE, shape.len() as u8]);
+                items.extend([DIMENSIONS_MARKER, shape.len() as u8]);
                 let lengths = shape.iter().map(|dimension| dimension.length);
                 for number in lengths.chain(shape.iter().map(|dimension| dimension.lower)) {
                     items.extend((number as u32 ^ 1 << 31).to_be_bytes());
@@ -105,7 +106,7 @@ pub fn put_key(out: &mut Vec<u8>, value: &Datum, kind: TypeKind, direction: Dire
     }
 }
 
-/// Whether [`take_key`] gives back exactly what [`put_key`] was given.
+/// Returns true if [`take_key`] returns exactly the value that was passed to [`put_key`].
 pub fn key_is_exact(kind: TypeKind) -> bool {
     match kind.repr() {
         Repr::Float4 | Repr::Float8 | Repr::Numeric | Repr::Bpchar | Repr::Citext => false,
@@ -116,8 +117,9 @@ pub fn key_is_exact(kind: TypeKind) -> bool {
     }
 }
 
-/// Decodes the key element at the front of `input`. For types whose key is not exact, a value that
-/// is equal to the original; none for composite ones, which only the row's value holds.
+/// Decodes the key element at the front of `input`. If the type's keys are not exact, the result
+/// only compares equal to the original. Composite, range and geometric values cannot be decoded and
+/// must be read from the row's value.
 pub fn take_key(input: &mut &[u8], kind: TypeKind) -> Result<Datum> {
     let corrupt =
         || SqlError::new(SqlState::DATA_CORRUPTED, format!("key element does not decode as {}", kind.name()));
@@ -127,7 +129,7 @@ pub fn take_key(input: &mut &[u8], kind: TypeKind) -> Result<Datum> {
         | Repr::Int2
         | Repr::Int4
         | Repr::Int8
-        | Repr::Word
+        | Repr::Packed64
         | Repr::Date
         | Repr::Time
         | Repr::Timestamp
@@ -135,14 +137,14 @@ pub fn take_key(input: &mut &[u8], kind: TypeKind) -> Result<Datum> {
         | Repr::Oid
         | Repr::Enum
         | Repr::Char => encoding::take_i64(input).map_err(|_| corrupt())?,
-        _ => return take_other(input, kind, &corrupt),
+        _ => return take_non_integer_key(input, kind, &corrupt),
     };
     let Some(v) = int else { return Ok(Datum::Null) };
     let datum = match repr {
         Repr::Bool => Some(Datum::Bool(v != 0)),
         Repr::Int2 => v.try_into().ok().map(Datum::Int2),
         Repr::Int4 => v.try_into().ok().map(Datum::Int4),
-        Repr::Int8 | Repr::Word => Some(Datum::Int8(v)),
+        Repr::Int8 | Repr::Packed64 => Some(Datum::Int8(v)),
         Repr::Date => v.try_into().ok().map(Datum::Date),
         Repr::Time => Some(Datum::Time(v)),
         Repr::Enum => Some(Datum::Enum(v)),
@@ -153,13 +155,13 @@ pub fn take_key(input: &mut &[u8], kind: TypeKind) -> Result<Datum> {
     datum.ok_or_else(corrupt)
 }
 
-fn take_other(input: &mut &[u8], kind: TypeKind, corrupt: &dyn Fn() -> SqlError) -> Result<Datum> {
+fn take_non_integer_key(input: &mut &[u8], kind: TypeKind, corrupt: &dyn Fn() -> SqlError) -> Result<Datum> {
     let element = encoding::take(input).map_err(|_| corrupt())?;
     Ok(match (element, kind.repr()) {
         (Element::Null, _) => Datum::Null,
         (Element::Float(v), Repr::Float4) => Datum::Float4(v as f32),
         (Element::Float(v), Repr::Float8) => Datum::Float8(v),
-        (Element::Decimal(d), Repr::Numeric) => Datum::numeric(numeric_of(d).ok_or_else(corrupt)?),
+        (Element::Decimal(d), Repr::Numeric) => Datum::numeric(decimal_to_numeric(d).ok_or_else(corrupt)?),
         (Element::Bytes(b), Repr::Jsonb) => Datum::Jsonb(jsonb::take_key(&b)?),
         (Element::Bytes(b), Repr::Bytea) => Datum::Bytea(b.into()),
         (Element::Bytes(b), Repr::Uuid) => Datum::Uuid(b.try_into().map_err(|_| corrupt())?),
@@ -176,10 +178,10 @@ fn take_other(input: &mut &[u8], kind: TypeKind, corrupt: &dyn Fn() -> SqlError)
         }
         (_, Repr::Record | Repr::Range | Repr::Multirange | Repr::Geometry) => return Err(corrupt()),
         (Element::Bytes(b), Repr::TimeTz) => {
-            let (moment, west) = b.split_first_chunk().ok_or_else(corrupt)?;
+            let (utc_micros, west) = b.split_first_chunk().ok_or_else(corrupt)?;
             let west = u32::from_be_bytes(west.try_into().map_err(|_| corrupt())?) ^ 1 << 31;
-            let moment = (u64::from_be_bytes(*moment) ^ 1 << 63) as i64;
-            Datum::TimeTz(moment - i64::from(west as i32) * 1_000_000, west as i32)
+            let utc_micros = (u64::from_be_bytes(*utc_micros) ^ 1 << 63) as i64;
+            Datum::TimeTz(utc_micros - i64::from(west as i32) * 1_000_000, west as i32)
         }
         (Element::Bytes(b), Repr::Inet) => Datum::Inet(Inet::from_key(&b).ok_or_else(corrupt)?),
         (Element::Bytes(b), Repr::MacAddr) => Datum::MacAddr(b.try_into().map_err(|_| corrupt())?),
@@ -192,10 +194,14 @@ fn take_other(input: &mut &[u8], kind: TypeKind, corrupt: &dyn Fn() -> SqlError)
             Some(element) => {
                 let mut rest = b.as_slice();
                 let mut items = Vec::new();
-                while !rest.is_empty() && rest[0] != SHAPE {
+                while !rest.is_empty() && rest[0] != DIMENSIONS_MARKER {
                     items.push(take_key(&mut rest, element)?);
                 }
-                Datum::Array(Arc::new(Array::shaped(element, items, &shape_of(rest).ok_or_else(corrupt)?)))
+                Datum::Array(Arc::new(Array::with_shape(
+                    element,
+                    items,
+                    &decode_dimensions(rest).ok_or_else(corrupt)?,
+                )))
             }
             None => Datum::Text(String::from_utf8(b).map_err(|_| corrupt())?.into()),
         },
@@ -203,8 +209,9 @@ fn take_other(input: &mut &[u8], kind: TypeKind, corrupt: &dyn Fn() -> SqlError)
     })
 }
 
-/// The dimensions behind an array's items; none: it has no others than usual.
-fn shape_of(bytes: &[u8]) -> Option<Vec<Dimension>> {
+/// Decodes the dimensions that follow an array's elements. An empty list means the default shape,
+/// and `None` means corrupt data.
+fn decode_dimensions(bytes: &[u8]) -> Option<Vec<Dimension>> {
     let [_, count, numbers @ ..] = bytes else { return Some(Vec::new()) };
     let number = |at: usize| {
         let bytes = numbers.get(at * 4..at * 4 + 4)?.try_into().ok()?;
@@ -214,8 +221,8 @@ fn shape_of(bytes: &[u8]) -> Option<Vec<Dimension>> {
     (0..count).map(|at| Some(Dimension { length: number(at)?, lower: number(count + at)? })).collect()
 }
 
-/// The number of a decimal's digits.
-pub(super) fn numeric_of(decimal: Decimal) -> Option<Numeric> {
+/// Converts a decoded key decimal to a numeric.
+pub(super) fn decimal_to_numeric(decimal: Decimal) -> Option<Numeric> {
     Some(match decimal {
         Decimal::NaN => Numeric::NaN,
         Decimal::Infinity { negative: false } => Numeric::Infinity,

@@ -1,6 +1,6 @@
-//! Which words are reserved, by PostgreSQL 15's lists.
+//! SQL keywords and their categories, as in PostgreSQL 15's `kwlist.h`.
 
-/// Words that name nothing unless quoted.
+/// Reserved keywords, which must be quoted to be used as names.
 const RESERVED: &[&str] = &[
     "all",
     "analyse",
@@ -81,7 +81,7 @@ const RESERVED: &[&str] = &[
     "with",
 ];
 
-/// Words that may name functions and types, but no columns or tables.
+/// Keywords that can name functions and types, but not columns or tables.
 const TYPE_OR_FUNCTION: &[&str] = &[
     "authorization",
     "binary",
@@ -108,7 +108,7 @@ const TYPE_OR_FUNCTION: &[&str] = &[
     "verbose",
 ];
 
-/// Words that may name columns, but no functions.
+/// Keywords that can name columns, but not functions or types.
 const COLUMN_ONLY: &[&str] = &[
     "between",
     "bigint",
@@ -163,7 +163,7 @@ const COLUMN_ONLY: &[&str] = &[
     "xmltable",
 ];
 
-/// The other words of the grammar, which may name anything.
+/// Unreserved keywords, which can name anything.
 const UNRESERVED: &str = "
     abort absolute access action add admin after aggregate also alter always asensitive assertion
     assignment at atomic attach attribute backward before begin breadth by cache call called cascade
@@ -191,7 +191,7 @@ const UNRESERVED: &str = "
     work wrapper write xml year yes zone
 ";
 
-/// Words that need AS to be a column's alias.
+/// Keywords that require AS when used as a column alias.
 const NOT_BARE: &[&str] = &[
     "array",
     "as",
@@ -242,7 +242,7 @@ fn contains(list: &[&str], word: &str) -> bool {
     std::str::from_utf8(lower).is_ok_and(|lower| list.binary_search(&lower).is_ok())
 }
 
-/// All words of the grammar in their order, each with the letter of its kind (`U`, `C`, `T`, `R`).
+/// Returns all keywords in sorted order, each with its category code (`U`, `C`, `T` or `R`).
 pub fn all() -> Vec<(&'static str, u8)> {
     let with = |list: &'static [&'static str], kind: u8| list.iter().map(move |word| (*word, kind));
     let unreserved = UNRESERVED.split_whitespace().map(|word| (word, b'U'));
@@ -255,29 +255,29 @@ pub fn all() -> Vec<(&'static str, u8)> {
     all
 }
 
-/// Whether an unquoted word may name a column, table or alias.
+/// Returns true if an unquoted word can name a column, table or alias.
 pub fn is_column_name(word: &str) -> bool {
     !contains(RESERVED, word) && !contains(TYPE_OR_FUNCTION, word)
 }
 
-/// Whether an unquoted word may name a function or type.
+/// Returns true if an unquoted word can name a function or type.
 pub fn is_function_name(word: &str) -> bool {
     !contains(RESERVED, word) && !contains(COLUMN_ONLY, word)
 }
 
-/// Whether an unquoted word may be a column's alias without AS.
+/// Returns true if an unquoted word can be a column alias without AS.
 pub fn is_bare_label(word: &str) -> bool {
     !contains(NOT_BARE, word)
 }
 
-/// Whether a name must be quoted to be read back as an identifier.
+/// Returns true if `name` must be quoted to parse back as the same identifier.
 fn needs_quotes(name: &str) -> bool {
     let plain = name.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_')
         && !name.as_bytes().first().is_none_or(u8::is_ascii_digit);
     !plain || contains(RESERVED, name) || contains(TYPE_OR_FUNCTION, name) || contains(COLUMN_ONLY, name)
 }
 
-/// A name as an identifier, quoted where it must be.
+/// Quotes an identifier if necessary.
 pub fn quote_identifier(name: &str) -> String {
     if needs_quotes(name) { format!("\"{}\"", name.replace('"', "\"\"")) } else { name.to_owned() }
 }

@@ -1,16 +1,17 @@
-//! What identifies a type, and how its values are represented.
+//! Type identity ([`TypeKind`]) and value representation ([`Repr`]).
 //!
-//! Types are data: users make new ones, and no code lists them all. Code that handles values dispatches on their
-//! [`Repr`], a small closed set; code that means one type compares with a constant of [`TypeKind`]
-//! (`TypeKind::Int4`, or `builtin::Int4` where many are named), in patterns too. What else differs between types
-//! (names, categories, lengths) stands in the descriptors of [`super::builtin`] and, for the users' types, in the
-//! catalog.
+//! The set of types is open because users can define their own, so no code enumerates all of them.
+//! Code that handles values dispatches on [`Repr`], which is a small closed set. Code that needs
+//! one specific type compares or matches against a [`TypeKind`] constant (`TypeKind::Int4`, or the
+//! shorter `builtin::Int4`). Other properties, such as name, category and length, are in
+//! [`super::builtin`] for built-in types and in the catalog for user-defined types.
 
-/// How the values of a type are represented, read and written. The numbers are stored.
+/// How the values of a type are represented, parsed and printed. The discriminants are persisted
+/// and must not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Repr {
-    /// There are none to store: pseudo-types.
+    /// Pseudo-types, which have no storable values.
     Pseudo = 0,
     /// `true` or `false`
     Bool = 1,
@@ -28,63 +29,65 @@ pub enum Repr {
     Numeric = 7,
     /// UTF-8.
     Text = 8,
-    /// UTF-8 whose blanks at the end do not count.
+    /// UTF-8 in which trailing spaces are insignificant.
     Bpchar = 9,
-    /// UTF-8, cut to 63 bytes.
+    /// UTF-8, truncated to 63 bytes.
     Name = 10,
-    /// UTF-8 that is a document of JSON.
+    /// JSON as UTF-8 text.
     Json = 11,
     /// Bytes.
     Bytea = 12,
     /// One byte.
     Char = 13,
-    /// Days.
+    /// Days since 2000-01-01.
     Date = 14,
-    /// Microseconds of a day.
+    /// Microseconds since midnight.
     Time = 15,
-    /// Microseconds of local time.
+    /// Microseconds since 2000-01-01, without a time zone.
     Timestamp = 16,
-    /// Microseconds in UTC, shown in the session's zone.
+    /// Microseconds since 2000-01-01 UTC, displayed in the session's time zone.
     TimestampTz = 17,
     /// Months, days, microseconds.
     Interval = 18,
     /// 16 bytes
     Uuid = 19,
-    /// An object's identifier, or its name in text.
+    /// An OID. The alias types display it as the object's name.
     Oid = 20,
-    /// A label's place in the order of its type, 64 bits.
+    /// The 64-bit sort position of an enum label.
     Enum = 21,
-    /// Several values, each with its type.
+    /// A composite value: fields with their types.
     Record = 22,
-    /// Values of one other type.
+    /// An array of another type.
     Array = 23,
-    /// A document of JSON in bytes of its own.
+    /// JSON in Cairn's binary format.
     Jsonb = 24,
-    /// UTF-8 that is a path into documents.
+    /// An SQL/JSON path as UTF-8 text.
     JsonPath = 25,
     /// A network address.
     Inet = 26,
-    /// A hardware address, six bytes.
+    /// A 6-byte MAC address.
     MacAddr = 27,
-    /// A string of bits.
+    /// A bit string.
     Bits = 28,
-    /// A range of the values of another type.
+    /// A range over a subtype.
     Range = 29,
-    /// Several ranges.
+    /// An ordered list of ranges.
     Multirange = 30,
-    /// UTF-8 in a form that only some texts have: documents and queries of text search, snapshots.
-    Search = 31,
-    /// 64 bits that are shown otherwise than as a number.
-    Word = 32,
-    /// Microseconds of a day, and seconds west of Greenwich.
+    /// A structured value held as its canonical text: tsvector, tsquery, hstore and the snapshot
+    /// types.
+    CanonicalText = 31,
+    /// A 64-bit value with its own text format: money, pg_lsn, xid8, macaddr8 and tid.
+    Packed64 = 32,
+    /// Microseconds since midnight, and the zone offset in seconds west of Greenwich.
     TimeTz = 33,
-    /// Numbers that are a figure of the plane.
+    /// The coordinates of a geometric value.
     Geometry = 34,
-    /// UTF-8 whose case does not count.
+    /// Case-insensitive UTF-8.
     Citext = 35,
 }
 
-/// A pattern: the representations that are UTF-8, which rows and columns hold as it is.
+/// Expands to a pattern that matches the representations that rows and columns store as plain
+/// UTF-8.
 #[macro_export]
 macro_rules! text_repr {
     () => {
@@ -94,7 +97,7 @@ macro_rules! text_repr {
             | $crate::types::Repr::Name
             | $crate::types::Repr::Json
             | $crate::types::Repr::JsonPath
-            | $crate::types::Repr::Search
+            | $crate::types::Repr::CanonicalText
     };
 }
 pub use text_repr;
@@ -132,100 +135,103 @@ impl Repr {
         Repr::Bits,
         Repr::Range,
         Repr::Multirange,
-        Repr::Search,
-        Repr::Word,
+        Repr::CanonicalText,
+        Repr::Packed64,
         Repr::TimeTz,
         Repr::Geometry,
         Repr::Citext,
     ];
 
-    /// The representation of a number that was stored.
+    /// Converts a persisted discriminant back to a `Repr`.
     pub fn from_number(number: u8) -> Option<Repr> {
         Repr::ALL.get(usize::from(number)).copied()
     }
 }
 
-/// A type without modifier: its OID, how its values are represented, and the type that goes with it: over a scalar
-/// type its array type, of an array type the element type. So values are handled without looking anything up.
+/// A type without its modifier. It holds the OID, the representation and a link between array type
+/// and element type, so values can be processed without a catalog lookup.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TypeKind {
     oid: u32,
-    /// OID of the array type or, of an array type, of the element type; 0: there is none.
-    partner: u32,
+    /// For a scalar type, the OID of its array type, or 0 if it has none. For an array type, the
+    /// OID of its element type.
+    related_oid: u32,
     repr: Repr,
-    /// Of an array type: the elements' representation.
+    /// The element representation, if this is an array type.
     element: Repr,
 }
 
-/// What the OID of the type of arrays over a table's rows has beside the table's own, which is below.
-const OF_ROWS: u32 = 1 << 31;
+/// Bit that is set in a table's OID to form the OID of the array type of its row type. Table OIDs
+/// are below this value.
+const ROW_ARRAY_BIT: u32 = 1 << 31;
 
 impl TypeKind {
-    /// The type of a table's rows, which has the table's OID.
-    pub const fn of_rows(table: u32) -> TypeKind {
-        TypeKind::scalar(table, table | OF_ROWS, Repr::Record)
+    /// Returns a table's row type, which has the same OID as the table.
+    pub const fn row_type(table: u32) -> TypeKind {
+        TypeKind::scalar(table, table | ROW_ARRAY_BIT, Repr::Record)
     }
 
-    /// The table that the OID of a type, or of the type of arrays over it, is of, if it is of one.
-    pub const fn table_of_rows(oid: u32) -> u32 {
-        oid & !OF_ROWS
+    /// Maps the OID of a row type, or of its array type, to the table's OID. Returns other OIDs
+    /// unchanged.
+    pub const fn row_type_table(oid: u32) -> u32 {
+        oid & !ROW_ARRAY_BIT
     }
 
-    /// A type that is no array. `array` is the OID of the array type over it, 0 where there is none.
+    /// Creates a non-array type. `array` is the OID of its array type, or 0 if it has none.
     pub const fn scalar(oid: u32, array: u32, repr: Repr) -> TypeKind {
-        TypeKind { oid, partner: array, repr, element: Repr::Pseudo }
+        TypeKind { oid, related_oid: array, repr, element: Repr::Pseudo }
     }
 
-    /// A type of vectors, which are arrays beside the element type's own array type.
+    /// Creates a vector type (int2vector, oidvector): an array type that is distinct from the
+    /// element's regular array type.
     pub(super) const fn vector(oid: u32, element: TypeKind) -> TypeKind {
-        TypeKind { oid, partner: element.oid, repr: Repr::Array, element: element.repr }
+        TypeKind { oid, related_oid: element.oid, repr: Repr::Array, element: element.repr }
     }
 
-    /// What is stored beside the OID, so that [`TypeKind::restore`] needs no catalog: the partner's OID, and how
-    /// values are represented.
-    pub fn stored(self) -> (u32, u32) {
-        (self.partner, u32::from_le_bytes([self.repr as u8, self.element as u8, 0, 0]))
+    /// Returns the data that is stored with the OID so that [`TypeKind::from_stored`] needs no
+    /// catalog: the related OID and the packed representations.
+    pub fn to_stored(self) -> (u32, u32) {
+        (self.related_oid, u32::from_le_bytes([self.repr as u8, self.element as u8, 0, 0]))
     }
 
-    /// The type that was stored. Built-in ones go by their OID alone, as in stores that hold nothing else.
-    pub fn restore(oid: u32, partner: u32, representation: u32) -> Option<TypeKind> {
+    /// Rebuilds a type from its stored form. Built-in types are identified by OID alone, which also
+    /// covers stored data that has only the OID.
+    pub fn from_stored(oid: u32, related_oid: u32, representation: u32) -> Option<TypeKind> {
         let [repr, element, ..] = representation.to_le_bytes();
         TypeKind::from_oid(oid).or_else(|| {
             let (repr, element) = (Repr::from_number(repr)?, Repr::from_number(element)?);
-            if repr == Repr::Record && partner == 0 {
-                // Of a table's rows, from before there were arrays over them.
-                return Some(TypeKind::of_rows(oid));
+            if repr == Repr::Record && related_oid == 0 {
+                // A row type that was stored before row types had array types.
+                return Some(TypeKind::row_type(oid));
             }
-            (repr != Repr::Pseudo).then_some(TypeKind { oid, partner, repr, element })
+            (repr != Repr::Pseudo).then_some(TypeKind { oid, related_oid, repr, element })
         })
     }
 
-    /// PostgreSQL's OID of the type.
     pub const fn oid(self) -> u32 {
         self.oid
     }
 
-    /// How values are represented.
     pub const fn repr(self) -> Repr {
         self.repr
     }
 
-    /// Array type over an element type.
+    /// Returns the array type of this type, or `None` if it has none or is itself an array.
     pub const fn array(self) -> Option<TypeKind> {
-        match (self.repr, self.partner) {
+        match (self.repr, self.related_oid) {
             (Repr::Array, _) | (_, 0) => None,
-            (element, oid) => Some(TypeKind { oid, partner: self.oid, repr: Repr::Array, element }),
+            (element, oid) => Some(TypeKind { oid, related_oid: self.oid, repr: Repr::Array, element }),
         }
     }
 
-    /// Element type of an array type.
+    /// Returns the element type, or `None` if this is not an array type.
     pub const fn element(self) -> Option<TypeKind> {
         match self {
             TypeKind::Int2Vector => Some(TypeKind::Int2),
             TypeKind::OidVector => Some(TypeKind::Oid),
             TypeKind { repr: Repr::Array, .. } => Some(TypeKind {
-                oid: self.partner,
-                partner: self.oid,
+                oid: self.related_oid,
+                related_oid: self.oid,
                 repr: self.element,
                 element: Repr::Pseudo,
             }),
@@ -233,12 +239,12 @@ impl TypeKind {
         }
     }
 
-    /// Whether values are OIDs that are shown as the names of what they stand for.
-    pub const fn names_objects(self) -> bool {
+    /// Returns true for OID alias types such as `regclass`, which are displayed as object names.
+    pub const fn is_oid_alias(self) -> bool {
         matches!(self.repr, Repr::Oid) && !matches!(self, TypeKind::Oid | TypeKind::Xid | TypeKind::Cid)
     }
 
-    /// Whether the type is an array (of any representation).
+    /// Returns true for array types, including int2vector and oidvector.
     pub const fn is_array(self) -> bool {
         matches!(self.repr, Repr::Array)
     }

@@ -1,19 +1,21 @@
-//! Types and values.
+//! SQL data types and values.
 //!
-//! [`Type`] is a SQL type with its modifier; [`Datum`] one value. Text and binary formats are
-//! PostgreSQL's.
+//! [`Type`] is a SQL type with its type modifier, and [`Datum`] is a single value. The submodules
+//! implement input and output, comparison, hashing and index key encoding. The text and binary
+//! formats match PostgreSQL's.
 
 pub mod array;
 pub mod binary;
 pub mod bits;
+pub mod bootstrap;
 pub mod builtin;
+pub mod case_mapping;
 pub mod collation;
-pub mod configuration;
 pub mod context;
 pub mod datetime;
 pub mod domain;
 pub mod encoding;
-pub mod facts;
+pub mod enum_labels;
 pub mod float;
 pub mod geometry;
 pub mod hstore;
@@ -24,8 +26,6 @@ pub mod jsonpath;
 pub mod key;
 pub mod keyword;
 pub mod kind;
-pub mod labels;
-pub mod letters;
 pub mod lookup3;
 pub mod modifier;
 pub mod name;
@@ -33,17 +33,18 @@ pub mod neighbors;
 pub mod network;
 pub mod numeric;
 pub mod order;
+pub mod packed64;
 pub mod partition_hash;
-pub mod procedure;
 pub mod range;
 pub mod record;
+pub mod regconfig;
 pub mod regexp;
-pub mod search;
+pub mod regproc;
 pub mod search_order;
 pub mod snapshot;
 pub mod text;
+pub mod text_search;
 pub mod timezone;
-pub mod word;
 
 use std::sync::Arc;
 
@@ -53,31 +54,29 @@ pub use binary::{read_binary, write_binary};
 pub use builtin::Category;
 pub use context::{ObjectNames, TextContext};
 pub use domain::Domain;
+pub use enum_labels::{EnumLabel, EnumLabels};
 pub use kind::text_repr;
 pub use kind::{Repr, TypeKind};
-pub use labels::{Label, Labels};
 pub use name::{bare_name, format_type, type_by_name};
 pub use order::{compare, hash, hash_into, is_equal};
 pub use range::Multirange;
 pub use record::{Field, Record};
 pub use text::{parse_text, text_for_message, text_of, write_text};
 
-/// A type with its modifier (PostgreSQL's `atttypmod`; -1: none).
+/// A type with its type modifier (PostgreSQL's `atttypmod`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Type {
-    /// Which type.
     pub kind: TypeKind,
-    /// Length, precision and scale, as PostgreSQL encodes them.
+    /// Length, precision and scale in PostgreSQL's typmod encoding, or -1 for none.
     pub modifier: i32,
 }
 
 impl Type {
-    /// The type without a modifier.
+    /// Creates a type without a modifier.
     pub const fn new(kind: TypeKind) -> Type {
         Type { kind, modifier: -1 }
     }
 
-    /// PostgreSQL's OID.
     pub const fn oid(self) -> u32 {
         self.kind.oid()
     }
@@ -89,11 +88,12 @@ impl From<TypeKind> for Type {
     }
 }
 
-/// Values are moved all the time.
+/// Datums are moved constantly, so their size must not grow unnoticed.
 const _: () = assert!(size_of::<Datum>() == 24);
 
-/// A value. The variant is the representation, which several types share: `Text` serves text,
-/// varchar, char(n) (blank-padded, as PostgreSQL stores it), name, json, jsonpath and unknown; `Oid` serves oid and the reg* types.
+/// A SQL value. The variant is the representation, which several types can share. `Text` holds
+/// text, varchar, char(n) (blank-padded, as in PostgreSQL), name, json, jsonpath and unknown. `Oid`
+/// holds oid and the reg* types.
 #[derive(Clone, Debug)]
 pub enum Datum {
     /// NULL of any type.
@@ -104,7 +104,8 @@ pub enum Datum {
     Int2(i16),
     /// int4
     Int4(i32),
-    /// int8, and what has 64 bits and another text ([`word`]).
+    /// int8, and the other types that fit in 64 bits but have their own text format (see
+    /// [`packed64`]).
     Int8(i64),
     /// float4
     Float4(f32),
@@ -118,14 +119,14 @@ pub enum Datum {
     Bytea(Arc<[u8]>),
     /// `"char"`
     Char(u8),
-    /// Days since 2000-01-01; `i32::MAX`/`MIN`: infinity.
+    /// Days since 2000-01-01. `i32::MAX` and `i32::MIN` stand for ±infinity.
     Date(i32),
     /// Microseconds since midnight.
     Time(i64),
     /// Microseconds since midnight, and seconds west of Greenwich.
     TimeTz(i64, i32),
-    /// Microseconds since 2000-01-01, of timestamp and (in UTC) timestamptz; `i64::MAX`/`MIN`:
-    /// infinity.
+    /// timestamp and timestamptz (in UTC), as microseconds since 2000-01-01. `i64::MAX` and
+    /// `i64::MIN` stand for ±infinity.
     Timestamp(i64),
     /// interval
     Interval(Interval),
@@ -133,9 +134,9 @@ pub enum Datum {
     Uuid([u8; 16]),
     /// oid and aliases
     Oid(u32),
-    /// The place of an enum type's label ([`Labels`]).
+    /// An enum value, as the sort position of its label (see [`EnumLabels`]).
     Enum(i64),
-    /// One-dimensional arrays, int2vector, oidvector.
+    /// Arrays, int2vector and oidvector.
     Array(Arc<Array>),
     /// Composite values.
     Record(Arc<Record>),
@@ -151,55 +152,50 @@ pub enum Datum {
     Range(Arc<range::Range>),
     /// Multiranges of all types.
     Multirange(Arc<Multirange>),
-    /// Points, lines and figures ([`geometry`]).
+    /// The coordinates of a geometric value (see [`geometry`]).
     Geometry(Arc<[f64]>),
 }
 
 /// An interval, as PostgreSQL stores it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Interval {
-    /// Months.
     pub months: i32,
-    /// Days.
     pub days: i32,
-    /// Microseconds.
     pub micros: i64,
 }
 
-/// An array.
+/// An array value with any number of dimensions.
 #[derive(Clone, Debug)]
 pub struct Array {
     /// Element type.
     pub element: TypeKind,
-    /// Elements, those of the last dimension next to each other.
+    /// The elements in row-major order.
     pub items: Vec<Datum>,
-    /// Its dimensions, unless it has one that begins with 1, or is empty.
+    /// The dimensions. `None` for an empty array and for a one-dimensional array with lower
+    /// bound 1.
     pub shape: Option<Arc<[array::Dimension]>>,
 }
 
 impl Datum {
-    /// Whether this is NULL.
     pub fn is_null(&self) -> bool {
         matches!(self, Datum::Null)
     }
 
-    /// A text value.
     pub fn text(value: impl Into<Arc<str>>) -> Datum {
         interrupt::checkpoint();
         Datum::Text(value.into())
     }
 
-    /// A numeric value.
     pub fn numeric(value: numeric::Numeric) -> Datum {
         Datum::Numeric(Arc::new(value))
     }
 
-    /// An array value.
+    /// Creates a one-dimensional array with lower bound 1.
     pub fn array(element: TypeKind, items: Vec<Datum>) -> Datum {
         Datum::Array(Arc::new(Array { element, items, shape: None }))
     }
 
-    /// A composite value.
+    /// Creates a composite value.
     pub fn record(fields: Vec<(TypeKind, Datum)>) -> Datum {
         Datum::Record(Arc::new(Record::new(fields, None))).within_budget()
     }
@@ -212,7 +208,7 @@ impl Datum {
         self
     }
 
-    /// An integer of any width, and oid.
+    /// Returns the value of an int2, int4, int8 or oid.
     pub fn as_i64(&self) -> Option<i64> {
         match *self {
             Datum::Int2(v) => Some(v.into()),
@@ -223,7 +219,6 @@ impl Datum {
         }
     }
 
-    /// A boolean.
     pub fn as_bool(&self) -> Option<bool> {
         match *self {
             Datum::Bool(v) => Some(v),
@@ -231,7 +226,7 @@ impl Datum {
         }
     }
 
-    /// A string of a character type.
+    /// Returns the value of a character type.
     pub fn as_str(&self) -> Option<&str> {
         match self {
             Datum::Text(v) => Some(v),
@@ -239,7 +234,7 @@ impl Datum {
         }
     }
 
-    /// Bytes the value occupies outside the enum, for memory accounting.
+    /// Returns the approximate heap size of the value in bytes, for memory accounting.
     pub fn heap_size(&self) -> usize {
         match self {
             Datum::Text(v) => v.len() + 16,
@@ -262,5 +257,5 @@ impl Datum {
     }
 }
 
-/// OID of a catalog object. Table and index ids are OIDs too; both are key prefixes.
+/// OID of a catalog object. The OIDs of tables and indexes also serve as key prefixes.
 pub type Oid = u32;

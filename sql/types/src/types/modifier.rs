@@ -1,5 +1,5 @@
-//! Type modifiers: `varchar(n)`, `numeric(p,s)`, `timestamp(p)`, in PostgreSQL's encoding
-//! (`atttypmod`), and their effect on values.
+//! Type modifiers (typmods), as in `varchar(n)`, `numeric(p,s)` and `timestamp(p)`: their encoding,
+//! which matches PostgreSQL's `atttypmod`, and their application to values.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -10,10 +10,11 @@ use super::{Datum, Interval, Type, TypeKind, bits, format_type, numeric};
 use crate::interrupt;
 use crate::{Result, SqlError, SqlState};
 
-const HEADER: i32 = 4;
-/// The precision of an interval's type that restricts its fields alone.
+/// Offset that PostgreSQL adds to character and numeric typmods.
+const VARHDRSZ: i32 = 4;
+/// Precision value of an interval typmod that restricts only the fields.
 pub const FULL_PRECISION: i32 = 0xffff;
-/// An interval's fields, the largest first.
+/// The fields of an interval, from largest to smallest.
 pub const FIELDS: &[(&str, i32)] = &[
     ("year", field::YEAR),
     ("month", field::MONTH),
@@ -23,13 +24,14 @@ pub const FIELDS: &[(&str, i32)] = &[
     ("second", field::SECOND),
 ];
 
-/// Longest `varchar(n)` and `char(n)`.
+/// Maximum n in `varchar(n)` and `char(n)`.
 pub const MAX_CHARACTERS: i32 = 10_485_760;
 
-/// Longest `bit(n)` and `varbit(n)`.
+/// Maximum n in `bit(n)` and `varbit(n)`.
 const MAX_BITS: i32 = 83_886_080;
 
-/// Encodes the arguments of a type name.
+/// Validates the arguments of a type name and encodes them as a typmod, like PostgreSQL's
+/// `typmodin` functions.
 pub fn parse(kind: TypeKind, arguments: &[i32]) -> Result<i32> {
     let invalid = |m: String| Err(SqlError::new(SqlState::INVALID_PARAMETER_VALUE, m));
     let kind = kind.element().unwrap_or(kind);
@@ -41,7 +43,7 @@ pub fn parse(kind: TypeKind, arguments: &[i32]) -> Result<i32> {
                 [n] if n > MAX_CHARACTERS => {
                     invalid(format!("length for type {name} cannot exceed {MAX_CHARACTERS}"))
                 }
-                [n] => Ok(n + HEADER),
+                [n] => Ok(n + VARHDRSZ),
                 _ => invalid("invalid type modifier".into()),
             }
         }
@@ -65,7 +67,7 @@ pub fn parse(kind: TypeKind, arguments: &[i32]) -> Result<i32> {
             if !(-1000..=1000).contains(&scale) {
                 return invalid(format!("NUMERIC scale {scale} must be between -1000 and 1000"));
             }
-            Ok(((precision << 16) | (scale & 0x7ff)) + HEADER)
+            Ok(((precision << 16) | (scale & 0x7ff)) + VARHDRSZ)
         }
         TypeKind::Time | TypeKind::TimeTz | TypeKind::Timestamp | TypeKind::TimestampTz => match *arguments {
             [p] if p < 0 => invalid(format!(
@@ -91,22 +93,23 @@ pub fn parse(kind: TypeKind, arguments: &[i32]) -> Result<i32> {
     }
 }
 
-/// Precision and scale of a numeric modifier.
+/// Decodes the precision and scale of a numeric typmod.
 pub fn precision_scale(modifier: i32) -> Option<(i32, i32)> {
-    if modifier < HEADER {
+    if modifier < VARHDRSZ {
         return None;
     }
-    let m = modifier - HEADER;
+    let m = modifier - VARHDRSZ;
     Some(((m >> 16) & 0xffff, ((m & 0x7ff) ^ 1024) - 1024))
 }
 
-/// Length of a `varchar(n)` or `char(n)`.
+/// Decodes the length of a `varchar(n)` or `char(n)` typmod.
 pub fn length(modifier: i32) -> Option<usize> {
-    (modifier > HEADER).then(|| (modifier - HEADER) as usize)
+    (modifier > VARHDRSZ).then(|| (modifier - VARHDRSZ) as usize)
 }
 
-/// Whether every value of one type is one of another as it is stored: a text that may be longer, a number with more digits.
-pub fn widens(from: Type, to: Type) -> bool {
+/// Returns true if every stored value of `from` is also a valid value of `to` without conversion,
+/// for example with a longer varchar or a higher numeric precision.
+pub fn is_widening(from: Type, to: Type) -> bool {
     use TypeKind as T;
     let is_text = |ty: Type| matches!(ty.kind, T::Text | T::Varchar);
     if from == to {
@@ -129,7 +132,7 @@ pub fn widens(from: Type, to: Type) -> bool {
     }
 }
 
-/// The modifier as written behind the type's name; `None`: there is none.
+/// Formats the modifier as it appears after the type name. Returns `None` if there is none.
 pub fn print(kind: TypeKind, modifier: i32) -> Option<String> {
     match kind {
         TypeKind::Varchar | TypeKind::Bpchar => length(modifier).map(|n| format!("({n})")),
@@ -139,12 +142,12 @@ pub fn print(kind: TypeKind, modifier: i32) -> Option<String> {
             let fields = match interval_fields(modifier) {
                 field::ALL => String::new(),
                 range => {
-                    let named: Vec<&str> = FIELDS
+                    let field_names: Vec<&str> = FIELDS
                         .iter()
                         .filter(|(_, field)| range & field != 0)
                         .map(|(name, _)| *name)
                         .collect();
-                    match named[..] {
+                    match field_names[..] {
                         [only] => format!(" {only}"),
                         [first, .., last] => format!(" {first} to {last}"),
                         [] => String::new(),
@@ -158,8 +161,9 @@ pub fn print(kind: TypeKind, modifier: i32) -> Option<String> {
     }
 }
 
-/// Whether the values of a type, or the elements of an array type, depend on its modifier.
-pub fn matters(kind: TypeKind) -> bool {
+/// Returns true if a modifier can change the values of this type, or its elements if it is an array
+/// type.
+pub fn affects_values(kind: TypeKind) -> bool {
     matches!(
         kind.element().unwrap_or(kind),
         TypeKind::Varchar
@@ -175,15 +179,15 @@ pub fn matters(kind: TypeKind) -> bool {
     )
 }
 
-/// Applies a type's modifier to a value. An explicit cast truncates strings silently; assignment
-/// (and input) fails when something other than blanks would be lost.
+/// Applies a type modifier to a value. An explicit cast silently truncates strings. Assignment and
+/// input fail if anything other than spaces would be lost.
 pub fn coerce(value: Datum, ty: Type, explicit: bool) -> Result<Datum> {
     if ty.modifier < 0 {
         return Ok(value);
     }
     Ok(match (ty.kind, value) {
         (_, Datum::Null) => Datum::Null,
-        (TypeKind::Varchar, Datum::Text(s)) => match cut(&s, ty, explicit)? {
+        (TypeKind::Varchar, Datum::Text(s)) => match truncation_point(&s, ty, explicit)? {
             Some(end) => Datum::Text(s[..end].into()),
             None => Datum::Text(s),
         },
@@ -192,12 +196,12 @@ pub fn coerce(value: Datum, ty: Type, explicit: bool) -> Result<Datum> {
             padded => Datum::Text(padded.into()),
         },
         (TypeKind::Bit | TypeKind::VarBit, Datum::Bits(b)) if ty.modifier > 0 => {
-            let varies = ty.kind == TypeKind::VarBit;
-            Datum::Bits(Arc::new(bits::fit(&b, ty.modifier as usize, varies, explicit)?))
+            let is_varying = ty.kind == TypeKind::VarBit;
+            Datum::Bits(Arc::new(bits::coerce_length(&b, ty.modifier as usize, is_varying, explicit)?))
         }
         (TypeKind::Numeric, Datum::Numeric(n)) => {
-            let (precision, scale) = precision_scale(ty.modifier).expect("a modifier was given");
-            Datum::Numeric(Arc::new(numeric::fit(&n, precision, scale)?))
+            let (precision, scale) = precision_scale(ty.modifier).expect("typmod is set");
+            Datum::Numeric(Arc::new(numeric::apply_typmod(&n, precision, scale)?))
         }
         (TypeKind::Time, Datum::Time(t)) => Datum::Time(round_micros(t, ty.modifier)),
         (TypeKind::Timestamp | TypeKind::TimestampTz, Datum::Timestamp(t))
@@ -206,9 +210,10 @@ pub fn coerce(value: Datum, ty: Type, explicit: bool) -> Result<Datum> {
             Datum::Timestamp(round_micros(t, ty.modifier))
         }
         (TypeKind::TimeTz, Datum::TimeTz(t, west)) => Datum::TimeTz(round_micros(t, ty.modifier), west),
-        (TypeKind::Interval, Datum::Interval(i)) => Datum::Interval(restricted(i, ty.modifier)),
+        (TypeKind::Interval, Datum::Interval(i)) => Datum::Interval(adjust_interval(i, ty.modifier)),
         (kind, Datum::Array(a)) if kind.element().is_some() => {
-            let element = Type { kind: kind.element().expect("just tested"), modifier: ty.modifier };
+            let element =
+                Type { kind: kind.element().expect("checked by the match guard"), modifier: ty.modifier };
             let items =
                 a.items.iter().map(|d| coerce(d.clone(), element, explicit)).collect::<Result<Vec<_>>>()?;
             a.with_items(a.element, items)
@@ -217,24 +222,24 @@ pub fn coerce(value: Datum, ty: Type, explicit: bool) -> Result<Datum> {
     })
 }
 
-/// The fields that an interval's type has ([`field`]).
+/// Returns the field mask of an interval typmod (see [`field`]).
 pub fn interval_fields(modifier: i32) -> i32 {
     if modifier < 0 { field::ALL } else { modifier >> 16 & field::ALL }
 }
 
-/// An interval without what its type has no fields for.
-fn restricted(value: Interval, modifier: i32) -> Interval {
+/// Truncates an interval to the fields of its typmod and rounds it to the typmod's precision.
+fn adjust_interval(value: Interval, modifier: i32) -> Interval {
     let fields = interval_fields(modifier);
-    let is_among = |wanted: i32| fields & wanted != 0;
-    if !is_among(field::DAY | field::HOUR | field::MINUTE | field::SECOND) {
-        let months = if is_among(field::MONTH) { value.months } else { value.months / 12 * 12 };
+    let has_field = |mask: i32| fields & mask != 0;
+    if !has_field(field::DAY | field::HOUR | field::MINUTE | field::SECOND) {
+        let months = if has_field(field::MONTH) { value.months } else { value.months / 12 * 12 };
         return Interval { months, days: 0, micros: 0 };
     }
-    let unit = if is_among(field::SECOND) {
+    let unit = if has_field(field::SECOND) {
         1
-    } else if is_among(field::MINUTE) {
+    } else if has_field(field::MINUTE) {
         60 * MICROS_PER_SECOND
-    } else if is_among(field::HOUR) {
+    } else if has_field(field::HOUR) {
         3600 * MICROS_PER_SECOND
     } else {
         return Interval { micros: 0, ..value };
@@ -255,8 +260,8 @@ fn too_long(ty: Type) -> SqlError {
     SqlError::new(SqlState::STRING_TRUNCATION, format!("value too long for type {}", format_type(ty)))
 }
 
-/// Where to cut a varchar; `None`: it fits.
-fn cut(s: &str, ty: Type, explicit: bool) -> Result<Option<usize>> {
+/// Returns the byte offset at which to truncate the string, or `None` if it fits.
+fn truncation_point(s: &str, ty: Type, explicit: bool) -> Result<Option<usize>> {
     let Some(limit) = length(ty.modifier) else { return Ok(None) };
     if s.len() <= limit {
         return Ok(None);
@@ -268,12 +273,12 @@ fn cut(s: &str, ty: Type, explicit: bool) -> Result<Option<usize>> {
     }
 }
 
-/// A char(n): cut or blank-padded to its length.
+/// Truncates or space-pads a `char(n)` value to its declared length.
 pub fn pad(s: &str, ty: Type, explicit: bool) -> Result<Cow<'_, str>> {
     let Some(limit) = length(ty.modifier) else { return Ok(Cow::Borrowed(s)) };
     let characters = if s.is_ascii() { s.len() } else { s.chars().count() };
     if characters > limit {
-        let end = cut(s, ty, explicit)?.expect("longer than the limit");
+        let end = truncation_point(s, ty, explicit)?.expect("longer than the limit");
         return Ok(Cow::Borrowed(&s[..end]));
     }
     if characters == limit {

@@ -1,37 +1,44 @@
-//! Names of types, as SQL writes them and as the catalog holds them.
+//! Formatting and parsing of type names, in both SQL spelling (`integer`) and catalog spelling
+//! (`int4`).
+//!
+//! SQL text stored in the catalog refers to user-defined types, routines and operators by OID, so
+//! that it survives renames. This module also formats those references.
 
 use super::builtin::*;
 use super::text::split_name;
 use super::{ObjectNames, Type, TypeKind, modifier};
 
-/// Where stored text finds the users' types by OID, as if it were their schema.
+/// Pseudo-schema through which stored SQL text refers to user-defined types by OID.
 pub const TYPES_BY_OID: &str = "pg_type";
 
-/// What stored text calls a user's type.
-pub fn by_oid(oid: u32) -> String {
+/// Returns the name of a user-defined type in stored SQL text.
+pub fn type_by_oid(oid: u32) -> String {
     format!("{TYPES_BY_OID}.\"{oid}\"")
 }
 
-/// Where stored text finds the users' routines by OID, likewise.
+/// Pseudo-schema through which stored SQL text refers to user-defined routines by OID.
 pub const ROUTINES_BY_OID: &str = "pg_proc";
 
-/// What stored text calls a user's routine.
+/// Returns the name of a user-defined routine in stored SQL text.
 pub fn routine_by_oid(oid: u32) -> String {
     format!("{ROUTINES_BY_OID}.\"{oid}\"")
 }
 
-/// What stored text calls a user's operator: its OID stands for the schema.
+/// Returns the name of a user-defined operator in stored SQL text. The OID takes the place of the
+/// schema.
 pub fn operator_by_oid(oid: u32, symbol: &str) -> String {
     format!("OPERATOR(\"{oid}\".{symbol})")
 }
 
-/// The name of a built-in type as PostgreSQL prints it, modifier included: `character varying(20)`. Those of the users'
-/// types are in the catalog ([`super::TextContext::type_name`]): here they go by their OIDs.
+/// Formats a built-in type and its modifier as PostgreSQL does: `character varying(20)`.
+/// User-defined types are printed by OID. Use [`super::TextContext::type_name`] to get their names
+/// from the catalog.
 pub fn format_type(ty: Type) -> String {
-    shown(ty, None)
+    format_type_with_names(ty, None)
 }
 
-/// The name of a built-in type of which nothing is said but itself: `character` is that of all its values then.
+/// Formats a built-in type when no modifier is known. Unlike [`format_type`], this prints
+/// `character` and `bit` without implying a length of 1.
 pub fn bare_name(kind: TypeKind) -> String {
     match kind {
         TypeKind::Bpchar | TypeKind::BpcharArray | TypeKind::Bit | TypeKind::BitArray => {
@@ -41,7 +48,7 @@ pub fn bare_name(kind: TypeKind) -> String {
     }
 }
 
-pub(super) fn shown(ty: Type, names: Option<&dyn ObjectNames>) -> String {
+pub(super) fn format_type_with_names(ty: Type, names: Option<&dyn ObjectNames>) -> String {
     let (base, array) = match ty.kind.element() {
         Some(element) if element.array() == Some(ty.kind) => (element, "[]"),
         _ => (ty.kind, ""),
@@ -49,19 +56,19 @@ pub(super) fn shown(ty: Type, names: Option<&dyn ObjectNames>) -> String {
     let m = ty.modifier;
     if TypeKind::from_oid(base.oid()).is_none() {
         let name = names.and_then(|names| names.type_name(base.oid()));
-        return name.unwrap_or_else(|| by_oid(base.oid())) + array;
+        return name.unwrap_or_else(|| type_by_oid(base.oid())) + array;
     }
     if base.is_extension()
         && let Some(name) = names.and_then(|names| names.type_name(base.oid()))
     {
         return name + array;
     }
-    let named = match base {
-        // A bare "character" would mean character(1), so a bpchar without length has its own name.
+    let formatted = match base {
+        // A bare `character` means character(1), so print `bpchar` if there is no length.
         TypeKind::Bpchar if m < 0 => return format!("bpchar{array}"),
         TypeKind::Bit if m < 0 => return format!("\"bit\"{array}"),
         TypeKind::Time | TypeKind::TimeTz | TypeKind::Timestamp | TypeKind::TimestampTz if m >= 0 => {
-            let (word, zone) = base.info().display.split_once(' ').expect("these names have several words");
+            let (word, zone) = base.info().display.split_once(' ').expect("time type names contain a space");
             format!("{word}({m}) {zone}")
         }
         _ => match modifier::print(base, m) {
@@ -69,7 +76,7 @@ pub(super) fn shown(ty: Type, names: Option<&dyn ObjectNames>) -> String {
             None => base.info().display.to_owned(),
         },
     };
-    named + array
+    formatted + array
 }
 
 impl std::fmt::Display for Type {
@@ -78,9 +85,9 @@ impl std::fmt::Display for Type {
     }
 }
 
-/// The base type of a name in lower case, either the catalog's (`int4`, `_int4`) or SQL's (`integer`,
-/// `character varying`, `double precision`). Modifiers are [`modifier::parse`]'s. `char` is
-/// `character(1)` in SQL unless quoted: the caller tells.
+/// Looks up a built-in type by its lower-case catalog name (`int4`, `_int4`) or SQL name
+/// (`integer`, `character varying`). Modifiers are handled by [`modifier::parse`]. The caller must
+/// handle unquoted `char`, which means `character(1)` in SQL.
 pub fn type_by_name(name: &str) -> Option<TypeKind> {
     Some(match name {
         "boolean" => Bool,
@@ -101,7 +108,7 @@ pub fn type_by_name(name: &str) -> Option<TypeKind> {
     })
 }
 
-/// Parses a type written as text, as `::regtype` and `to_regtype` do: a name, modifiers, `[]`.
+/// Parses a type name with optional modifiers and `[]`, as `::regtype` and `to_regtype` do.
 pub fn parse_type(input: &str, names: Option<&dyn ObjectNames>) -> Option<Type> {
     let text = input.trim();
     let (text, array) = match text.strip_suffix("[]") {
@@ -121,7 +128,7 @@ pub fn parse_type(input: &str, names: Option<&dyn ObjectNames>) -> Option<Type> 
     let builtin = match parts.as_deref() {
         Some([schema, name]) if schema == "pg_catalog" => type_by_name(name),
         Some([_, name]) => type_by_name(name).filter(|kind| kind.is_extension()),
-        Some([of_catalog]) if name.starts_with('"') => type_by_name(of_catalog),
+        Some([catalog_name]) if name.starts_with('"') => type_by_name(catalog_name),
         _ => {
             let lower = name.to_ascii_lowercase();
             let words = lower.split_whitespace().chain(rest.split_whitespace()).collect::<Vec<_>>().join(" ");
@@ -131,17 +138,17 @@ pub fn parse_type(input: &str, names: Option<&dyn ObjectNames>) -> Option<Type> 
             }
         }
     };
-    let users = || {
+    let user_defined = || {
         let (schema, name) = match parts.as_deref()? {
             [name] => (None, name),
             [schema, name] => (Some(schema.as_str()), name),
             _ => return None,
         };
-        // The array of a type is named after it.
-        let array = || names?.type_named(schema, name.strip_prefix('_')?)?.array();
-        names?.type_named(schema, name).or_else(array)
+        // An array type is named after its element type, with a `_` prefix.
+        let array = || names?.type_by_name(schema, name.strip_prefix('_')?)?.array();
+        names?.type_by_name(schema, name).or_else(array)
     };
-    let kind = builtin.or_else(users)?;
+    let kind = builtin.or_else(user_defined)?;
     let modifier = match (kind, arguments.is_empty()) {
         (TypeKind::Bpchar, true) if !name.starts_with('"') && !name.ends_with("bpchar") => {
             modifier::parse(Bpchar, &[1]).ok()?

@@ -1,8 +1,8 @@
-//! Where a value lies among those of another type: what a condition that compares a column with a
-//! value of another type says about the column's keys.
+//! Converts a cross-type comparison into bounds on a column's index keys.
 //!
-//! `id <= 5.5` holds for the integers up to 5, `id = 5.5` for none, and `id < 3000000000` for every
-//! integer of four bytes. With `floor` and `ceil` of the value among the column's ones,
+//! For an int4 column, `id <= 5.5` matches the integers up to 5, `id = 5.5` matches none, and
+//! `id < 3000000000` matches all. Let `floor` and `ceil` be the neighbors of `v` among the values
+//! of the column's type. Then:
 //!
 //! | condition | column |
 //! |---|---|
@@ -12,8 +12,8 @@
 //! | `>= v` | `>= ceil` |
 //! | `> v` | `> floor` |
 //!
-//! This holds, too, where a comparison rounds the column's value (int8 to float8), so that several are
-//! equal to `v` and `ceil` is below `floor`.
+//! This also holds if the comparison rounds the column's value (int8 to float8). Several column
+//! values can then equal `v`, and `ceil` is less than `floor`.
 
 use std::cmp::Ordering;
 
@@ -25,18 +25,19 @@ use super::order::compare_f64;
 use super::timezone::offset_at;
 use super::{Datum, Repr, TypeKind};
 
-/// The neighbours of a value among those of a type.
+/// The values of a column's type that are closest to a given value.
 #[derive(Debug)]
 pub struct Neighbors {
-    /// The greatest that is not above the value; `None`: all are above it.
+    /// The greatest column value that is <= the given value, or `None` if all are greater.
     pub floor: Option<Datum>,
-    /// The least that is not below the value; `None`: all are below it.
+    /// The least column value that is >= the given value, or `None` if all are less.
     pub ceil: Option<Datum>,
 }
 
-/// Whether a value makes the key of the value of `kind` that is equal to it, if there is one: it is its own neighbour.
-/// Integers of all widths do. (Operators compare real with other numbers as float8.)
-pub fn is_own(value: &Datum, kind: TypeKind) -> bool {
+/// Returns true if `value` encodes to the same key as an equal value of `kind`, so that it needs no
+/// conversion. This holds across integer widths. Note that operators compare real with other
+/// numeric types as float8.
+pub fn is_key_compatible(value: &Datum, kind: TypeKind) -> bool {
     match value {
         Datum::Float8(_) | Datum::Numeric(_) => {
             !matches!(kind.repr(), Repr::Int2 | Repr::Int4 | Repr::Int8 | Repr::Float4)
@@ -47,19 +48,19 @@ pub fn is_own(value: &Datum, kind: TypeKind) -> bool {
     }
 }
 
-/// The neighbours of `value`, which is not NULL, among the values of `kind`, by the order in which
-/// operators compare the two types.
+/// Returns the neighbors of a non-NULL `value` among the values of `kind`, in the order defined by
+/// the cross-type comparison operators.
 pub fn neighbors(value: &Datum, kind: TypeKind) -> Neighbors {
-    if is_own(value, kind) {
+    if is_key_compatible(value, kind) {
         return Neighbors { floor: Some(value.clone()), ceil: Some(value.clone()) };
     }
     if let Datum::Float4(value) = value {
         return neighbors(&Datum::Float8((*value).into()), kind);
     }
     if kind.repr() == Repr::Float4 {
-        return among_float4(value);
+        return float4_neighbors(value);
     }
-    let (least, most) = match kind.repr() {
+    let (min, max) = match kind.repr() {
         Repr::Int2 => (i16::MIN.into(), i16::MAX.into()),
         Repr::Int4 | Repr::Date => (i32::MIN.into(), i32::MAX.into()),
         _ => (i64::MIN, i64::MAX),
@@ -67,28 +68,28 @@ pub fn neighbors(value: &Datum, kind: TypeKind) -> Neighbors {
     let compare = |column: i64| match value {
         Datum::Float8(v) => compare_f64(column as f64, *v),
         Datum::Numeric(v) => Numeric::from(column).compare(v),
-        Datum::Timestamp(v) => start_of_day(column).cmp(&moment(*v)),
-        _ => unreachable!("other values are their own neighbours"),
+        Datum::Timestamp(v) => start_of_day(column).cmp(&widen_timestamp(*v)),
+        _ => unreachable!("other values are key-compatible"),
     };
-    // Casts saturate, and make 0 of NaN.
+    // Float-to-integer casts saturate, and convert NaN to 0.
     let near = match value {
         Datum::Float8(v) => *v as i64,
         Datum::Numeric(v) => v.to_i64("").unwrap_or(0),
         Datum::Timestamp(v) => v.div_euclid(MICROS_PER_DAY),
         _ => 0,
     }
-    .clamp(least, most);
-    let ceil = first(least, most, near, |column| compare(column).is_ge());
-    let floor = match first(least, most, near, |column| compare(column).is_gt()) {
-        None => Some(most),
-        Some(above) if above == least => None,
+    .clamp(min, max);
+    let ceil = find_first(min, max, near, |column| compare(column).is_ge());
+    let floor = match find_first(min, max, near, |column| compare(column).is_gt()) {
+        None => Some(max),
+        Some(above) if above == min => None,
         Some(above) => Some(above - 1),
     };
-    // The keys of all integers are alike, and those of dates.
+    // All integer widths and dates share one key encoding, so `Int8` works for each of them.
     Neighbors { floor: floor.map(Datum::Int8), ceil: ceil.map(Datum::Int8) }
 }
 
-/// A moment of a day's beginning, infinity above all others.
+/// Returns midnight of a day in microseconds. Infinite dates map to the extremes of `i128`.
 fn start_of_day(day: i64) -> i128 {
     match day {
         _ if day == i64::from(i32::MAX) => i128::MAX,
@@ -97,7 +98,8 @@ fn start_of_day(day: i64) -> i128 {
     }
 }
 
-fn moment(micros: i64) -> i128 {
+/// Widens a timestamp. Infinite timestamps map to the extremes of `i128`.
+fn widen_timestamp(micros: i64) -> i128 {
     match micros {
         i64::MAX => i128::MAX,
         i64::MIN => i128::MIN,
@@ -105,7 +107,7 @@ fn moment(micros: i64) -> i128 {
     }
 }
 
-fn among_float4(value: &Datum) -> Neighbors {
+fn float4_neighbors(value: &Datum) -> Neighbors {
     let value = match value {
         Datum::Float8(v) => *v,
         Datum::Numeric(v) => v.to_f64(),
@@ -120,8 +122,9 @@ fn among_float4(value: &Datum) -> Neighbors {
     Neighbors { floor: Some(Datum::Float4(floor)), ceil: Some(Datum::Float4(ceil)) }
 }
 
-/// The earliest and the latest local time that a moment may be in a zone: its offset may change close to it.
-pub fn local_times(micros: i64, zone: &TimeZone) -> (i64, i64) {
+/// Returns the earliest and latest local time that a UTC timestamp can correspond to, allowing for
+/// an offset change within a day of it.
+pub fn local_time_bounds(micros: i64, zone: &TimeZone) -> (i64, i64) {
     if matches!(micros, i64::MIN | i64::MAX) {
         return (micros, micros);
     }
@@ -131,24 +134,24 @@ pub fn local_times(micros: i64, zone: &TimeZone) -> (i64, i64) {
     (local(offsets.iter().min()), local(offsets.iter().max()))
 }
 
-/// The first number of a span for which a condition holds that holds for all behind it, too. It is looked for near
-/// `near` first.
-fn first(least: i64, most: i64, near: i64, holds: impl Fn(i64) -> bool) -> Option<i64> {
-    if !holds(most) {
+/// Binary search for the first integer in `min..=max` that satisfies a monotonic predicate. Probes
+/// around the hint `near` first.
+fn find_first(min: i64, max: i64, near: i64, predicate: impl Fn(i64) -> bool) -> Option<i64> {
+    if !predicate(max) {
         return None;
     }
-    let (mut low, mut high) = (least, most);
-    let (before, behind) = (near.saturating_sub(2).max(least), near.saturating_add(2).min(most));
-    if holds(behind) {
-        high = behind;
+    let (mut low, mut high) = (min, max);
+    let (before, after) = (near.saturating_sub(2).max(min), near.saturating_add(2).min(max));
+    if predicate(after) {
+        high = after;
     }
-    if !holds(before) {
+    if !predicate(before) {
         low = before + 1;
     }
     while low < high {
-        // Their mean, rounded down, without overflow.
+        // Floor of the mean, without overflow.
         let middle = (low & high) + ((low ^ high) >> 1);
-        if holds(middle) { high = middle } else { low = middle + 1 }
+        if predicate(middle) { high = middle } else { low = middle + 1 }
     }
     Some(low)
 }
@@ -179,7 +182,7 @@ mod tests {
             values.extend([Datum::Float8(v), Datum::numeric(Numeric::from_f64(v))]);
         }
         for value in &values {
-            for (kind, least, most) in [
+            for (kind, min, max) in [
                 (TypeKind::Int2, i64::from(i16::MIN), i64::from(i16::MAX)),
                 (TypeKind::Int4, i64::from(i32::MIN), i64::from(i32::MAX)),
                 (TypeKind::Int8, i64::MIN, i64::MAX),
@@ -194,10 +197,10 @@ mod tests {
                 let context = format!("{value:?} among {kind:?}: {floor:?} {ceil:?}");
                 assert!(floor.is_none_or(|f| compare(f).is_le()), "{context}");
                 assert!(ceil.is_none_or(|c| compare(c).is_ge()), "{context}");
-                // The next ones are on the other side.
-                let next = floor.map_or(Some(least), |f| (f < most).then(|| f + 1));
+                // The bounds are tight: the next value outward is on the other side of `value`.
+                let next = floor.map_or(Some(min), |f| (f < max).then(|| f + 1));
                 assert!(next.is_none_or(|n| compare(n).is_gt()), "{context}");
-                let before = ceil.map_or(Some(most), |c| (c > least).then(|| c - 1));
+                let before = ceil.map_or(Some(max), |c| (c > min).then(|| c - 1));
                 assert!(before.is_none_or(|n| compare(n).is_lt()), "{context}");
             }
         }

@@ -1,4 +1,5 @@
-//! `inet`, `cidr` and `macaddr`.
+//! The network address types `inet`, `cidr` and `macaddr`, after PostgreSQL's `network.c` and
+//! `mac.c`.
 
 use core::net::Ipv6Addr;
 use std::cmp::Ordering;
@@ -7,61 +8,60 @@ use std::fmt::{self, Write as _};
 use super::text::BLANKS;
 use crate::{Result, SqlError, SqlState};
 
-/// An address of a host with the length of its network's prefix, or a network.
+/// An `inet` or `cidr` value: an IP address with a network prefix length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Inet {
-    /// IPv6 rather than IPv4.
     pub is_v6: bool,
-    /// Bits of the network.
+    /// Length of the network prefix in bits.
     pub bits: u8,
-    /// The address; IPv4 has the last four bytes. As a number it would make all values larger.
+    /// Big-endian address. IPv4 uses the last 4 bytes. A `u128` would increase the size of `Datum`
+    /// through its alignment.
     pub address: [u8; 16],
 }
 
 impl Inet {
-    /// An address with its network's length.
     pub fn new(is_v6: bool, bits: u8, address: u128) -> Inet {
         Inet { is_v6, bits, address: address.to_be_bytes() }
     }
 
-    /// The address as a number.
     pub fn address(self) -> u128 {
         u128::from_be_bytes(self.address)
     }
 
-    /// Another address of such a network.
+    /// Replaces the address, keeping the family and prefix length.
     pub fn with_address(self, address: u128) -> Inet {
         Inet::new(self.is_v6, self.bits, address)
     }
 
-    /// Bits of an address of the family.
+    /// Returns the address width in bits.
     pub fn width(self) -> u8 {
         if self.is_v6 { 128 } else { 32 }
     }
 
-    /// The bits that tell hosts of the network apart.
+    /// Returns the mask of the bits after the network prefix.
     pub fn host_mask(self) -> u128 {
         mask(self.width() - self.bits)
     }
 
-    /// All bits that an address of the family can have.
+    /// Returns the mask of all address bits of this family.
     pub fn full_mask(self) -> u128 {
         mask(self.width())
     }
 
-    /// The address of the network.
+    /// Clears the host bits.
     pub fn network(self) -> Inet {
         self.with_address(self.address() & !self.host_mask())
     }
 
-    /// Whether the network has another one, or it is the same.
+    /// Returns true if this network contains or equals `other` (`>>=`).
     pub fn contains(self, other: Inet) -> bool {
         self.is_v6 == other.is_v6
             && self.bits <= other.bits
             && (self.address() ^ other.address()) & !self.host_mask() == 0
     }
 
-    /// The order of networks before their hosts: by family, by the bits that both prefixes have, by length, by address.
+    /// Compares by family, then by the common prefix, then by prefix length, then by address. A
+    /// network sorts before its hosts.
     pub fn compare(self, other: Inet) -> Ordering {
         let common = mask(self.width() - self.bits.min(other.bits).min(self.width()));
         let family = self.is_v6.cmp(&other.is_v6);
@@ -71,49 +71,50 @@ impl Inet {
             .then_with(|| self.address().cmp(&other.address()))
     }
 
-    /// The address without the prefix's length.
+    /// Formats the address without the prefix length.
     pub fn host(self) -> String {
-        if self.is_v6 { v6(self.address()) } else { v4(self.address(), 4) }
+        if self.is_v6 { format_v6(self.address()) } else { format_v4(self.address(), 4) }
     }
 
-    /// The address and the prefix's length.
-    pub fn full(self) -> String {
+    /// Formats the address with the prefix length.
+    pub fn to_text_with_prefix(self) -> String {
         format!("{}/{}", self.host(), self.bits)
     }
 
-    /// The text form; that of a network always has its length.
+    /// Returns the text form. `inet` omits the prefix length for a single host, while `cidr` always
+    /// has it.
     pub fn to_text(self, is_network: bool) -> String {
-        if is_network || self.bits != self.width() { self.full() } else { self.host() }
+        if is_network || self.bits != self.width() { self.to_text_with_prefix() } else { self.host() }
     }
 
-    /// A network without the bytes that its length makes needless.
-    pub fn short(self) -> String {
+    /// Formats a network without the bytes that lie beyond its prefix, as `abbrev(cidr)` does.
+    pub fn abbreviated(self) -> String {
         let bytes = self.bits.div_ceil(8);
         if !self.is_v6 {
-            return format!("{}/{}", v4(self.address(), bytes.max(1)), self.bits);
+            return format!("{}/{}", format_v4(self.address(), bytes.max(1)), self.bits);
         }
         let words = usize::from(self.bits.div_ceil(16));
         if self.bits == 0 {
             return "::/0".into();
         }
-        let mut text = v6(self.address());
+        let mut text = format_v6(self.address());
         if words < 8
             && text.ends_with("::")
-            && words_of(self.address())[..words].iter().all(|word| *word != 0)
+            && v6_segments(self.address())[..words].iter().all(|word| *word != 0)
         {
             text.truncate(text.len() - 2);
         }
         format!("{text}/{}", self.bits)
     }
 
-    /// The binary form: family, length, whether it is a network, bytes, and those.
+    /// Appends the binary form: family, prefix length, cidr flag, address length and address.
     pub fn write_binary(self, is_network: bool, out: &mut Vec<u8>) {
         let count = self.width() / 8;
         out.extend_from_slice(&[if self.is_v6 { 3 } else { 2 }, self.bits, is_network.into(), count]);
         out.extend_from_slice(&self.address[16 - usize::from(count)..]);
     }
 
-    /// Reads [`Inet::write_binary`]'s bytes.
+    /// Parses the output of [`Inet::write_binary`].
     pub fn read_binary(input: &[u8], is_network: bool) -> Result<Inet> {
         let name = if is_network { "cidr" } else { "inet" };
         let invalid = |what: &str| {
@@ -142,8 +143,9 @@ impl Inet {
         Ok(value)
     }
 
-    /// Bytes in the order of [`Inet::compare`]: the network's bits as numbers above the one that ends them, two bits each,
-    /// and what tells the value.
+    /// Encodes an index key that sorts in the order of [`Inet::compare`]. After the family, each
+    /// prefix bit becomes a 2-bit digit (1 or 2), and a 0 digit ends the prefix. The full address
+    /// and the prefix length follow.
     pub fn key(self) -> Vec<u8> {
         let mut key = vec![self.is_v6.into()];
         let (mut byte, mut filled) = (0u8, 0);
@@ -164,7 +166,7 @@ impl Inet {
         key
     }
 
-    /// The value of a key.
+    /// Decodes the output of [`Inet::key`].
     pub fn from_key(key: &[u8]) -> Option<Inet> {
         let (is_v6, rest) = key.split_first()?;
         let (rest, bits) = rest.split_last_chunk::<1>()?;
@@ -172,7 +174,7 @@ impl Inet {
         Some(Inet { is_v6: *is_v6 == 1, bits: bits[0], address: *address })
     }
 
-    /// What a row stores.
+    /// Encodes the value for storage in a row.
     pub fn to_bytes(self) -> [u8; 18] {
         let mut bytes = [0; 18];
         bytes[..2].copy_from_slice(&[self.is_v6.into(), self.bits]);
@@ -180,7 +182,7 @@ impl Inet {
         bytes
     }
 
-    /// The value that a row stores.
+    /// Decodes the output of [`Inet::to_bytes`].
     pub fn from_bytes(bytes: &[u8]) -> Option<Inet> {
         let ([is_v6, bits], address) = bytes.split_first_chunk()?;
         let value = Inet { is_v6: *is_v6 != 0, bits: *bits, address: address.try_into().ok()? };
@@ -192,18 +194,19 @@ fn mask(bits: u8) -> u128 {
     if bits == 128 { u128::MAX } else { (1 << bits) - 1 }
 }
 
-fn v4(address: u128, bytes: u8) -> String {
+fn format_v4(address: u128, bytes: u8) -> String {
     let all = (address as u32).to_be_bytes();
     all[..usize::from(bytes)].iter().map(u8::to_string).collect::<Vec<_>>().join(".")
 }
 
-fn words_of(address: u128) -> [u16; 8] {
+fn v6_segments(address: u128) -> [u16; 8] {
     Ipv6Addr::from(address).segments()
 }
 
-/// The longest run of zeroes is left out; what embeds an address of IPv4 shows it.
-fn v6(address: u128) -> String {
-    let words = words_of(address);
+/// Formats an IPv6 address. Compresses the longest run of zero groups, and prints an embedded IPv4
+/// address in dotted form.
+fn format_v6(address: u128) -> String {
+    let words = v6_segments(address);
     let mut best = 0..0;
     let mut at = 0;
     while at < 8 {
@@ -227,7 +230,7 @@ fn v6(address: u128) -> String {
             out.push(':');
         }
         if i == 6 && embeds {
-            out.push_str(&v4(address, 4));
+            out.push_str(&format_v4(address, 4));
             return out;
         }
         let _ = write!(out, "{word:x}");
@@ -238,7 +241,7 @@ fn v6(address: u128) -> String {
     out
 }
 
-/// Reads an address or, as `cidr`, a network.
+/// Parses an `inet`, or a `cidr` if `is_network` is set.
 pub fn parse_inet(input: &str, is_network: bool) -> Result<Inet> {
     let name = if is_network { "cidr" } else { "inet" };
     let value = if input.contains(':') { parse_v6(input) } else { parse_v4(input, is_network) };
@@ -275,22 +278,22 @@ fn parse_v4(input: &str, is_network: bool) -> Option<Inet> {
         }
         bytes.push(part.parse::<u8>().ok()?);
     }
-    let given = bytes.len() as u8 * 8;
+    let given_bits = bytes.len() as u8 * 8;
     let bits = match length {
         Some(length) => parse_length(length, 32)?,
-        None if given == 32 => 32,
+        None if given_bits == 32 => 32,
         None if !is_network => return None,
-        // By the classes of old.
+        // Infer the prefix length from the classful addressing rules.
         None => match bytes[0] {
             240.. => 32,
-            224 if given == 8 => 4,
-            224.. => given.max(8),
-            192.. => given.max(24),
-            128.. => given.max(16),
-            _ => given.max(8),
+            224 if given_bits == 8 => 4,
+            224.. => given_bits.max(8),
+            192.. => given_bits.max(24),
+            128.. => given_bits.max(16),
+            _ => given_bits.max(8),
         },
     };
-    if !is_network && bits / 8 > given / 8 {
+    if !is_network && bits / 8 > given_bits / 8 {
         return None;
     }
     bytes.resize(4, 0);
@@ -298,7 +301,7 @@ fn parse_v4(input: &str, is_network: bool) -> Option<Inet> {
     Some(Inet::new(false, bits, address))
 }
 
-/// Reads a hardware address: six bytes in one of the usual forms.
+/// Parses a 6-byte MAC address in any of the formats that PostgreSQL accepts.
 pub fn parse_macaddr(input: &str) -> Result<[u8; 6]> {
     let invalid = || super::text::invalid_syntax("macaddr", input);
     let text = input.trim_matches(BLANKS);
@@ -318,9 +321,9 @@ pub fn parse_macaddr(input: &str) -> Result<[u8; 6]> {
         }
     } else {
         let width = parts[0].len();
-        let is_even = matches!((parts.len(), width), (1, 12) | (2, 6) | (3, 4))
+        let has_equal_groups = matches!((parts.len(), width), (1, 12) | (2, 6) | (3, 4))
             && parts.iter().all(|p| p.len() == width);
-        if !is_even {
+        if !has_equal_groups {
             return Err(invalid());
         }
         let digits = parts.concat();
@@ -329,7 +332,7 @@ pub fn parse_macaddr(input: &str) -> Result<[u8; 6]> {
     bytes.try_into().map_err(|_| invalid())
 }
 
-/// `08:00:2b:01:02:03`
+/// Displays a MAC address as `08:00:2b:01:02:03`.
 pub struct MacAddr<'a>(pub &'a [u8; 6]);
 
 impl fmt::Display for MacAddr<'_> {
@@ -346,7 +349,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_in_order_and_read_back() {
+    fn keys_preserve_order_and_round_trip() {
         let texts =
             ["0.0.0.0/0", "9.0.0.0", "10.0.0.0/8", "10.0.0.1/8", "10.0.0.0/16", "10.0.0.0", "10.0.0.1"];
         let more = ["10.128.0.0/9", "255.255.255.255", "::/0", "::1", "fe80::/10", "fe80::1/64", "fe80::1"];

@@ -1,18 +1,19 @@
-//! Total order and hash of values: what sorting, grouping, joins and indexes agree on.
+//! Total ordering and hashing of values. Sorts, grouping, joins and indexes all rely on these
+//! definitions, and values that compare equal must hash equally.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::hash::Hasher;
 
-use super::{Datum, Repr, TypeKind, jsonb, letters};
+use super::{Datum, Repr, TypeKind, case_mapping, jsonb};
 use crate::interrupt;
 
-/// bpchar without the trailing blanks that do not count.
+/// Removes trailing spaces, which are insignificant in bpchar.
 pub fn trim_blanks(text: &str) -> &str {
     text.trim_end_matches(' ')
 }
 
-/// [`trim_blanks`] of UTF-8.
+/// Like [`trim_blanks`], for UTF-8 bytes.
 #[inline]
 pub fn trim_blank_bytes(mut text: &[u8]) -> &[u8] {
     while let [rest @ .., b' '] = text {
@@ -21,22 +22,24 @@ pub fn trim_blank_bytes(mut text: &[u8]) -> &[u8] {
     text
 }
 
-/// What of a text counts where texts of its type are compared.
-pub fn counted(text: &str, kind: TypeKind) -> Cow<'_, str> {
+/// Returns the form in which a string is compared: without trailing spaces for bpchar, and in lower
+/// case for citext.
+pub fn comparison_text(text: &str, kind: TypeKind) -> Cow<'_, str> {
     match kind.repr() {
         Repr::Bpchar => trim_blanks(text).into(),
-        Repr::Citext => letters::to_lower(text).into(),
+        Repr::Citext => case_mapping::to_lower(text).into(),
         _ => text.into(),
     }
 }
 
-/// Order of floats: -0.0 equals 0.0, NaN equals itself and is above all.
+/// Compares floats as PostgreSQL does: -0.0 equals 0.0, and NaN equals itself and is greater than
+/// all other values.
 pub fn compare_f64(a: f64, b: f64) -> Ordering {
     a.partial_cmp(&b).unwrap_or_else(|| a.is_nan().cmp(&b.is_nan()))
 }
 
-/// Compares two values of one type. NULL equals NULL and is above all values (the order that arrays
-/// and default sorts use; operators never see NULL).
+/// Compares two values of the same type. NULL equals NULL and sorts last, as in array comparison
+/// and the default sort order. Comparison operators handle NULL before calling this.
 pub fn compare(a: &Datum, b: &Datum, kind: TypeKind) -> Ordering {
     use Datum::*;
     match (a, b) {
@@ -47,7 +50,7 @@ pub fn compare(a: &Datum, b: &Datum, kind: TypeKind) -> Ordering {
         (Int8(x), Int8(y)) | (Time(x), Time(y)) | (Timestamp(x), Timestamp(y)) => x.cmp(y),
         (Int2(x), Int2(y)) => x.cmp(y),
         (Text(x), Text(y)) if matches!(kind.repr(), Repr::Bpchar | Repr::Citext) => {
-            counted(x, kind).cmp(&counted(y, kind))
+            comparison_text(x, kind).cmp(&comparison_text(y, kind))
         }
         (Text(_), Text(_)) if matches!(kind, TypeKind::TsVector | TypeKind::TsQuery) => {
             crate::types::search_order::compare_search(a, b, kind)
@@ -71,8 +74,8 @@ pub fn compare(a: &Datum, b: &Datum, kind: TypeKind) -> Ordering {
         (Bits(x), Bits(y)) => x.compare(y),
         (Range(x), Range(y)) => x.compare(y),
         (Multirange(x), Multirange(y)) => x.compare(y),
-        (TimeTz(t, z), TimeTz(u, y)) => moment(*t, *z).cmp(&moment(*u, *y)),
-        // Figures have no order; this one only tells them apart.
+        (TimeTz(t, z), TimeTz(u, y)) => timetz_sort_key(*t, *z).cmp(&timetz_sort_key(*u, *y)),
+        // Geometric types have no SQL ordering. This arbitrary order only distinguishes values.
         (Geometry(x), Geometry(y)) => x
             .iter()
             .zip(y.iter())
@@ -92,7 +95,7 @@ pub fn compare(a: &Datum, b: &Datum, kind: TypeKind) -> Ordering {
         }
         (Record(x), Record(y)) => {
             for ((kind, p), (other, q)) in x.fields.iter().zip(&y.fields) {
-                // Anonymous records may differ in their types, of which the order is as good as any.
+                // Anonymous records may have different field types. Order them arbitrarily by type.
                 let order = if kind == other { compare(p, q, *kind) } else { kind.cmp(other) };
                 if order.is_ne() {
                     return order;
@@ -100,7 +103,7 @@ pub fn compare(a: &Datum, b: &Datum, kind: TypeKind) -> Ordering {
             }
             x.fields.len().cmp(&y.fields.len())
         }
-        // Numbers of different widths, which cross-type operators compare.
+        // Integers of different widths, as compared by cross-type operators.
         _ => match (a.as_i64(), b.as_i64()) {
             (Some(x), Some(y)) => x.cmp(&y),
             _ => unreachable!("values of one type share a representation: {a:?} and {b:?}"),
@@ -108,23 +111,23 @@ pub fn compare(a: &Datum, b: &Datum, kind: TypeKind) -> Ordering {
     }
 }
 
-/// A time with its offset as it orders: by when it is in Greenwich, then by the offset.
-pub fn moment(time: i64, west: i32) -> (i64, i32) {
+/// Returns the sort key of a timetz: the time in UTC, then the zone offset.
+pub fn timetz_sort_key(time: i64, west: i32) -> (i64, i32) {
     (time + i64::from(west) * 1_000_000, west)
 }
 
-/// Whether two values of one type are equal (NULL equals NULL).
+/// Returns true if two values of the same type are equal. NULL equals NULL.
 pub fn is_equal(a: &Datum, b: &Datum, kind: TypeKind) -> bool {
     interrupt::checkpoint();
     compare(a, b, kind).is_eq()
 }
 
-/// Feeds a value to a hasher such that equal values agree.
+/// Feeds a value to a hasher. Values that compare equal produce the same hash.
 pub fn hash_into<H: Hasher>(value: &Datum, kind: TypeKind, state: &mut H) {
     match value {
         Datum::Null => state.write_u8(0xff),
         Datum::Bool(v) => state.write_u8((*v).into()),
-        // One form for all integers, so that joins across widths may hash.
+        // All integer widths hash alike, so that cross-type joins can use hashing.
         Datum::Int2(v) => state.write_i64((*v).into()),
         Datum::Int4(v) | Datum::Date(v) => state.write_i64((*v).into()),
         Datum::Oid(v) => state.write_i64((*v).into()),
@@ -133,7 +136,7 @@ pub fn hash_into<H: Hasher>(value: &Datum, kind: TypeKind, state: &mut H) {
         Datum::Float8(v) => hash_f64(*v, state),
         Datum::Numeric(v) => v.hash_into(state),
         Datum::Text(v) => {
-            state.write(counted(v, kind).as_bytes());
+            state.write(comparison_text(v, kind).as_bytes());
             state.write_u8(0);
         }
         Datum::Bytea(v) => {
@@ -179,8 +182,8 @@ pub fn hash_into<H: Hasher>(value: &Datum, kind: TypeKind, state: &mut H) {
 fn hash_range<H: Hasher>(range: &super::range::Range, state: &mut H) {
     let bounds = range.bounds.as_ref().map(|(lower, upper)| [lower, upper]);
     for bound in bounds.into_iter().flatten() {
-        state.write_u8(bound.is_inside.into());
-        hash_into(bound.value.as_ref().unwrap_or(&Datum::Null), range.of, state);
+        state.write_u8(bound.is_inclusive.into());
+        hash_into(bound.value.as_ref().unwrap_or(&Datum::Null), range.subtype, state);
     }
 }
 
@@ -195,22 +198,22 @@ fn hash_f64<H: Hasher>(value: f64, state: &mut H) {
     state.write_u64(canonical.to_bits());
 }
 
-/// Hash of one value. The same on every run and node.
+/// Hashes a value. The result is the same in every process and on every node.
 pub fn hash(value: &Datum, kind: TypeKind) -> u64 {
     let mut hasher = StableHasher::default();
     hash_into(value, kind, &mut hasher);
     hasher.finish()
 }
 
-/// A fast hasher without a random seed, so that simulations replay: multiply and rotate per word,
-/// mixed well at the end.
+/// A fast, unseeded hasher, which keeps simulations deterministic. It rotates and multiplies once
+/// per word and applies a final avalanche step.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct StableHasher(u64);
 
 const MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
 
 impl StableHasher {
-    fn word(&mut self, word: u64) {
+    fn mix_word(&mut self, word: u64) {
         self.0 = (self.0.rotate_left(23) ^ word).wrapping_mul(MULTIPLIER);
     }
 }
@@ -219,31 +222,31 @@ impl Hasher for StableHasher {
     fn write(&mut self, bytes: &[u8]) {
         let mut chunks = bytes.chunks_exact(8);
         for chunk in &mut chunks {
-            self.word(u64::from_le_bytes(chunk.try_into().expect("eight bytes")));
+            self.mix_word(u64::from_le_bytes(chunk.try_into().expect("chunk has 8 bytes")));
         }
         let rest = chunks.remainder();
         if !rest.is_empty() {
             let mut last = [0u8; 8];
             last[..rest.len()].copy_from_slice(rest);
-            self.word(u64::from_le_bytes(last));
+            self.mix_word(u64::from_le_bytes(last));
         }
-        self.word(bytes.len() as u64);
+        self.mix_word(bytes.len() as u64);
     }
 
     fn write_u8(&mut self, v: u8) {
-        self.word(v.into());
+        self.mix_word(v.into());
     }
 
     fn write_u64(&mut self, v: u64) {
-        self.word(v);
+        self.mix_word(v);
     }
 
     fn write_i64(&mut self, v: i64) {
-        self.word(v as u64);
+        self.mix_word(v as u64);
     }
 
     fn write_usize(&mut self, v: usize) {
-        self.word(v as u64);
+        self.mix_word(v as u64);
     }
 
     fn finish(&self) -> u64 {

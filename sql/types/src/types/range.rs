@@ -1,4 +1,5 @@
-//! Ranges and sets of them (multiranges).
+//! Range and multirange types: canonical form, comparison, set operations and I/O. Follows
+//! PostgreSQL's `rangetypes.c` and `multirangetypes.c`.
 
 use std::cmp::Ordering;
 
@@ -6,7 +7,7 @@ use cairn_kv::encoding::Direction;
 use parking_lot::RwLock;
 
 use super::key::put_key;
-use super::record::{quote, take_field};
+use super::record::{quote_if_needed, take_field};
 use super::text::BLANKS;
 use super::{Datum, Repr, TextContext, Type, TypeKind, builtin, compare, parse_text, write_text};
 use crate::interrupt;
@@ -15,51 +16,49 @@ use crate::{Result, SqlError, SqlState};
 /// data_exception
 const DATA_EXCEPTION: SqlState = SqlState(*b"22000");
 
-/// The lower and the upper one.
+/// The lower and upper bound.
 type Bounds = (Bound, Bound);
 
-/// A range of the values of a type.
+/// A range value.
 #[derive(Clone, Debug)]
 pub struct Range {
-    /// The type of the values.
-    pub of: TypeKind,
-    /// Where it begins and ends; `None`: it is empty.
+    /// The element type.
+    pub subtype: TypeKind,
+    /// `None` for an empty range.
     pub bounds: Option<Bounds>,
 }
 
-/// An end of a range.
+/// A lower or upper bound of a range.
 #[derive(Clone, Debug)]
 pub struct Bound {
-    /// The value; `None`: there is no end.
+    /// `None` if this side is unbounded.
     pub value: Option<Datum>,
-    /// The value belongs to the range.
-    pub is_inside: bool,
+    pub is_inclusive: bool,
 }
 
 impl Bound {
-    /// An end that is none.
-    pub const OPEN: Bound = Bound { value: None, is_inside: false };
+    pub const UNBOUNDED: Bound = Bound { value: None, is_inclusive: false };
 }
 
-/// Ranges of the values of a type: in order, none empty, none touching the next.
+/// A multirange value.
 #[derive(Clone, Debug)]
 pub struct Multirange {
-    /// The type of the values.
-    pub of: TypeKind,
-    /// The ranges.
+    /// The element type.
+    pub subtype: TypeKind,
+    /// Sorted and non-empty. No two ranges overlap or are adjacent.
     pub ranges: Vec<Range>,
 }
 
 impl Multirange {
-    /// The order of multiranges: range by range.
+    /// Compares two multiranges lexicographically by their ranges.
     pub fn compare(&self, other: &Multirange) -> Ordering {
         let mut orders = self.ranges.iter().zip(&other.ranges).map(|(a, b)| a.compare(b));
         orders.find(|order| order.is_ne()).unwrap_or_else(|| self.ranges.len().cmp(&other.ranges.len()))
     }
 }
 
-/// Types of values, with those of their ranges and multiranges.
-const TYPES: [[TypeKind; 3]; 6] = [
+/// The built-in range types, each as `[subtype, range type, multirange type]`.
+const BUILTIN_RANGE_TYPES: [[TypeKind; 3]; 6] = [
     [builtin::Int4, builtin::Int4Range, builtin::Int4Multirange],
     [builtin::Int8, builtin::Int8Range, builtin::Int8Multirange],
     [builtin::Numeric, builtin::NumRange, builtin::NumMultirange],
@@ -68,64 +67,69 @@ const TYPES: [[TypeKind; 3]; 6] = [
     [builtin::Date, builtin::DateRange, builtin::DateMultirange],
 ];
 
-/// The same of the types that users made. Whatever reads a catalog puts those in it here: a type keeps its OID, and
-/// values are handled where no catalog is.
-static USERS: RwLock<Vec<[TypeKind; 3]>> = RwLock::new(Vec::new());
+/// The user-defined range types, in the same layout. They are registered here whenever a catalog is
+/// loaded, because values are also processed where no catalog is available. A process-wide registry
+/// works because a type never changes its OID.
+static USER_RANGE_TYPES: RwLock<Vec<[TypeKind; 3]>> = RwLock::new(Vec::new());
 
-/// Makes known a user's type of ranges, between that of their values and that of their multiranges.
-pub fn make_known(types: [TypeKind; 3]) {
-    let mut users = USERS.write();
-    match users.iter_mut().find(|known| known[1] == types[1]) {
-        Some(known) => *known = types,
-        None => users.push(types),
+/// Registers a user-defined range type, given as `[subtype, range type, multirange type]`.
+pub fn register_user_type(types: [TypeKind; 3]) {
+    let mut user_types = USER_RANGE_TYPES.write();
+    match user_types.iter_mut().find(|entry| entry[1] == types[1]) {
+        Some(entry) => *entry = types,
+        None => user_types.push(types),
     }
 }
 
-/// The types that go with one of ranges or of multiranges: of the values, of ranges, of multiranges.
-pub fn types_of(kind: TypeKind) -> Option<[TypeKind; 3]> {
+/// Returns `[subtype, range type, multirange type]` for a range or multirange type.
+pub fn related_types(kind: TypeKind) -> Option<[TypeKind; 3]> {
     if !matches!(kind.repr(), Repr::Range | Repr::Multirange) {
         return None;
     }
-    let is_meant = |types: &&[TypeKind; 3]| types[1..].iter().any(|own| own.oid() == kind.oid());
-    TYPES.iter().find(is_meant).copied().or_else(|| USERS.read().iter().find(is_meant).copied())
+    let is_match = |types: &&[TypeKind; 3]| types[1..].iter().any(|candidate| candidate.oid() == kind.oid());
+    BUILTIN_RANGE_TYPES
+        .iter()
+        .find(is_match)
+        .copied()
+        .or_else(|| USER_RANGE_TYPES.read().iter().find(is_match).copied())
 }
 
-/// The type of the values of a range type, or of a multirange type.
-pub fn values_of(kind: TypeKind) -> TypeKind {
-    types_of(kind).unwrap_or_else(|| unreachable!("{kind:?} is no type of ranges"))[0]
+/// Returns the subtype of a range or multirange type. Panics for other types.
+pub fn subtype_of(kind: TypeKind) -> TypeKind {
+    related_types(kind).unwrap_or_else(|| unreachable!("{kind:?} is not a range type"))[0]
 }
 
-/// The built-in types of ranges and multiranges of a type's values.
-pub fn over(kind: TypeKind) -> Option<[TypeKind; 3]> {
-    TYPES.iter().find(|types| types[0] == kind).copied()
+/// Returns `[subtype, range type, multirange type]` for the built-in range over `kind`, if there is
+/// one.
+pub fn builtin_for_subtype(kind: TypeKind) -> Option<[TypeKind; 3]> {
+    BUILTIN_RANGE_TYPES.iter().find(|types| types[0] == kind).copied()
 }
 
-/// Compares where two ranges begin.
-pub fn compare_lower(a: &Bound, b: &Bound, of: TypeKind) -> Ordering {
+pub fn compare_lower(a: &Bound, b: &Bound, subtype: TypeKind) -> Ordering {
     match (&a.value, &b.value) {
         (None, None) => Ordering::Equal,
         (None, _) => Ordering::Less,
         (_, None) => Ordering::Greater,
-        (Some(x), Some(y)) => compare(x, y, of).then_with(|| b.is_inside.cmp(&a.is_inside)),
+        (Some(x), Some(y)) => compare(x, y, subtype).then_with(|| b.is_inclusive.cmp(&a.is_inclusive)),
     }
 }
 
-/// Compares where two ranges end.
-pub fn compare_upper(a: &Bound, b: &Bound, of: TypeKind) -> Ordering {
+pub fn compare_upper(a: &Bound, b: &Bound, subtype: TypeKind) -> Ordering {
     match (&a.value, &b.value) {
         (None, None) => Ordering::Equal,
         (None, _) => Ordering::Greater,
         (_, None) => Ordering::Less,
-        (Some(x), Some(y)) => compare(x, y, of).then_with(|| a.is_inside.cmp(&b.is_inside)),
+        (Some(x), Some(y)) => compare(x, y, subtype).then_with(|| a.is_inclusive.cmp(&b.is_inclusive)),
     }
 }
 
-/// Whether a range that ends at `upper` lies wholly before one that begins at `lower`.
-fn is_before(upper: &Bound, lower: &Bound, of: TypeKind) -> bool {
+/// Returns true if a range that ends at `upper` lies entirely before a range that starts at
+/// `lower`.
+fn is_before(upper: &Bound, lower: &Bound, subtype: TypeKind) -> bool {
     match (&upper.value, &lower.value) {
-        (Some(x), Some(y)) => match compare(x, y, of) {
+        (Some(x), Some(y)) => match compare(x, y, subtype) {
             Ordering::Less => true,
-            Ordering::Equal => !(upper.is_inside && lower.is_inside),
+            Ordering::Equal => !(upper.is_inclusive && lower.is_inclusive),
             Ordering::Greater => false,
         },
         _ => false,
@@ -133,181 +137,185 @@ fn is_before(upper: &Bound, lower: &Bound, of: TypeKind) -> bool {
 }
 
 impl Range {
-    /// A range between two ends, in its canonical form.
-    pub fn new(of: TypeKind, lower: Bound, upper: Bound) -> Result<Range> {
+    /// Creates a range in canonical form. Fails if the lower bound is greater than the upper bound.
+    pub fn new(subtype: TypeKind, lower: Bound, upper: Bound) -> Result<Range> {
         let (mut lower, mut upper) = (lower, upper);
         if let (Some(from), Some(to)) = (&lower.value, &upper.value)
-            && compare(from, to, of).is_gt()
+            && compare(from, to, subtype).is_gt()
         {
             let message = "range lower bound must be less than or equal to range upper bound";
             return Err(SqlError::new(DATA_EXCEPTION, message));
         }
-        // Ranges of what can be counted begin with a value and end before one.
-        if let Some(from) = lower.value.as_ref().filter(|_| !lower.is_inside)
-            && let Some(next) = successor(from, of)?
+        // Discrete ranges are canonicalized to `[lower, upper)`.
+        if let Some(from) = lower.value.as_ref().filter(|_| !lower.is_inclusive)
+            && let Some(next) = successor(from, subtype)?
         {
-            lower = Bound { value: Some(next), is_inside: true };
+            lower = Bound { value: Some(next), is_inclusive: true };
         }
-        if let Some(to) = upper.value.as_ref().filter(|_| upper.is_inside)
-            && let Some(next) = successor(to, of)?
+        if let Some(to) = upper.value.as_ref().filter(|_| upper.is_inclusive)
+            && let Some(next) = successor(to, subtype)?
         {
-            upper = Bound { value: Some(next), is_inside: false };
+            upper = Bound { value: Some(next), is_inclusive: false };
         }
         let is_empty = match (&lower.value, &upper.value) {
             (Some(from), Some(to)) => {
-                let order = compare(from, to, of);
-                order.is_gt() || order.is_eq() && !(lower.is_inside && upper.is_inside)
+                let order = compare(from, to, subtype);
+                order.is_gt() || order.is_eq() && !(lower.is_inclusive && upper.is_inclusive)
             }
             _ => false,
         };
-        lower.is_inside &= lower.value.is_some();
-        upper.is_inside &= upper.value.is_some();
-        Ok(Range { of, bounds: (!is_empty).then_some((lower, upper)) })
+        lower.is_inclusive &= lower.value.is_some();
+        upper.is_inclusive &= upper.value.is_some();
+        Ok(Range { subtype, bounds: (!is_empty).then_some((lower, upper)) })
     }
 
-    /// A range without values.
-    pub fn empty(of: TypeKind) -> Range {
-        Range { of, bounds: None }
+    pub fn empty(subtype: TypeKind) -> Range {
+        Range { subtype, bounds: None }
     }
 
-    /// Bytes of memory, roughly.
+    /// Returns the approximate heap size in bytes.
     pub fn heap_size(&self) -> usize {
         let end = |bound: &Bound| bound.value.as_ref().map_or(0, Datum::heap_size);
         96 + self.bounds.as_ref().map_or(0, |(lower, upper)| end(lower) + end(upper))
     }
 
-    /// Whether a value belongs to it.
-    pub fn has(&self, value: &Datum) -> bool {
+    pub fn contains_value(&self, value: &Datum) -> bool {
         self.bounds.as_ref().is_some_and(|(lower, upper)| {
-            let above = lower.value.as_ref().is_none_or(|from| match compare(from, value, self.of) {
+            let above = lower.value.as_ref().is_none_or(|from| match compare(from, value, self.subtype) {
                 Ordering::Less => true,
-                Ordering::Equal => lower.is_inside,
+                Ordering::Equal => lower.is_inclusive,
                 Ordering::Greater => false,
             });
             above
-                && upper.value.as_ref().is_none_or(|to| match compare(value, to, self.of) {
+                && upper.value.as_ref().is_none_or(|to| match compare(value, to, self.subtype) {
                     Ordering::Less => true,
-                    Ordering::Equal => upper.is_inside,
+                    Ordering::Equal => upper.is_inclusive,
                     Ordering::Greater => false,
                 })
         })
     }
 
-    /// Whether all of another one belongs to it.
+    /// Returns true if `other` lies entirely within this range (`@>`).
     pub fn contains(&self, other: &Range) -> bool {
         match (&self.bounds, &other.bounds) {
             (_, None) => true,
             (None, _) => false,
             (Some(a), Some(b)) => {
-                compare_lower(&a.0, &b.0, self.of).is_le() && compare_upper(&a.1, &b.1, self.of).is_ge()
+                compare_lower(&a.0, &b.0, self.subtype).is_le()
+                    && compare_upper(&a.1, &b.1, self.subtype).is_ge()
             }
         }
     }
 
-    /// Whether both have a value.
+    /// Returns true if the ranges have a value in common (`&&`).
     pub fn overlaps(&self, other: &Range) -> bool {
-        self.both(other)
-            .is_some_and(|(a, b)| !is_before(&a.1, &b.0, self.of) && !is_before(&b.1, &a.0, self.of))
+        self.both_bounds(other).is_some_and(|(a, b)| {
+            !is_before(&a.1, &b.0, self.subtype) && !is_before(&b.1, &a.0, self.subtype)
+        })
     }
 
-    /// Whether it lies wholly before another one.
+    /// Returns true if this range is strictly left of `other` (`<<`).
     pub fn precedes(&self, other: &Range) -> bool {
-        self.both(other).is_some_and(|(a, b)| is_before(&a.1, &b.0, self.of))
+        self.both_bounds(other).is_some_and(|(a, b)| is_before(&a.1, &b.0, self.subtype))
     }
 
-    /// Whether it does not extend beyond another one's end (`&<`).
+    /// Returns true if this range does not extend to the right of `other` (`&<`).
     pub fn ends_within(&self, other: &Range) -> bool {
-        self.both(other).is_some_and(|(a, b)| compare_upper(&a.1, &b.1, self.of).is_le())
+        self.both_bounds(other).is_some_and(|(a, b)| compare_upper(&a.1, &b.1, self.subtype).is_le())
     }
 
-    /// Whether it does not extend before another one's beginning (`&>`).
+    /// Returns true if this range does not extend to the left of `other` (`&>`).
     pub fn begins_within(&self, other: &Range) -> bool {
-        self.both(other).is_some_and(|(a, b)| compare_lower(&a.0, &b.0, self.of).is_ge())
+        self.both_bounds(other).is_some_and(|(a, b)| compare_lower(&a.0, &b.0, self.subtype).is_ge())
     }
 
-    /// Whether one begins just where the other one ends.
+    /// Returns true if one range starts exactly where the other ends (`-|-`).
     pub fn is_adjacent(&self, other: &Range) -> bool {
         let meets = |upper: &Bound, lower: &Bound| match (&upper.value, &lower.value) {
-            (Some(x), Some(y)) => compare(x, y, self.of).is_eq() && upper.is_inside != lower.is_inside,
+            (Some(x), Some(y)) => {
+                compare(x, y, self.subtype).is_eq() && upper.is_inclusive != lower.is_inclusive
+            }
             _ => false,
         };
-        self.both(other).is_some_and(|(a, b)| meets(&a.1, &b.0) || meets(&b.1, &a.0))
+        self.both_bounds(other).is_some_and(|(a, b)| meets(&a.1, &b.0) || meets(&b.1, &a.0))
     }
 
-    fn both<'a>(&'a self, other: &'a Range) -> Option<(&'a Bounds, &'a Bounds)> {
+    /// Returns the bounds of both ranges, or `None` if either is empty.
+    fn both_bounds<'a>(&'a self, other: &'a Range) -> Option<(&'a Bounds, &'a Bounds)> {
         self.bounds.as_ref().zip(other.bounds.as_ref())
     }
 
-    /// The least range that contains both.
+    /// Returns the smallest range that contains both ranges.
     pub fn merge(&self, other: &Range) -> Range {
-        let Some((a, b)) = self.both(other) else {
+        let Some((a, b)) = self.both_bounds(other) else {
             return if self.bounds.is_some() { self.clone() } else { other.clone() };
         };
-        let lower = if compare_lower(&a.0, &b.0, self.of).is_le() { &a.0 } else { &b.0 };
-        let upper = if compare_upper(&a.1, &b.1, self.of).is_ge() { &a.1 } else { &b.1 };
-        Range { of: self.of, bounds: Some((lower.clone(), upper.clone())) }
+        let lower = if compare_lower(&a.0, &b.0, self.subtype).is_le() { &a.0 } else { &b.0 };
+        let upper = if compare_upper(&a.1, &b.1, self.subtype).is_ge() { &a.1 } else { &b.1 };
+        Range { subtype: self.subtype, bounds: Some((lower.clone(), upper.clone())) }
     }
 
-    /// The values of both together.
+    /// Returns the union. Fails if it would not be contiguous.
     pub fn union(&self, other: &Range) -> Result<Range> {
-        if self.both(other).is_some() && !self.overlaps(other) && !self.is_adjacent(other) {
+        if self.both_bounds(other).is_some() && !self.overlaps(other) && !self.is_adjacent(other) {
             return Err(SqlError::new(DATA_EXCEPTION, "result of range union would not be contiguous"));
         }
         Ok(self.merge(other))
     }
 
-    /// The values that both have.
     pub fn intersection(&self, other: &Range) -> Range {
-        match self.both(other) {
+        match self.both_bounds(other) {
             Some((a, b)) if self.overlaps(other) => {
-                let lower = if compare_lower(&a.0, &b.0, self.of).is_ge() { &a.0 } else { &b.0 };
-                let upper = if compare_upper(&a.1, &b.1, self.of).is_le() { &a.1 } else { &b.1 };
-                Range { of: self.of, bounds: Some((lower.clone(), upper.clone())) }
+                let lower = if compare_lower(&a.0, &b.0, self.subtype).is_ge() { &a.0 } else { &b.0 };
+                let upper = if compare_upper(&a.1, &b.1, self.subtype).is_le() { &a.1 } else { &b.1 };
+                Range { subtype: self.subtype, bounds: Some((lower.clone(), upper.clone())) }
             }
-            _ => Range::empty(self.of),
+            _ => Range::empty(self.subtype),
         }
     }
 
-    /// What is before another one, and what is behind it.
-    pub fn without(&self, other: &Range) -> (Range, Range) {
-        let (Some((a, b)), true) = (self.both(other), self.overlaps(other)) else {
-            return (self.clone(), Range::empty(self.of));
+    /// Subtracts `other` and returns the parts to its left and right. If the ranges do not overlap,
+    /// returns this range and an empty one.
+    pub fn subtract(&self, other: &Range) -> (Range, Range) {
+        let (Some((a, b)), true) = (self.both_bounds(other), self.overlaps(other)) else {
+            return (self.clone(), Range::empty(self.subtype));
         };
-        let turned = |bound: &Bound| Bound { value: bound.value.clone(), is_inside: !bound.is_inside };
-        let before = match compare_lower(&a.0, &b.0, self.of) {
-            Ordering::Less => Some((a.0.clone(), turned(&b.0))),
+        let complement =
+            |bound: &Bound| Bound { value: bound.value.clone(), is_inclusive: !bound.is_inclusive };
+        let before = match compare_lower(&a.0, &b.0, self.subtype) {
+            Ordering::Less => Some((a.0.clone(), complement(&b.0))),
             _ => None,
         };
-        let behind = match compare_upper(&a.1, &b.1, self.of) {
-            Ordering::Greater => Some((turned(&b.1), a.1.clone())),
+        let after = match compare_upper(&a.1, &b.1, self.subtype) {
+            Ordering::Greater => Some((complement(&b.1), a.1.clone())),
             _ => None,
         };
-        (Range { of: self.of, bounds: before }, Range { of: self.of, bounds: behind })
+        (Range { subtype: self.subtype, bounds: before }, Range { subtype: self.subtype, bounds: after })
     }
 
-    /// [`Range::without`] where one range is left.
+    /// Returns the difference. Fails if it would not be contiguous.
     pub fn difference(&self, other: &Range) -> Result<Range> {
-        let (before, behind) = self.without(other);
-        match (&before.bounds, &behind.bounds) {
+        let (before, after) = self.subtract(other);
+        match (&before.bounds, &after.bounds) {
             (Some(_), Some(_)) => {
                 Err(SqlError::new(DATA_EXCEPTION, "result of range difference would not be contiguous"))
             }
-            (None, Some(_)) => Ok(behind),
+            (None, Some(_)) => Ok(after),
             _ => Ok(before),
         }
     }
 
-    /// The order of ranges: by where they begin, then by where they end; an empty one is first.
+    /// Compares by lower bound, then by upper bound. An empty range sorts first.
     pub fn compare(&self, other: &Range) -> Ordering {
-        match self.both(other) {
+        match self.both_bounds(other) {
             None => self.bounds.is_some().cmp(&other.bounds.is_some()),
             Some((a, b)) => {
-                compare_lower(&a.0, &b.0, self.of).then_with(|| compare_upper(&a.1, &b.1, self.of))
+                compare_lower(&a.0, &b.0, self.subtype).then_with(|| compare_upper(&a.1, &b.1, self.subtype))
             }
         }
     }
 
-    /// Appends bytes in the order of [`Range::compare`], none of which begins another one's.
+    /// Appends a prefix-free key encoding that sorts in the order of [`Range::compare`].
     pub fn put_key(&self, out: &mut Vec<u8>) {
         let Some((lower, upper)) = &self.bounds else { return out.push(0) };
         out.push(1);
@@ -316,18 +324,19 @@ impl Range {
                 None => out.push(if is_lower { 0 } else { 2 }),
                 Some(value) => {
                     out.push(1);
-                    put_key(out, value, self.of, Direction::Asc, false);
-                    out.push((bound.is_inside != is_lower).into());
+                    put_key(out, value, self.subtype, Direction::Asc, false);
+                    out.push((bound.is_inclusive != is_lower).into());
                 }
             }
         }
     }
 }
 
-/// The next value of a type whose values can be counted.
-fn successor(value: &Datum, of: TypeKind) -> Result<Option<Datum>> {
-    // Money and its like are the same values.
-    if !matches!(of, TypeKind::Int4 | TypeKind::Int8 | TypeKind::Date) {
+/// Returns the next value of a discrete type. Returns `None` for other types and for infinite
+/// dates.
+fn successor(value: &Datum, subtype: TypeKind) -> Result<Option<Datum>> {
+    // Check the type, not the datum: money and similar types are also held as integers.
+    if !matches!(subtype, TypeKind::Int4 | TypeKind::Int8 | TypeKind::Date) {
         return Ok(None);
     }
     let out_of_range = |name| SqlError::new(SqlState::NUMERIC_OUT_OF_RANGE, format!("{name} out of range"));
@@ -346,27 +355,27 @@ pub fn write(range: &Range, context: &TextContext, out: &mut Vec<u8>) {
     let value = |bound: &Bound, out: &mut Vec<u8>| {
         if let Some(value) = &bound.value {
             let start = out.len();
-            write_text(value, Type::new(range.of), context, out);
-            quote(start, out, b"()[]");
+            write_text(value, Type::new(range.subtype), context, out);
+            quote_if_needed(start, out, b"()[]");
         }
     };
-    out.push(if lower.is_inside { b'[' } else { b'(' });
+    out.push(if lower.is_inclusive { b'[' } else { b'(' });
     value(lower, out);
     out.push(b',');
     value(upper, out);
-    out.push(if upper.is_inside { b']' } else { b')' });
+    out.push(if upper.is_inclusive { b']' } else { b')' });
 }
 
-/// Reads a range.
-pub fn parse(input: &str, of: TypeKind, context: &TextContext) -> Result<Range> {
+/// Parses a range literal.
+pub fn parse(input: &str, subtype: TypeKind, context: &TextContext) -> Result<Range> {
     let malformed = |detail: &str| {
         SqlError::new(SqlState::INVALID_TEXT, format!("malformed range literal: \"{input}\"")).detail(detail)
     };
     let mut rest = input.trim_matches(BLANKS);
     if rest.eq_ignore_ascii_case("empty") {
-        return Ok(Range::empty(of));
+        return Ok(Range::empty(subtype));
     }
-    let range = take(&mut rest, of, context, &malformed)?;
+    let range = take_range(&mut rest, subtype, context, &malformed)?;
     if rest.trim_matches(BLANKS).is_empty() {
         Ok(range)
     } else {
@@ -374,14 +383,14 @@ pub fn parse(input: &str, of: TypeKind, context: &TextContext) -> Result<Range> 
     }
 }
 
-/// Takes a range that is not written `empty` from the front.
-pub fn take(
+/// Consumes a range literal other than `empty` from the front of `rest`.
+pub fn take_range(
     rest: &mut &str,
-    of: TypeKind,
+    subtype: TypeKind,
     context: &TextContext,
     malformed: &dyn Fn(&str) -> SqlError,
 ) -> Result<Range> {
-    let is_lower_inside = rest.starts_with('[');
+    let lower_inclusive = rest.starts_with('[');
     *rest = rest.strip_prefix(['[', '(']).ok_or_else(|| malformed("Missing left parenthesis or bracket."))?;
     let end = |text| take_field(text, &[')', ']']).ok_or_else(|| malformed("Unexpected end of input."));
     let (lower, after) = end(*rest)?;
@@ -391,15 +400,17 @@ pub fn take(
     if rest.starts_with(',') {
         return Err(malformed("Too many commas."));
     }
-    let is_upper_inside = rest.starts_with(']');
+    let upper_inclusive = rest.starts_with(']');
     *rest = &rest[1..];
-    let value = |text: Option<String>| text.map(|text| parse_text(&text, Type::new(of), context)).transpose();
-    let lower = Bound { value: value(lower)?, is_inside: is_lower_inside };
-    Range::new(of, lower, Bound { value: value(upper)?, is_inside: is_upper_inside })
+    let value =
+        |text: Option<String>| text.map(|text| parse_text(&text, Type::new(subtype), context)).transpose();
+    let lower = Bound { value: value(lower)?, is_inclusive: lower_inclusive };
+    Range::new(subtype, lower, Bound { value: value(upper)?, is_inclusive: upper_inclusive })
 }
 
-/// Ranges in order, without empty ones, those that touch joined: what a multirange holds.
-pub fn joined(mut ranges: Vec<Range>) -> Vec<Range> {
+/// Builds the contents of a multirange: drops empty ranges, sorts the rest and merges those that
+/// overlap or are adjacent.
+pub fn normalize(mut ranges: Vec<Range>) -> Vec<Range> {
     ranges.retain(|range| range.bounds.is_some());
     ranges.sort_by(|a, b| {
         interrupt::checkpoint();
@@ -416,8 +427,8 @@ pub fn joined(mut ranges: Vec<Range>) -> Vec<Range> {
     out
 }
 
-/// Appends the text form of several: `{[1,5),[7,8)}`.
-pub fn write_many(ranges: &[Range], context: &TextContext, out: &mut Vec<u8>) {
+/// Appends the text form of a multirange: `{[1,5),[7,8)}`.
+pub fn write_multirange(ranges: &[Range], context: &TextContext, out: &mut Vec<u8>) {
     out.push(b'{');
     for (i, range) in ranges.iter().enumerate() {
         interrupt::checkpoint();
@@ -427,16 +438,17 @@ pub fn write_many(ranges: &[Range], context: &TextContext, out: &mut Vec<u8>) {
     out.push(b'}');
 }
 
-/// Bits that say in binary forms what a range is like.
+/// Bits of the flags byte in the binary form, as in PostgreSQL's `rangetypes.h`.
 mod flag {
     pub const EMPTY: u8 = 1;
-    pub const LOWER_INSIDE: u8 = 2;
-    pub const UPPER_INSIDE: u8 = 4;
-    pub const NO_LOWER: u8 = 8;
-    pub const NO_UPPER: u8 = 16;
+    pub const LOWER_INCLUSIVE: u8 = 2;
+    pub const UPPER_INCLUSIVE: u8 = 4;
+    pub const LOWER_UNBOUNDED: u8 = 8;
+    pub const UPPER_UNBOUNDED: u8 = 16;
 }
 
-/// Appends a binary form: what the range is like, then each end's value behind its length, as `put` writes it.
+/// Appends the binary form: the flags byte, then each finite bound with a length prefix. `put`
+/// encodes the bound values.
 pub fn encode<E>(
     range: &Range,
     out: &mut Vec<u8>,
@@ -447,52 +459,55 @@ pub fn encode<E>(
         return Ok(());
     };
     let flags = [
-        (lower.is_inside, flag::LOWER_INSIDE),
-        (upper.is_inside, flag::UPPER_INSIDE),
-        (lower.value.is_none(), flag::NO_LOWER),
-        (upper.value.is_none(), flag::NO_UPPER),
+        (lower.is_inclusive, flag::LOWER_INCLUSIVE),
+        (upper.is_inclusive, flag::UPPER_INCLUSIVE),
+        (lower.value.is_none(), flag::LOWER_UNBOUNDED),
+        (upper.value.is_none(), flag::UPPER_UNBOUNDED),
     ];
-    out.push(flags.iter().filter(|(holds, _)| *holds).map(|(_, flag)| flag).sum());
+    out.push(flags.iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag).sum());
     for value in [lower, upper].into_iter().filter_map(|bound| bound.value.as_ref()) {
         let at = out.len();
         out.extend_from_slice(&[0; 4]);
-        put(value, range.of, out)?;
+        put(value, range.subtype, out)?;
         let length = (out.len() - at - 4) as i32;
         out[at..at + 4].copy_from_slice(&length.to_be_bytes());
     }
     Ok(())
 }
 
-/// Reads what [`encode`] wrote. `None`: it is malformed.
+/// Decodes the output of [`encode`]. Returns `None` if it is malformed.
 pub fn decode(
     mut input: &[u8],
-    of: TypeKind,
+    subtype: TypeKind,
     take: impl Fn(&[u8], TypeKind) -> Result<Datum>,
 ) -> Result<Option<Range>> {
     let Some((flags, rest)) = input.split_first() else { return Ok(None) };
     input = rest;
     let has = |flag| flags & flag != 0;
     if has(flag::EMPTY) {
-        return Ok(input.is_empty().then(|| Range::empty(of)));
+        return Ok(input.is_empty().then(|| Range::empty(subtype)));
     }
     let mut ends = Vec::with_capacity(2);
-    for (is_open, is_inside) in [(flag::NO_LOWER, flag::LOWER_INSIDE), (flag::NO_UPPER, flag::UPPER_INSIDE)] {
-        if has(is_open) {
-            ends.push(Bound::OPEN);
+    for (unbounded, is_inclusive) in
+        [(flag::LOWER_UNBOUNDED, flag::LOWER_INCLUSIVE), (flag::UPPER_UNBOUNDED, flag::UPPER_INCLUSIVE)]
+    {
+        if has(unbounded) {
+            ends.push(Bound::UNBOUNDED);
             continue;
         }
         let Some((length, rest)) = input.split_first_chunk() else { return Ok(None) };
         let length = usize::try_from(i32::from_be_bytes(*length)).unwrap_or(usize::MAX);
         let Some((value, rest)) = rest.split_at_checked(length) else { return Ok(None) };
-        ends.push(Bound { value: Some(take(value, of)?), is_inside: has(is_inside) });
+        ends.push(Bound { value: Some(take(value, subtype)?), is_inclusive: has(is_inclusive) });
         input = rest;
     }
-    let [lower, upper] = ends.try_into().expect("there are two ends");
-    if input.is_empty() { Range::new(of, lower, upper).map(Some) } else { Ok(None) }
+    let [lower, upper] = ends.try_into().expect("a range has two bounds");
+    if input.is_empty() { Range::new(subtype, lower, upper).map(Some) } else { Ok(None) }
 }
 
-/// Appends a binary form of several: their count, then each behind its length.
-pub fn encode_many<E>(
+/// Appends the binary form of a multirange: the number of ranges, then each range with a length
+/// prefix.
+pub fn encode_multirange<E>(
     ranges: &[Range],
     out: &mut Vec<u8>,
     put: impl Fn(&Datum, TypeKind, &mut Vec<u8>) -> Result<(), E>,
@@ -508,10 +523,10 @@ pub fn encode_many<E>(
     Ok(())
 }
 
-/// Reads what [`encode_many`] wrote.
-pub fn decode_many(
+/// Decodes the output of [`encode_multirange`]. Returns `None` if it is malformed.
+pub fn decode_multirange(
     input: &[u8],
-    of: TypeKind,
+    subtype: TypeKind,
     take: impl Fn(&[u8], TypeKind) -> Result<Datum>,
 ) -> Result<Option<Multirange>> {
     let Some((count, mut input)) = input.split_first_chunk() else { return Ok(None) };
@@ -521,15 +536,15 @@ pub fn decode_many(
         let Some((length, rest)) = input.split_first_chunk() else { return Ok(None) };
         let length = usize::try_from(i32::from_be_bytes(*length)).unwrap_or(usize::MAX);
         let Some((range, rest)) = rest.split_at_checked(length) else { return Ok(None) };
-        let Some(range) = decode(range, of, &take)? else { return Ok(None) };
+        let Some(range) = decode(range, subtype, &take)? else { return Ok(None) };
         ranges.push(range);
         input = rest;
     }
-    Ok(input.is_empty().then(|| Multirange { of, ranges: joined(ranges) }))
+    Ok(input.is_empty().then(|| Multirange { subtype, ranges: normalize(ranges) }))
 }
 
-/// Reads a multirange.
-pub fn parse_many(input: &str, of: TypeKind, context: &TextContext) -> Result<Vec<Range>> {
+/// Parses a multirange literal.
+pub fn parse_multirange(input: &str, subtype: TypeKind, context: &TextContext) -> Result<Vec<Range>> {
     let malformed = |detail: &str| {
         SqlError::new(SqlState::INVALID_TEXT, format!("malformed multirange literal: \"{input}\""))
             .detail(detail)
@@ -553,9 +568,9 @@ pub fn parse_many(input: &str, of: TypeKind, context: &TextContext) -> Result<Ve
         }
         if rest.get(..5).is_some_and(|word| word.eq_ignore_ascii_case("empty")) {
             rest = &rest[5..];
-            ranges.push(Range::empty(of));
+            ranges.push(Range::empty(subtype));
         } else if rest.starts_with(['[', '(']) {
-            ranges.push(take(&mut rest, of, context, &malformed)?);
+            ranges.push(take_range(&mut rest, subtype, context, &malformed)?);
         } else {
             return Err(malformed("Expected range start."));
         }
@@ -565,7 +580,7 @@ pub fn parse_many(input: &str, of: TypeKind, context: &TextContext) -> Result<Ve
         }
     }
     if rest[1..].trim_matches(BLANKS).is_empty() {
-        Ok(joined(ranges))
+        Ok(normalize(ranges))
     } else {
         Err(malformed("Junk after closing right brace."))
     }

@@ -1,4 +1,4 @@
-//! Composite values and their text form: `(1,"a b",)`.
+//! Composite values, their text form (`(1,"a b",)`), and the registry of anonymous record types.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,12 +11,13 @@ use super::{Array, Datum, Repr, Type, TypeKind, parse_text, write_text};
 use crate::interrupt;
 use crate::{Result, SqlError, SqlState};
 
-/// A composite value: its fields with their types, so that it can be handled without its own type.
+/// A composite value. Each field carries its type, so the value can be processed without looking up
+/// the composite type.
 #[derive(Clone, Debug)]
 pub struct Record {
-    /// In order.
     pub fields: Vec<(TypeKind, Datum)>,
-    /// Texts: the names of the fields, where the value is a row of a query and its type does not tell.
+    /// The field names as a text array, if the value is a query row whose type does not provide
+    /// them.
     pub names: Option<Arc<Array>>,
     /// Levels of records in this value, itself included.
     nesting: usize,
@@ -58,64 +59,68 @@ impl Datum {
 /// A field of a composite type.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Field {
-    /// Name.
     pub name: String,
-    /// Type.
     pub ty: Type,
-    /// The domain whose values it has.
+    /// OID of the field's domain, if it has one.
     pub domain: Option<u32>,
 }
 
 impl Field {
-    /// A field that is of no domain.
+    /// Creates a field without a domain.
     pub fn new(name: impl Into<String>, ty: Type) -> Field {
         Field { name: name.into(), ty, domain: None }
     }
 }
 
-/// What rows without a type of their own are made of. The modifier of a type `record` is a number here, as with PostgreSQL.
-static SHAPES: RwLock<Shapes> = RwLock::new(Shapes { all: Vec::new(), numbers: BTreeMap::new() });
+/// Process-wide registry of the field lists of anonymous record types. As in PostgreSQL, the typmod
+/// of a `record` type is an index into this registry.
+static RECORD_TYPES: RwLock<RecordTypeRegistry> =
+    RwLock::new(RecordTypeRegistry { by_typmod: Vec::new(), typmods: BTreeMap::new() });
 
-struct Shapes {
-    all: Vec<Arc<[Field]>>,
-    numbers: BTreeMap<Arc<[Field]>, i32>,
+struct RecordTypeRegistry {
+    by_typmod: Vec<Arc<[Field]>>,
+    typmods: BTreeMap<Arc<[Field]>, i32>,
 }
 
-/// How many shapes are kept for rows that statements make: whoever writes ever new ones must not fill the memory.
-const MAX_SHAPES: usize = 8192;
+/// Limit on the record types that are registered for row expressions, so that a client cannot
+/// exhaust memory by sending new ones.
+const MAX_RECORD_TYPES: usize = 8192;
 
 impl Type {
-    /// `record` with the columns of a function: there are no more of them than such functions for each type that they go with.
+    /// Returns a `record` type for a function's output columns. No limit applies, because there is
+    /// at most one per function and combination of argument types.
     pub fn record_of(fields: &[Field]) -> Type {
-        Type::shaped(fields, usize::MAX)
+        Type::register_record(fields, usize::MAX)
     }
 
-    /// `record` with the fields of a row, as long as there is room to know them.
+    /// Returns a `record` type for a row expression. If the registry is full, returns plain
+    /// `record`, whose fields are unknown.
     pub fn row_of(fields: &[Field]) -> Type {
-        Type::shaped(fields, MAX_SHAPES)
+        Type::register_record(fields, MAX_RECORD_TYPES)
     }
 
-    fn shaped(fields: &[Field], most: usize) -> Type {
-        let known = SHAPES.read().numbers.get(fields).copied();
-        let modifier = known.unwrap_or_else(|| {
-            let mut shapes = SHAPES.write();
-            let number = shapes.all.len();
-            if number >= most {
+    fn register_record(fields: &[Field], limit: usize) -> Type {
+        let existing = RECORD_TYPES.read().typmods.get(fields).copied();
+        let modifier = existing.unwrap_or_else(|| {
+            let mut registry = RECORD_TYPES.write();
+            let number = registry.by_typmod.len();
+            if number >= limit {
                 return -1;
             }
-            // Another one may have added it meanwhile: two numbers for a shape do no harm.
+            // Another thread may have registered the same fields in the meantime. A duplicate entry
+            // is harmless.
             let shape: Arc<[Field]> = fields.into();
-            shapes.all.push(shape.clone());
-            shapes.numbers.insert(shape, number as i32);
+            registry.by_typmod.push(shape.clone());
+            registry.typmods.insert(shape, number as i32);
             number as i32
         });
         Type { kind: TypeKind::Record, modifier }
     }
 
-    /// The fields of such a type.
+    /// Returns the fields of a registered anonymous record type.
     pub fn record_fields(self) -> Option<Arc<[Field]>> {
         let number = usize::try_from(self.modifier).ok().filter(|_| self.kind == TypeKind::Record)?;
-        SHAPES.read().all.get(number).cloned()
+        RECORD_TYPES.read().by_typmod.get(number).cloned()
     }
 }
 
@@ -131,14 +136,14 @@ pub fn write(record: &Record, context: &TextContext, out: &mut Vec<u8>) {
         }
         let start = out.len();
         write_text(value, Type::new(*kind), context, out);
-        quote(start, out, b"()");
+        quote_if_needed(start, out, b"()");
     }
     out.push(b')');
 }
 
-/// Quotes what was appended from `start` where the text of a field, or of a range's end, needs it. `brackets`: what may
-/// stand around them.
-pub fn quote(start: usize, out: &mut Vec<u8>, brackets: &[u8]) {
+/// Quotes and escapes the record field or range bound in `out[start..]` if needed. `brackets` lists
+/// the enclosing characters, which also force quoting.
+pub fn quote_if_needed(start: usize, out: &mut Vec<u8>, brackets: &[u8]) {
     let special = |b: &u8| {
         matches!(b, b'"' | b'\\' | b',') || brackets.contains(b) || b.is_ascii_whitespace() || *b == 0x0b
     };
@@ -180,7 +185,7 @@ pub fn parse(input: &str, kind: TypeKind, context: &TextContext) -> Result<Datum
             None => Datum::Null,
             Some(text) => parse_text(&text, field.ty, context)?,
         };
-        values.push((field.ty.kind, context.belonging(value, field.domain)?));
+        values.push((field.ty.kind, context.check_domain(value, field.domain)?));
     }
     let rest = rest.strip_prefix(')').ok_or_else(|| malformed("Too many columns."))?;
     if !rest.trim_matches(BLANKS).is_empty() {
@@ -189,7 +194,8 @@ pub fn parse(input: &str, kind: TypeKind, context: &TextContext) -> Result<Datum
     Ok(Datum::record(values))
 }
 
-/// Takes the text of one field, nothing for NULL, and what is behind it: a comma, or what closes the whole.
+/// Parses one field. Returns its text (`None` for NULL) and the remaining input, which starts with
+/// a comma or a `closing` character. Returns `None` if the input ends first.
 pub fn take_field<'a>(text: &'a str, closing: &[char]) -> Option<(Option<String>, &'a str)> {
     if text.starts_with(',') || text.starts_with(closing) {
         return Some((None, text));

@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 
 use super::builtin::TsVector;
-use super::search::{Query, Vector};
+use super::text_search::{TsQueryExpr, TsVectorData};
 use super::{Datum, TypeKind};
 use crate::{Result, interrupt};
 
@@ -16,78 +16,81 @@ pub fn compare_search(a: &Datum, b: &Datum, kind: TypeKind) -> Ordering {
     if text(a) == text(b) {
         return Ordering::Equal;
     }
-    // Values were validated on input. The texts keep the order total should one not parse.
-    (key(a, kind).ok(), text(a)).cmp(&(key(b, kind).ok(), text(b)))
+    // Values were validated on input. Comparing the texts keeps the order total even if one fails
+    // to parse.
+    (sort_key(a, kind).ok(), text(a)).cmp(&(sort_key(b, kind).ok(), text(b)))
 }
 
-pub fn key(value: &Datum, kind: TypeKind) -> Result<Vec<u8>> {
-    let shown = text(value);
+pub fn sort_key(value: &Datum, kind: TypeKind) -> Result<Vec<u8>> {
+    let source = text(value);
     if kind == TsVector {
-        return Ok(of_document(&Vector::parse(shown)?));
+        return Ok(tsvector_key(&TsVectorData::parse(source)?));
     }
-    let mut key = Query::parse(shown)?.as_ref().map_or_else(Vec::new, of_query);
-    // Those that differ in nothing but weights are not equal here.
-    key.extend(shown.bytes());
+    let mut key = TsQueryExpr::parse(source)?.as_ref().map_or_else(Vec::new, tsquery_key);
+    // Append the text, so that queries that differ only in weights are not equal.
+    key.extend(source.bytes());
     Ok(key)
 }
 
-/// Whatever is inverted comes the sooner the greater it is.
-fn of_document(document: &Vector) -> Vec<u8> {
-    let (mut room, mut words) = (0_usize, Vec::new());
+/// Builds the sort key of a `tsvector`. Fields that sort in descending order are bitwise inverted.
+fn tsvector_key(document: &TsVectorData) -> Vec<u8> {
+    let (mut size, mut words) = (0_usize, Vec::new());
     for lexeme in &document.0 {
         interrupt::checkpoint();
-        let places = lexeme.places.len();
-        room += lexeme.word.len();
-        if places > 0 {
-            room = room.next_multiple_of(2) + 2 * (places + 1);
+        let position_count = lexeme.positions.len();
+        size += lexeme.word.len();
+        if position_count > 0 {
+            size = size.next_multiple_of(2) + 2 * (position_count + 1);
         }
-        words.push(u8::from(places == 0));
+        words.push(u8::from(position_count == 0));
         words.extend(lexeme.word.bytes().chain([0]));
-        words.extend((!places).to_be_bytes());
-        for place in &lexeme.places {
-            words.extend((!place.at).to_be_bytes().into_iter().chain([!place.weight]));
+        words.extend((!position_count).to_be_bytes());
+        for position in &lexeme.positions {
+            words.extend((!position.position).to_be_bytes().into_iter().chain([!position.weight]));
         }
     }
     let count = document.0.len();
-    [&(room + 4 * count).to_be_bytes()[..], &count.to_be_bytes()[..], &words[..]].concat()
+    [&(size + 4 * count).to_be_bytes()[..], &count.to_be_bytes()[..], &words[..]].concat()
 }
 
-fn of_query(query: &Query) -> Vec<u8> {
-    let (mut count, mut room, mut parts) = (0_usize, 0_usize, Vec::new());
+fn tsquery_key(query: &TsQueryExpr) -> Vec<u8> {
+    let (mut count, mut size, mut parts) = (0_usize, 0_usize, Vec::new());
     query.visit(&mut |part| {
         count += 1;
-        if let Query::Word { word, .. } = part {
-            room += word.len() + 1;
+        if let TsQueryExpr::Word { word, .. } = part {
+            size += word.len() + 1;
         }
     });
-    put_parts(query, &mut parts);
-    [&count.to_be_bytes()[..], &room.to_be_bytes()[..], &parts[..]].concat()
+    encode_nodes(query, &mut parts);
+    [&count.to_be_bytes()[..], &size.to_be_bytes()[..], &parts[..]].concat()
 }
 
-/// Operators come before words, and the right side counts before the left one.
-fn put_parts(query: &Query, out: &mut Vec<u8>) {
+/// Appends the nodes in prefix order. Operators sort before lexemes, and the right operand is
+/// compared before the left.
+fn encode_nodes(query: &TsQueryExpr, out: &mut Vec<u8>) {
     let (rank, sides) = match query {
-        Query::Phrase(left, right, _) => (0, [Some(right), Some(left)]),
-        Query::Or(left, right) => (1, [Some(right), Some(left)]),
-        Query::And(left, right) => (2, [Some(right), Some(left)]),
-        Query::Not(inner) => (3, [Some(inner), None]),
-        Query::Word { .. } => (4, [None, None]),
+        TsQueryExpr::Phrase(left, right, _) => (0, [Some(right), Some(left)]),
+        TsQueryExpr::Or(left, right) => (1, [Some(right), Some(left)]),
+        TsQueryExpr::And(left, right) => (2, [Some(right), Some(left)]),
+        TsQueryExpr::Not(inner) => (3, [Some(inner), None]),
+        TsQueryExpr::Word { .. } => (4, [None, None]),
     };
     out.push(rank);
-    sides.into_iter().flatten().for_each(|side| put_parts(side, out));
+    sides.into_iter().flatten().for_each(|side| encode_nodes(side, out));
     match query {
-        Query::Phrase(.., distance) => out.extend((!*distance).to_be_bytes()),
-        Query::Word { word, .. } => {
-            // As a signed number, the greatest first.
-            out.extend((checksum(word) ^ 0x7fff_ffff).to_be_bytes());
+        TsQueryExpr::Phrase(.., distance) => out.extend((!*distance).to_be_bytes()),
+        TsQueryExpr::Word { word, .. } => {
+            // The checksum sorts as a signed integer, in descending order.
+            out.extend((legacy_crc32(word) ^ 0x7fff_ffff).to_be_bytes());
             out.extend(word.bytes().chain([0]));
         }
         _ => {}
     }
 }
 
-/// PostgreSQL's checksum of a word, which has the steps of CRC-32 but shifts the other way between them.
-fn checksum(word: &str) -> u32 {
+/// Computes PostgreSQL's legacy CRC-32 of a lexeme. It uses the standard CRC-32 table but shifts in
+/// the opposite direction.
+fn legacy_crc32(word: &str) -> u32 {
     let step = |byte: u32| (0..8).fold(byte, |sum, _| (sum >> 1) ^ ((sum & 1) * 0xedb8_8320));
     !word.bytes().fold(u32::MAX, |sum, byte| step((sum >> 24) ^ u32::from(byte)) ^ (sum << 8))
 }

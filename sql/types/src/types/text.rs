@@ -1,18 +1,19 @@
-//! Text input and output of every type.
+//! Text input and output of all types: the equivalent of PostgreSQL's `typinput` and `typoutput`
+//! functions. Simple types are handled here, and the others are dispatched to their modules.
 
 use std::sync::Arc;
 
 use super::context::TextContext;
 use super::hstore::Hstore;
-use super::search::{Query, Vector};
+use super::text_search::{TsQueryExpr, TsVectorData};
 use super::{
-    Datum, Multirange, Repr, Type, TypeKind, array, bits, configuration, datetime, float, geometry, interval,
-    modifier, name, network, numeric, procedure, range, record, snapshot, word,
+    Datum, Multirange, Repr, Type, TypeKind, array, bits, datetime, float, geometry, interval, modifier,
+    name, network, numeric, packed64, range, record, regconfig, regproc, snapshot,
 };
 use crate::interrupt::{self, Interruptible};
 use crate::{Result, SqlError, SqlState};
 
-/// Appends the text form of a value that is not NULL (nothing for NULL).
+/// Appends the text form of a value. Appends nothing for NULL.
 pub fn write_text(value: &Datum, ty: Type, context: &TextContext, out: &mut Vec<u8>) {
     interrupt::checkpoint();
     match value {
@@ -20,7 +21,7 @@ pub fn write_text(value: &Datum, ty: Type, context: &TextContext, out: &mut Vec<
         Datum::Bool(v) => out.push(if *v { b't' } else { b'f' }),
         Datum::Int2(v) => write_i64((*v).into(), out),
         Datum::Int4(v) => write_i64((*v).into(), out),
-        Datum::Int8(v) if ty.kind.repr() == Repr::Word => word::write(*v, ty.kind, out),
+        Datum::Int8(v) if ty.kind.repr() == Repr::Packed64 => packed64::write(*v, ty.kind, out),
         Datum::Int8(v) => write_i64(*v, out),
         Datum::Float4(v) => float::write_f32(*v, context.extra_float_digits, out),
         Datum::Float8(v) => float::write_f64(*v, context.extra_float_digits, out),
@@ -30,7 +31,7 @@ pub fn write_text(value: &Datum, ty: Type, context: &TextContext, out: &mut Vec<
         Datum::Char(0) => {}
         Datum::Char(v) if v.is_ascii() => out.push(*v),
         Datum::Char(v) => out.extend_from_slice(format!("\\{v:03o}").as_bytes()),
-        Datum::Date(v) => datetime::show_date(*v, context, out),
+        Datum::Date(v) => datetime::format_date(*v, context, out),
         Datum::Time(v) => datetime::write_time(*v, out),
         Datum::TimeTz(time, west) => {
             datetime::write_time(*time, out);
@@ -38,7 +39,7 @@ pub fn write_text(value: &Datum, ty: Type, context: &TextContext, out: &mut Vec<
         }
         Datum::Timestamp(v) => {
             let zone = (ty.kind.repr() == Repr::TimestampTz).then_some(&context.time_zone);
-            datetime::show_timestamp(*v, zone, context, out);
+            datetime::format_timestamp(*v, zone, context, out);
         }
         Datum::Interval(v) => interval::write(v, context, out),
         Datum::Geometry(v) => geometry::write(v, ty.kind, context.extra_float_digits, out),
@@ -51,9 +52,10 @@ pub fn write_text(value: &Datum, ty: Type, context: &TextContext, out: &mut Vec<
         Datum::MacAddr(v) => out.extend_from_slice(network::MacAddr(v).to_string().as_bytes()),
         Datum::Bits(v) => out.extend_from_slice(v.to_string().as_bytes()),
         Datum::Range(v) => range::write(v, context, out),
-        Datum::Multirange(v) => range::write_many(&v.ranges, context, out),
+        Datum::Multirange(v) => range::write_multirange(&v.ranges, context, out),
         Datum::Array(a) => {
-            // A polymorphic result's type says less than the array itself.
+            // A polymorphic result type may not match the array, so prefer the array's own element
+            // type.
             let kind = if ty.kind.element() == Some(a.element) {
                 ty.kind
             } else {
@@ -64,7 +66,7 @@ pub fn write_text(value: &Datum, ty: Type, context: &TextContext, out: &mut Vec<
     }
 }
 
-/// The text form as a string; `None` for NULL.
+/// Returns the text form of a value, or `None` for NULL.
 pub fn text_of(value: &Datum, ty: Type, context: &TextContext) -> Option<Arc<str>> {
     match value {
         Datum::Null => None,
@@ -77,8 +79,9 @@ pub fn text_of(value: &Datum, ty: Type, context: &TextContext) -> Option<Arc<str
     }
 }
 
-/// Like [`text_of`], for a value in an error message. Returns "..." if an interrupt stops the conversion:
-/// the text of a small nested record can be huge, because quoting doubles it at each level.
+/// Like [`text_of`], for a value in an error message. Returns "..." if an interrupt stops the
+/// conversion: the text of a small nested record can be huge, because quoting doubles it at each
+/// level.
 pub fn text_for_message(value: &Datum, ty: Type, context: &TextContext) -> Option<Arc<str>> {
     interrupt::catch(|| Ok(text_of(value, ty, context))).unwrap_or_else(|_| Some("...".into()))
 }
@@ -133,21 +136,22 @@ fn write_uuid(value: &[u8; 16], out: &mut Vec<u8>) {
     }
 }
 
-/// A label; its place where the labels are not at hand, as for what is stored.
-pub(super) fn write_label(place: i64, kind: TypeKind, context: &TextContext, out: &mut Vec<u8>) {
-    match context.labels(kind).and_then(|labels| labels.at(place)) {
+/// Appends the name of an enum label. If the labels are unavailable, as for stored text, appends
+/// its position.
+pub(super) fn write_label(position: i64, kind: TypeKind, context: &TextContext, out: &mut Vec<u8>) {
+    match context.labels(kind).and_then(|labels| labels.by_position(position)) {
         Some(label) => out.extend_from_slice(label.name.as_bytes()),
-        None => write_i64(place, out),
+        None => write_i64(position, out),
     }
 }
 
-/// The place of a label, as [`write_label`] wrote it.
+/// Parses the output of [`write_label`] and returns the label's position.
 pub(super) fn parse_label(input: &str, kind: TypeKind, context: &TextContext) -> Result<i64> {
-    let place = match context.labels(kind) {
-        Some(labels) => labels.named(input).map(|label| label.place),
+    let position = match context.labels(kind) {
+        Some(labels) => labels.by_name(input).map(|label| label.position),
         None => input.parse().ok(),
     };
-    place.ok_or_else(|| {
+    position.ok_or_else(|| {
         let name = context.type_name(kind);
         SqlError::new(SqlState::INVALID_TEXT, format!("invalid input value for enum {name}: \"{input}\""))
     })
@@ -155,14 +159,14 @@ pub(super) fn parse_label(input: &str, kind: TypeKind, context: &TextContext) ->
 
 fn write_oid(oid: u32, kind: TypeKind, context: &TextContext, out: &mut Vec<u8>) {
     let names = context.names.as_deref();
-    let shown = match kind {
+    let display_name = match kind {
         TypeKind::Oid | TypeKind::Xid | TypeKind::Cid => None,
         TypeKind::Regoper | TypeKind::Regoperator if oid == 0 => None,
         _ if oid == 0 => Some("-".to_owned()),
         TypeKind::Regclass => names.and_then(|n| n.relation_name(oid)),
         TypeKind::Regtype => context.domain_name(oid).or_else(|| {
             context.type_of(oid).map(|k| match k {
-                // Without a modifier the SQL name is meant.
+                // `regtype` has no modifier, so print the plain SQL name.
                 TypeKind::Bpchar | TypeKind::BpcharArray | TypeKind::Bit | TypeKind::BitArray => {
                     super::bare_name(k)
                 }
@@ -170,23 +174,24 @@ fn write_oid(oid: u32, kind: TypeKind, context: &TextContext, out: &mut Vec<u8>)
             })
         }),
         TypeKind::Regproc | TypeKind::Regprocedure | TypeKind::Regoper | TypeKind::Regoperator => {
-            procedure::show(oid, kind, context)
+            regproc::format(oid, kind, context)
         }
         TypeKind::Regnamespace => names.and_then(|n| n.schema_name(oid)),
         TypeKind::Regrole => names.and_then(|n| n.role_name(oid)),
-        TypeKind::Regconfig => configuration::name(oid).map(str::to_owned),
+        TypeKind::Regconfig => regconfig::name(oid).map(str::to_owned),
         _ => None,
     };
-    match shown {
-        Some(shown) => out.extend_from_slice(shown.as_bytes()),
+    match display_name {
+        Some(display_name) => out.extend_from_slice(display_name.as_bytes()),
         None => write_i64(oid.into(), out),
     }
 }
 
-/// What input passes over around values. Other blanks that Unicode has belong to them.
+/// The whitespace that input functions skip around a value. Other Unicode whitespace is part of the
+/// value.
 pub const BLANKS: [char; 6] = [' ', '\t', '\n', '\x0b', '\x0c', '\r'];
 
-/// 22P02 `invalid input syntax for type …`.
+/// Returns the error `invalid input syntax for type ...` (22P02).
 pub fn invalid_syntax(type_name: &str, input: &str) -> SqlError {
     SqlError::new(SqlState::INVALID_TEXT, format!("invalid input syntax for type {type_name}: \"{input}\""))
 }
@@ -205,7 +210,7 @@ fn parse_int<T: TryFrom<i64>>(input: &str, type_name: &str) -> Result<T> {
     })
 }
 
-/// Parses a value's text form; the type's modifier applies as in an assignment.
+/// Parses the text form of a value and applies the type modifier with assignment semantics.
 pub fn parse_text(input: &str, ty: Type, context: &TextContext) -> Result<Datum> {
     interrupt::checkpoint();
     let value = match ty.kind.repr() {
@@ -225,20 +230,22 @@ pub fn parse_text(input: &str, ty: Type, context: &TextContext) -> Result<Datum>
         }
         Repr::Jsonb => Datum::Jsonb(super::jsonb::Jsonb::parse(input)?),
         Repr::JsonPath => Datum::text(super::jsonpath::parse(input)?.to_string()),
-        Repr::Search if ty.kind == TypeKind::TsQuery => {
-            Datum::text(Query::parse(input)?.map_or(String::new(), |query| query.to_string()))
+        Repr::CanonicalText if ty.kind == TypeKind::TsQuery => {
+            Datum::text(TsQueryExpr::parse(input)?.map_or(String::new(), |query| query.to_string()))
         }
-        Repr::Search if ty.kind == TypeKind::Hstore => Datum::text(Hstore::parse(input)?.to_string()),
-        Repr::Search if ty.kind == TypeKind::TsVector => Datum::text(Vector::parse(input)?.to_string()),
-        Repr::Search => Datum::text(snapshot::Snapshot::parse(input, ty.kind)?.to_string()),
+        Repr::CanonicalText if ty.kind == TypeKind::Hstore => Datum::text(Hstore::parse(input)?.to_string()),
+        Repr::CanonicalText if ty.kind == TypeKind::TsVector => {
+            Datum::text(TsVectorData::parse(input)?.to_string())
+        }
+        Repr::CanonicalText => Datum::text(snapshot::XidSnapshot::parse(input, ty.kind)?.to_string()),
         Repr::Inet => Datum::Inet(network::parse_inet(input, ty.kind == TypeKind::Cidr)?),
         Repr::MacAddr => Datum::MacAddr(network::parse_macaddr(input)?),
         Repr::Bits => Datum::Bits(Arc::new(bits::parse(input)?)),
-        Repr::Range => Datum::Range(Arc::new(range::parse(input, range::values_of(ty.kind), context)?)),
+        Repr::Range => Datum::Range(Arc::new(range::parse(input, range::subtype_of(ty.kind), context)?)),
         Repr::Multirange => {
-            let of = range::values_of(ty.kind);
-            let ranges = range::parse_many(input, of, context)?;
-            Datum::Multirange(Arc::new(Multirange { of, ranges }))
+            let subtype = range::subtype_of(ty.kind);
+            let ranges = range::parse_multirange(input, subtype, context)?;
+            Datum::Multirange(Arc::new(Multirange { subtype, ranges }))
         }
         Repr::Name => Datum::text(truncate_name(input)),
         Repr::Char => Datum::Char(parse_char(input)),
@@ -254,13 +261,13 @@ pub fn parse_text(input: &str, ty: Type, context: &TextContext) -> Result<Datum>
         Repr::Interval => {
             Datum::Interval(interval::parse(input, modifier::interval_fields(ty.modifier), context)?)
         }
-        Repr::Word => Datum::Int8(word::parse(input, ty.kind)?),
+        Repr::Packed64 => Datum::Int8(packed64::parse(input, ty.kind)?),
         Repr::Geometry => geometry::parse(input, ty.kind)?,
         Repr::Uuid => Datum::Uuid(parse_uuid(input).ok_or_else(|| invalid_syntax("uuid", input))?),
         Repr::Oid => Datum::Oid(match ty.kind {
-            TypeKind::Xid | TypeKind::Cid => word::parse_xid(input) as u32,
+            TypeKind::Xid | TypeKind::Cid => packed64::parse_xid(input) as u32,
             TypeKind::Oid => parse_oid(input, ty.kind.name())?,
-            kind => parse_reg(input, kind, context)?,
+            kind => parse_oid_alias(input, kind, context)?,
         }),
         Repr::Enum => Datum::Enum(parse_label(input, ty.kind, context)?),
         Repr::Array => return array::parse(input, ty, context),
@@ -276,11 +283,11 @@ pub fn parse_text(input: &str, ty: Type, context: &TextContext) -> Result<Datum>
     modifier::coerce(value, ty, false)
 }
 
-/// A boolean's spellings: unambiguous prefixes of true, false, yes, no, on, off, and 1, 0.
+/// Parses a boolean: 1, 0, or an unambiguous prefix of true, false, yes, no, on or off.
 pub fn parse_bool(input: &str) -> Option<bool> {
     let text = input.trim_matches(BLANKS);
-    let is = |word: &str, least: usize| {
-        text.len() >= least
+    let is = |word: &str, min_len: usize| {
+        text.len() >= min_len
             && text.len() <= word.len()
             && word.as_bytes()[..text.len()].eq_ignore_ascii_case(text.as_bytes())
     };
@@ -293,12 +300,12 @@ pub fn parse_bool(input: &str) -> Option<bool> {
     }
 }
 
-/// Cuts a name to 63 bytes.
+/// Truncates an identifier to at most 63 bytes, at a character boundary.
 pub fn truncate_name(input: &str) -> &str {
     &input[..input.floor_char_boundary(63)]
 }
 
-/// A byte, which may stand there as three octal digits: `\\377`.
+/// Parses a `"char"`: the first byte of the input, or an octal escape such as `\377`.
 fn parse_char(input: &str) -> u8 {
     match input.as_bytes() {
         [b'\\', high @ b'0'..=b'3', middle @ b'0'..=b'7', low @ b'0'..=b'7'] => {
@@ -324,7 +331,8 @@ fn parse_oid(input: &str, type_name: &str) -> Result<u32> {
     }
 }
 
-/// Splits `schema.name`, lower-casing what is not quoted.
+/// Splits a qualified name into its parts and lower-cases the unquoted ones. Returns `None` for
+/// invalid syntax.
 pub fn split_name(input: &str) -> Option<Vec<String>> {
     let mut parts = Vec::new();
     let mut rest = input.trim_matches(BLANKS);
@@ -364,7 +372,7 @@ pub fn split_name(input: &str) -> Option<Vec<String>> {
     }
 }
 
-fn parse_reg(input: &str, kind: TypeKind, context: &TextContext) -> Result<u32> {
+fn parse_oid_alias(input: &str, kind: TypeKind, context: &TextContext) -> Result<u32> {
     let text = input.trim_matches(BLANKS);
     if text == "-" && !matches!(kind, TypeKind::Regoper | TypeKind::Regoperator) {
         return Ok(0);
@@ -374,17 +382,17 @@ fn parse_reg(input: &str, kind: TypeKind, context: &TextContext) -> Result<u32> 
     }
     let undefined = |state, message: String| Err(SqlError::new(state, message));
     if kind == TypeKind::Regconfig {
-        return configuration::oid(text);
+        return regconfig::oid(text);
     }
     if kind == TypeKind::Regtype {
         let element = text.trim_end().strip_suffix("[]");
         let domain = split_name(element.unwrap_or(text)).and_then(|parts| match parts.as_slice() {
-            [name] => context.names.as_ref()?.domain_named(None, name),
-            [schema, name] => context.names.as_ref()?.domain_named(Some(schema), name),
+            [name] => context.names.as_ref()?.domain_by_name(None, name),
+            [schema, name] => context.names.as_ref()?.domain_by_name(Some(schema), name),
             _ => None,
         });
         if let Some(domain) = domain {
-            return Ok(if element.is_some() { super::domain::array_over(domain) } else { domain });
+            return Ok(if element.is_some() { super::domain::array_oid(domain) } else { domain });
         }
         return match name::parse_type(text, context.names.as_deref()) {
             Some(ty) => Ok(ty.oid()),
@@ -392,7 +400,7 @@ fn parse_reg(input: &str, kind: TypeKind, context: &TextContext) -> Result<u32> 
         };
     }
     if matches!(kind, TypeKind::Regprocedure | TypeKind::Regoper | TypeKind::Regoperator) {
-        return procedure::parse(text, kind, context);
+        return regproc::parse(text, kind, context);
     }
     let parts =
         split_name(text).ok_or_else(|| SqlError::new(SqlState::INVALID_NAME, "invalid name syntax"))?;
@@ -413,12 +421,15 @@ fn parse_reg(input: &str, kind: TypeKind, context: &TextContext) -> Result<u32> 
             ),
         },
         TypeKind::Regproc => {
-            let users = names.map_or(Vec::new(), |names| names.routines_named(schema, object));
-            // PostgreSQL's own functions are in pg_catalog; those of extensions may be in any schema.
-            let is_elsewhere = schema.is_some_and(|schema| schema != "pg_catalog")
-                && crate::types::facts::FUNCTIONS.named(object).next().is_some();
-            let builtins = super::procedure::builtins().functions;
-            match (builtins.named(object).first().copied().filter(|_| !is_elsewhere), users.as_slice()) {
+            let user_defined = names.map_or(Vec::new(), |names| names.routines_by_name(schema, object));
+            // Core functions are only in pg_catalog. Extension functions may be in any schema.
+            let wrong_schema = schema.is_some_and(|schema| schema != "pg_catalog")
+                && crate::types::bootstrap::FUNCTIONS.named(object).next().is_some();
+            let builtins = super::regproc::builtins().functions;
+            match (
+                builtins.oids_by_name(object).first().copied().filter(|_| !wrong_schema),
+                user_defined.as_slice(),
+            ) {
                 (Some(oid), []) if !builtins.is_ambiguous(object) => Ok(oid),
                 (None, [(oid, _)]) => Ok(*oid),
                 (None, []) => {
@@ -441,7 +452,7 @@ fn parse_reg(input: &str, kind: TypeKind, context: &TextContext) -> Result<u32> 
     }
 }
 
-/// Parses bytea, hex or escape.
+/// Parses bytea in hex or escape format.
 pub fn parse_bytea(input: &str) -> Result<Vec<u8>> {
     if let Some(hex) = input.strip_prefix("\\x") {
         let mut bytes = Vec::with_capacity(hex.len() / 2);
@@ -508,7 +519,7 @@ fn parse_uuid(input: &str) -> Option<[u8; 16]> {
         let high = char::from(bytes.next()?).to_digit(16)?;
         let low = char::from(bytes.next()?).to_digit(16)?;
         *byte = (high << 4 | low) as u8;
-        // A hyphen may stand behind every group of four digits.
+        // A hyphen is allowed after any group of four digits.
         if i % 2 == 1 && i < 15 && bytes.peek() == Some(&b'-') {
             bytes.next();
         }
@@ -516,14 +527,14 @@ fn parse_uuid(input: &str) -> Option<[u8; 16]> {
     bytes.next().is_none().then_some(value)
 }
 
-/// Largest text a function builds (PostgreSQL's limit of a value).
-pub const MAX_TEXT: usize = 0x3fff_ffff;
+/// Maximum size of a result string in bytes: 1 GiB minus 1, as in PostgreSQL.
+pub const MAX_TEXT_BYTES: usize = 0x3fff_ffff;
 
 pub fn too_large() -> SqlError {
     SqlError::new(SqlState::PROGRAM_LIMIT, "requested length too large")
 }
 
-/// Fails where a text has become too long.
+/// Returns an error if `bytes` exceeds the maximum size of a string.
 pub fn check_length(bytes: usize) -> Result<()> {
-    if bytes > MAX_TEXT { Err(too_large()) } else { Ok(()) }
+    if bytes > MAX_TEXT_BYTES { Err(too_large()) } else { Ok(()) }
 }

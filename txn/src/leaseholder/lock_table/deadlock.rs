@@ -1,106 +1,112 @@
-//! Circles of waiting transactions, and how they are broken.
+//! Deadlock detection within one lock table.
 //!
-//! A request waits for holders that keep it out, and for requests before it in the queue that would. Where only its place
-//! in the queue closes a circle, it need not be broken: somebody is let pass, as PostgreSQL does.
+//! A request waits for conflicting holders (*hard* edges) and for conflicting requests ahead of it
+//! in an object's queue (*soft* edges). If a cycle contains a soft edge, reordering the queue may
+//! break it without aborting anything, as in PostgreSQL's `deadlock.c`.
 
 use std::collections::BTreeSet;
 
-use super::{Entry, HashedKey, Inner, LockEntry, Owner, Requester};
-use crate::Cycle;
-use crate::strength::Strengths;
+use super::{HashedKey, Inner, KeyLocks, LockEntry, LockOwner, Requester};
+use crate::DeadlockCycle;
+use crate::strength::StrengthSet;
 
-/// A circle of waiting transactions: each waits for the next one, and the last for the first.
-pub struct Circle {
-    owners: Vec<Owner>,
-    /// Those of them that wait only because of their place in a queue, the last first.
-    soft: Vec<Owner>,
+/// A cycle in the wait-for graph. Each transaction waits for the next, and the last for the first.
+pub struct OwnerCycle {
+    owners: Vec<LockOwner>,
+    /// The members that wait only because of their queue position, in reverse order.
+    soft: Vec<LockOwner>,
 }
 
-/// A transaction that is reached, by its place in the list of who waits for it, and whether that one waits for it because
-/// of a lock that it holds.
-type Reached = (Owner, usize, bool);
+/// A transaction reached by the search, the index of its waiter in the search list, and whether
+/// that edge is hard.
+type SearchNode = (LockOwner, usize, bool);
 
 impl Inner {
-    /// Whether a holder lets go of nothing while another transaction waits.
-    fn are_one(&self, holder: &Requester, waiter: &Requester) -> bool {
-        holder.owner == waiter.owner || !self.may_have_ended(holder.owner) && holder.is_one_with(waiter)
+    /// Returns whether `holder` cannot release anything while `waiter` waits.
+    fn is_same_party(&self, holder: &Requester, waiter: &Requester) -> bool {
+        holder.owner == waiter.owner || !self.may_have_ended(holder.owner) && holder.is_same_party(waiter)
     }
 
-    /// Whether a holder's session may go on without it: and wait until its intents are resolved, or the word of its end has come.
-    fn may_have_ended(&self, owner: Owner) -> bool {
-        self.adopted.contains_key(&owner) || self.settled.contains(&owner)
+    /// Returns whether a holder's session may have moved on to another transaction, which can wait
+    /// until this one's intents are resolved or its end is reported.
+    fn may_have_ended(&self, owner: LockOwner) -> bool {
+        self.discovered.contains_key(&owner) || self.validated.contains(&owner)
     }
 
-    /// Where `owner` waits, and its place in the queue there.
-    fn place(&self, owner: Owner) -> Option<(&Entry, usize)> {
+    /// Returns the entry that `owner` waits for, and its position in the queue.
+    fn queue_position(&self, owner: LockOwner) -> Option<(&KeyLocks, usize)> {
         let (key, hash) = self.waiting.keys.get(&owner)?;
         let entry = self.find(key, *hash)?;
-        // Mostly it has just come, and is the last.
+        // Search from the back: usually it has just been queued.
         let position = entry.queue.iter().rposition(|request| request.who.owner == owner)?;
         Some((entry, position))
     }
 
-    /// A circle of waiting through `owner`.
+    /// Finds a cycle through `owner`.
     ///
-    /// However long a queue is, hardly anybody in it need be followed. Whoever waits there waits for nothing but this key,
-    /// so what a request waits for by way of others in the queue are holders, and mostly it waits for all of those by itself.
-    pub(super) fn circle(&self, owner: Owner) -> Option<Circle> {
-        let (own_entry, own_position) = self.place(owner)?;
+    /// Hardly any member of a queue has to be visited, however long it is. Those members wait only
+    /// for this key, so a request can reach only the key's holders through them, and usually it
+    /// waits for all of those directly.
+    pub(super) fn find_cycle(&self, owner: LockOwner) -> Option<OwnerCycle> {
+        let (own_entry, own_position) = self.queue_position(owner)?;
         let own = &own_entry.queue[own_position];
-        let mut reached: Vec<Reached> = vec![(owner, 0, true)];
-        let mut known = BTreeSet::from([owner]);
-        let mut followed: BTreeSet<(&[u8], Strengths)> = BTreeSet::new();
+        let mut reached: Vec<SearchNode> = vec![(owner, 0, true)];
+        let mut visited = BTreeSet::from([owner]);
+        let mut expanded: BTreeSet<(&[u8], StrengthSet)> = BTreeSet::new();
         let mut next = 0;
         while let Some((waiter, ..)) = reached.get(next).copied() {
             next += 1;
-            let Some((entry, position)) = self.place(waiter) else { continue };
+            let Some((entry, position)) = self.queue_position(waiter) else { continue };
             let strength = entry.queue[position].strength;
             let is_behind = std::ptr::eq(entry, own_entry) && own_position < position;
-            let (wanted, waits_for_own) = entry.wanted(position, is_behind.then_some(own_position));
+            let (strengths, waits_for_own) =
+                entry.transitive_strengths(position, is_behind.then_some(own_position));
             let others = || entry.holders.iter().filter(move |hold| hold.who.owner != waiter);
             if waits_for_own {
-                return Some(circle_of(&reached, next - 1, false));
+                return Some(build_cycle(&reached, next - 1, false));
             }
-            let own_hold =
-                others().find(|hold| hold.strengths.exclude_any(wanted) && self.are_one(&hold.who, &own.who));
+            let own_hold = others().find(|hold| {
+                hold.strengths.conflicts_with_any(strengths) && self.is_same_party(&hold.who, &own.who)
+            });
             if let Some(hold) = own_hold {
-                return Some(circle_of(&reached, next - 1, hold.strengths.exclude(strength)));
+                return Some(build_cycle(&reached, next - 1, hold.strengths.conflicts_with(strength)));
             }
-            if !followed.insert((&entry.key.0[..], wanted)) {
+            if !expanded.insert((&entry.key.0[..], strengths)) {
                 continue;
             }
-            for hold in others().filter(|hold| hold.strengths.exclude_any(wanted)) {
-                if let Some(other) = self.waiting.of(&hold.who)
+            for hold in others().filter(|hold| hold.strengths.conflicts_with_any(strengths)) {
+                if let Some(other) = self.waiting.waiter_for(&hold.who)
                     && (other == hold.who.owner || !self.may_have_ended(hold.who.owner))
-                    && known.insert(other)
+                    && visited.insert(other)
                 {
-                    reached.push((other, next - 1, hold.strengths.exclude(strength)));
+                    reached.push((other, next - 1, hold.strengths.conflicts_with(strength)));
                 }
             }
         }
-        let blocked = own_entry.blocked_before(own_position)?;
-        Some(Circle { owners: vec![owner, blocked], soft: vec![owner] })
+        let blocked = own_entry.find_blocked_predecessor(own_position)?;
+        Some(OwnerCycle { owners: vec![owner, blocked], soft: vec![owner] })
     }
 
-    /// Lets one of those pass that wait only because of their place in a queue, if `owner` waits in no circle then.
-    pub(super) fn let_pass(&mut self, owner: Owner, circle: &Circle) -> bool {
-        for passing in &circle.soft {
-            let (key, hash) = self.waiting.keys[passing].clone();
-            let (from, to) = self.move_to_front(*passing, &key, hash);
-            if from != to && self.circle(owner).is_none() && self.circle(*passing).is_none() {
-                self.settle(&key, hash);
+    /// Tries to break the cycle by moving a member with a soft edge to the front of its queue.
+    /// Returns whether that left `owner` in no cycle.
+    pub(super) fn try_reorder(&mut self, owner: LockOwner, cycle: &OwnerCycle) -> bool {
+        for candidate in &cycle.soft {
+            let (key, hash) = self.waiting.keys[candidate].clone();
+            let (from, to) = self.move_to_front(*candidate, &key, hash);
+            if from != to && self.find_cycle(owner).is_none() && self.find_cycle(*candidate).is_none() {
+                self.grant_waiters(&key, hash);
                 return true;
             }
-            let entry = self.find_mut(&key, hash).expect("it waits for it");
-            let request = entry.queue.remove(to).expect("it was moved there");
+            let entry = self.find_mut(&key, hash).expect("a waiter's key has an entry");
+            let request = entry.queue.remove(to).expect("the request was moved to this position");
             entry.queue.insert(from, request);
         }
         false
     }
 
-    /// Moves a request before all that hold nothing; returns where it was and where it is.
-    fn move_to_front(&mut self, owner: Owner, key: &[u8], hash: super::KeyHash) -> (usize, usize) {
-        let entry = self.find_mut(key, hash).expect("it waits for it");
+    /// Moves a request ahead of all except lock upgrades. Returns its old and new position.
+    fn move_to_front(&mut self, owner: LockOwner, key: &[u8], hash: super::KeyHash) -> (usize, usize) {
+        let entry = self.find_mut(key, hash).expect("a waiter's key has an entry");
         let from = entry.queue.iter().position(|request| request.who.owner == owner).expect("it is queued");
         let to = entry.front().min(from);
         let request = entry.queue.remove(from).expect("just found");
@@ -108,79 +114,82 @@ impl Inner {
         (from, to)
     }
 
-    /// Fails requests until `owner` waits in no circle: of those in one, each time the youngest.
-    pub(super) fn break_circles_through(&mut self, owner: Owner) {
-        while self.circle(owner).is_some() {
+    /// Fails the youngest request that is in a cycle, repeatedly, until `owner` is in none.
+    pub(super) fn break_cycles_through(&mut self, owner: LockOwner) {
+        while self.find_cycle(owner).is_some() {
             let youngest =
-                self.waiting.keys.keys().rev().find_map(|other| Some((*other, self.circle(*other)?)));
-            let (victim, circle) = youngest.expect("there is a circle");
-            let told = self.tell(&circle);
+                self.waiting.keys.keys().rev().find_map(|other| Some((*other, self.find_cycle(*other)?)));
+            let (victim, cycle) = youngest.expect("a cycle exists");
+            let deadlock = self.describe_cycle(&cycle);
             let (key, hash): HashedKey = self.waiting.keys[&victim].clone();
-            let entry = self.find_mut(&key, hash).expect("it waits for it");
+            let entry = self.find_mut(&key, hash).expect("a waiter's key has an entry");
             let position = entry.queue.iter().position(|request| request.who.owner == victim);
             let request = entry.queue.remove(position.expect("it is queued")).expect("just found");
             self.waiting.remove(&request.who);
-            let _ = request.decided.send(Err(told));
-            self.settle(&key, hash);
+            let _ = request.decided.send(Err(deadlock));
+            self.grant_waiters(&key, hash);
         }
     }
 
-    /// Tells of a circle.
-    pub(super) fn tell(&self, circle: &Circle) -> Cycle {
-        let requests = circle.owners.iter().filter_map(|owner| {
-            let (entry, position) = self.place(*owner)?;
+    /// Converts a cycle into the list of requests for the error.
+    pub(super) fn describe_cycle(&self, cycle: &OwnerCycle) -> DeadlockCycle {
+        let requests = cycle.owners.iter().filter_map(|owner| {
+            let (entry, position) = self.queue_position(*owner)?;
             let (key, request) = (entry.key.0.clone(), &entry.queue[position]);
-            Some(LockEntry { key, who: request.who, strength: request.strength, granted: false })
+            Some(LockEntry { key, requester: request.who, strength: request.strength, granted: false })
         });
-        Cycle(requests.collect())
+        DeadlockCycle(requests.collect())
     }
 }
 
-impl Entry {
-    /// A request that the one at `position` waits for in the queue, and that waits for what this one's owner holds already.
-    fn blocked_before(&self, position: usize) -> Option<Owner> {
+impl KeyLocks {
+    /// Finds a request that the one at `position` waits for in the queue, and that itself waits for
+    /// a lock which this one's owner already holds.
+    fn find_blocked_predecessor(&self, position: usize) -> Option<LockOwner> {
         let request = &self.queue[position];
         let own = self.holders.iter().find(|hold| self.is_object && hold.who.owner == request.who.owner)?;
-        let mut wanted = Strengths::of(request.strength);
+        let mut strengths = StrengthSet::of(request.strength);
         for other in self.queue.range(..position).rev() {
-            if wanted.exclude(other.strength) {
-                if own.strengths.exclude(other.strength) {
+            if strengths.conflicts_with(other.strength) {
+                if own.strengths.conflicts_with(other.strength) {
                     return Some(other.who.owner);
                 }
-                wanted = wanted.with(other.strength);
+                strengths = strengths.with(other.strength);
             }
         }
         None
     }
 
-    /// Strengths of the requests that the one at `position` waits for in the queue, its own included, as far as holders may
-    /// keep those out and not this one. Also whether the one at `own`, before it, is among them.
-    fn wanted(&self, position: usize, own: Option<usize>) -> (Strengths, bool) {
-        let Some(request) = self.queue.get(position) else { return (Strengths::NONE, false) };
-        let mut wanted = Strengths::of(request.strength);
+    /// Returns the strengths of the request at `position` and of those that it waits for in the
+    /// queue, as far as they can conflict with additional holders. Also returns whether the earlier
+    /// request at `own` is among them.
+    fn transitive_strengths(&self, position: usize, own: Option<usize>) -> (StrengthSet, bool) {
+        let Some(request) = self.queue.get(position) else { return (StrengthSet::NONE, false) };
+        let mut strengths = StrengthSet::of(request.strength);
         if !self.is_object {
-            return (wanted, false);
+            return (strengths, false);
         }
-        let waits_for_all = self.holders.iter().all(|hold| hold.strengths.exclude(request.strength));
-        let waits_for_own = own.is_some_and(|own| wanted.exclude(self.queue[own].strength));
+        let waits_for_all = self.holders.iter().all(|hold| hold.strengths.conflicts_with(request.strength));
+        let waits_for_own = own.is_some_and(|own| strengths.conflicts_with(self.queue[own].strength));
         if waits_for_all && (waits_for_own || own.is_none()) {
-            return (wanted, waits_for_own);
+            return (strengths, waits_for_own);
         }
         for at in (0..position).rev() {
             let other = self.queue[at].strength;
-            if wanted.exclude(other) {
+            if strengths.conflicts_with(other) {
                 if own == Some(at) {
-                    return (wanted, true);
+                    return (strengths, true);
                 }
-                wanted = wanted.with(other);
+                strengths = strengths.with(other);
             }
         }
-        (wanted, false)
+        (strengths, false)
     }
 }
 
-/// The circle that ends with the transaction at `last`, which waits for the first one; `is_hard`: because of a lock.
-fn circle_of(reached: &[Reached], last: usize, is_hard: bool) -> Circle {
+/// Builds the cycle that ends with the transaction at `last`, which waits for the first. `is_hard`
+/// describes that edge.
+fn build_cycle(reached: &[SearchNode], last: usize, is_hard: bool) -> OwnerCycle {
     let (mut owners, mut soft) = (vec![reached[last].0], Vec::new());
     if !is_hard {
         soft.push(reached[last].0);
@@ -195,5 +204,5 @@ fn circle_of(reached: &[Reached], last: usize, is_hard: bool) -> Circle {
         }
     }
     owners.reverse();
-    Circle { owners, soft }
+    OwnerCycle { owners, soft }
 }

@@ -1,4 +1,5 @@
-//! Diesel: embedded migrations up and down, its query builder, nested transactions, ON CONFLICT. `with_sqlx` goes on with the tables.
+//! Compatibility test for Diesel: embedded migrations (up and down), the query builder, nested
+//! transactions and ON CONFLICT. `with_sqlx` runs afterwards on the same tables.
 
 use std::env;
 
@@ -55,18 +56,18 @@ struct NewBook<'a> {
 }
 
 fn main() {
-    let url = env::var("DATABASE_URL").expect("it says where the node is");
-    let connection = &mut PgConnection::establish(&url).expect("the node lets it in");
+    let url = env::var("DATABASE_URL").expect("DATABASE_URL is set");
+    let connection = &mut PgConnection::establish(&url).expect("the connection succeeds");
     connection.run_pending_migrations(MIGRATIONS).expect("the migration runs");
-    connection.revert_last_migration(MIGRATIONS).expect("it is taken back");
-    assert_eq!(connection.run_pending_migrations(MIGRATIONS).expect("it runs again").len(), 1);
-    assert!(!connection.has_pending_migration(MIGRATIONS).expect("it is known"));
+    connection.revert_last_migration(MIGRATIONS).expect("the migration is reverted");
+    assert_eq!(connection.run_pending_migrations(MIGRATIONS).expect("the migration runs again").len(), 1);
+    assert!(!connection.has_pending_migration(MIGRATIONS).expect("the migration state is readable"));
 
     let ann: i32 = diesel::insert_into(author::table)
         .values((author::name.eq("Ann"), author::tags.eq(vec!["new", "tall"])))
         .returning(author::id)
         .get_result(connection)
-        .expect("an author comes");
+        .expect("the insert succeeds");
     let books = vec![
         NewBook { author_id: ann, title: "One", pages: Some(100) },
         NewBook { author_id: ann, title: "Two", pages: None },
@@ -75,7 +76,7 @@ fn main() {
 
     let taken = diesel::insert_into(book::table).values(&books[..1]).execute(connection);
     let Err(Error::DatabaseError(DatabaseErrorKind::UniqueViolation, told)) = taken else {
-        panic!("a title is there once: {taken:?}")
+        panic!("expected a unique violation: {taken:?}")
     };
     assert_eq!((told.table_name(), told.constraint_name()), (Some("book"), Some("book_title_key")));
 
@@ -98,14 +99,14 @@ fn main() {
         .do_update()
         .set(author::name.eq(excluded(author::name)))
         .execute(connection)
-        .expect("the author has another name");
+        .expect("the upsert succeeds");
     let found: Vec<(Author, Option<Book>)> = author::table
         .left_join(book::table)
         .filter(author::tags.contains(vec!["tall"]))
         .order(book::title)
         .select((Author::as_select(), Option::<Book>::as_select()))
         .load(connection)
-        .expect("both are found");
+        .expect("the join succeeds");
     let anne = || Author { id: ann, name: "Anne".into(), tags: vec!["new".into(), "tall".into()] };
     let book = |title: &str, pages| Some(Book { title: title.into(), pages });
     assert_eq!(found, [(anne(), book("One", Some(101))), (anne(), book("Two", None))]);

@@ -1,5 +1,6 @@
-//! sqlx: the node was asked about each `query!` while this was compiled, also which columns may be NULL; migrations, nested
-//! transactions, COPY, notifications.
+//! Compatibility test for sqlx: migrations, nested transactions, COPY and notifications. Each
+//! `query!` is also checked against the node at compile time, including the nullability of its
+//! columns.
 
 use std::env;
 
@@ -16,10 +17,10 @@ enum Unit {
 
 #[tokio::main]
 async fn main() -> Result<(), Error> {
-    let url = env::var("DATABASE_URL").expect("it says where the node is");
+    let url = env::var("DATABASE_URL").expect("DATABASE_URL is set");
     let pool = PgPoolOptions::new().max_connections(4).connect(&url).await?;
 
-    // These are the tables that diesel has made.
+    // These tables were created by `with_diesel`.
     let bob = sqlx::query!("INSERT INTO author (name) VALUES ($1) RETURNING id, tags", "Bob")
         .fetch_one(&pool)
         .await?;
@@ -28,7 +29,7 @@ async fn main() -> Result<(), Error> {
         sqlx::query!("SELECT a.name, b.title, b.pages FROM author a LEFT JOIN book b ON b.author_id = a.id")
             .fetch_all(&pool)
             .await?;
-    // It compiles only if the join's right side is known to be there or not.
+    // This compiles only if the columns of the join's right side are inferred as nullable.
     let mut all: Vec<(String, Option<String>)> = all.into_iter().map(|row| (row.name, row.title)).collect();
     all.sort();
     let expected = [("Anne", Some("One")), ("Anne", Some("Two")), ("Bob", None)];

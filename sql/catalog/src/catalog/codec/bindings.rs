@@ -46,8 +46,8 @@ impl From<StoredBindings> for Bindings {
 }
 
 impl StoredBindings {
-    pub(super) fn renumber(&mut self, new: &Renumbering) {
-        new.oids(self.relations.iter_mut().map(|relation| &mut relation.id));
-        new.oids(self.members.iter_mut().map(|member| &mut member.object));
+    pub(super) fn renumber(&mut self, renumbering: &Renumbering) {
+        renumbering.map_oids(self.relations.iter_mut().map(|relation| &mut relation.id));
+        renumbering.map_oids(self.members.iter_mut().map(|member| &mut member.object));
     }
 }

@@ -1,11 +1,11 @@
-//! Aggregates, operators and casts as stored bytes.
+//! Encoding of the descriptors of aggregates, operators and casts.
 
 use prost::Message;
 
 use super::{Renumbering, StoredColumn, corrupt, decode_type, encode_type};
 use crate::ast::CastContext;
 use crate::catalog::aggregate::{AggregateDesc, Transition};
-use crate::catalog::cast::{CastDesc, Conversion};
+use crate::catalog::cast::{CastDesc, UserCastMethod};
 use crate::catalog::function_ref::FunctionRef;
 use crate::catalog::operator::OperatorDesc;
 use crate::types::TypeKind;
@@ -13,7 +13,8 @@ use crate::{Result, SqlError};
 
 #[derive(Clone, PartialEq, Message)]
 struct StoredFunction {
-    /// Of a user's; others have a name and the OIDs of their arguments' types.
+    /// OID of a user-defined function. For a built-in function it is 0, and `name` and `args` (type
+    /// OIDs) are set instead.
     #[prost(uint32, tag = "1")]
     oid: u32,
     #[prost(string, tag = "2")]
@@ -29,29 +30,29 @@ struct StoredTransition {
     #[prost(message, required, tag = "2")]
     state: StoredColumn,
     #[prost(string, optional, tag = "3")]
-    first: Option<String>,
+    initial_value: Option<String>,
     #[prost(message, optional, tag = "4")]
-    last: Option<StoredFunction>,
+    final_function: Option<StoredFunction>,
     #[prost(bool, tag = "5")]
-    is_extra: bool,
+    final_extra: bool,
     /// Letter of `pg_aggregate.aggfinalmodify`.
     #[prost(uint32, tag = "6")]
-    modify: u32,
+    final_modify: u32,
     #[prost(int32, tag = "7")]
     space: i32,
-    /// Of a moving one.
+    /// The inverse transition function of a moving aggregate.
     #[prost(message, optional, tag = "8")]
-    back: Option<StoredFunction>,
+    inverse: Option<StoredFunction>,
 }
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct StoredAggregate {
     #[prost(uint32, optional, tag = "1")]
-    direct: Option<u32>,
+    direct_arg_count: Option<u32>,
     #[prost(bool, tag = "2")]
     is_hypothetical: bool,
     #[prost(message, required, tag = "3")]
-    course: StoredTransition,
+    transition: StoredTransition,
     #[prost(message, optional, tag = "4")]
     moving: Option<StoredTransition>,
     #[prost(message, optional, tag = "5")]
@@ -60,9 +61,9 @@ pub(super) struct StoredAggregate {
     sort_operator: Option<StoredFunction>,
 }
 
-/// An operator by schema and symbol.
+/// A reference to an operator by schema and symbol.
 #[derive(Clone, PartialEq, Message)]
-struct StoredSymbol {
+struct StoredOperatorName {
     #[prost(uint32, tag = "1")]
     schema: u32,
     #[prost(string, tag = "2")]
@@ -80,9 +81,9 @@ pub(super) struct StoredOperator {
     #[prost(message, required, tag = "4")]
     function: StoredFunction,
     #[prost(message, optional, tag = "5")]
-    commutator: Option<StoredSymbol>,
+    commutator: Option<StoredOperatorName>,
     #[prost(message, optional, tag = "6")]
-    negator: Option<StoredSymbol>,
+    negator: Option<StoredOperatorName>,
     #[prost(string, optional, tag = "7")]
     restrict: Option<String>,
     #[prost(string, optional, tag = "8")]
@@ -99,19 +100,19 @@ pub(super) struct StoredCast {
     from: StoredColumn,
     #[prost(message, required, tag = "2")]
     to: StoredColumn,
-    /// 0: implicit, 1: in assignments, 2: where written.
+    /// 0: implicit, 1: assignment, 2: explicit.
     #[prost(uint32, tag = "3")]
     context: u32,
     #[prost(message, optional, tag = "4")]
     function: Option<StoredFunction>,
-    /// Without a function: by way of text.
+    /// True for WITH INOUT. Applies only if `function` is not set.
     #[prost(bool, tag = "5")]
-    by_text: bool,
+    is_inout: bool,
 }
 
 const CONTEXTS: [CastContext; 3] = [CastContext::Implicit, CastContext::Assignment, CastContext::Explicit];
 
-fn kind(kind: TypeKind) -> StoredColumn {
+fn encode_kind(kind: TypeKind) -> StoredColumn {
     encode_type(kind.into())
 }
 
@@ -136,48 +137,48 @@ impl TryFrom<StoredFunction> for FunctionRef {
             return Ok(FunctionRef::Defined(stored.oid));
         }
         let args = stored.args.into_iter().map(TypeKind::from_oid).collect::<Option<_>>();
-        Ok(FunctionRef::BuiltIn(stored.name, args.ok_or_else(|| corrupt("unknown type of an argument"))?))
+        Ok(FunctionRef::BuiltIn(stored.name, args.ok_or_else(|| corrupt("unknown argument type"))?))
     }
 }
 
-fn function(stored: Option<StoredFunction>) -> Result<Option<FunctionRef>> {
+fn decode_function(stored: Option<StoredFunction>) -> Result<Option<FunctionRef>> {
     stored.map(FunctionRef::try_from).transpose()
 }
 
-fn encode_transition(course: &Transition, back: Option<&FunctionRef>) -> StoredTransition {
+fn encode_transition(transition: &Transition, inverse: Option<&FunctionRef>) -> StoredTransition {
     StoredTransition {
-        function: (&course.function).into(),
-        state: encode_type(course.state),
-        first: course.first.clone(),
-        last: course.last.as_ref().map(StoredFunction::from),
-        is_extra: course.is_extra,
-        modify: course.modify.into(),
-        space: course.space,
-        back: back.map(StoredFunction::from),
+        function: (&transition.function).into(),
+        state: encode_type(transition.state),
+        initial_value: transition.initial_value.clone(),
+        final_function: transition.final_function.as_ref().map(StoredFunction::from),
+        final_extra: transition.final_extra,
+        final_modify: transition.final_modify.into(),
+        space: transition.space,
+        inverse: inverse.map(StoredFunction::from),
     }
 }
 
 fn decode_transition(stored: StoredTransition) -> Result<(Transition, Option<FunctionRef>)> {
-    let course = Transition {
+    let transition = Transition {
         function: stored.function.try_into()?,
         state: decode_type(&stored.state)?,
-        first: stored.first,
-        last: function(stored.last)?,
-        is_extra: stored.is_extra,
-        modify: stored.modify as u8,
+        initial_value: stored.initial_value,
+        final_function: decode_function(stored.final_function)?,
+        final_extra: stored.final_extra,
+        final_modify: stored.final_modify as u8,
         space: stored.space,
     };
-    Ok((course, function(stored.back)?))
+    Ok((transition, decode_function(stored.inverse)?))
 }
 
 impl From<&AggregateDesc> for StoredAggregate {
     fn from(aggregate: &AggregateDesc) -> StoredAggregate {
         let moving = aggregate.moving.as_ref();
         StoredAggregate {
-            direct: aggregate.direct.map(|count| count as u32),
+            direct_arg_count: aggregate.direct_arg_count.map(|count| count as u32),
             is_hypothetical: aggregate.is_hypothetical,
-            course: encode_transition(&aggregate.course, None),
-            moving: moving.map(|(course, back)| encode_transition(course, Some(back))),
+            transition: encode_transition(&aggregate.transition, None),
+            moving: moving.map(|(transition, inverse)| encode_transition(transition, Some(inverse))),
             combine: aggregate.combine.as_ref().map(StoredFunction::from),
             sort_operator: aggregate.sort_operator.as_ref().map(StoredFunction::from),
         }
@@ -190,16 +191,16 @@ impl TryFrom<StoredAggregate> for AggregateDesc {
     fn try_from(stored: StoredAggregate) -> Result<AggregateDesc> {
         let moving = match stored.moving.map(decode_transition).transpose()? {
             None => None,
-            Some((course, Some(back))) => Some((course, back)),
-            Some((_, None)) => return Err(corrupt("a moving aggregate cannot go back")),
+            Some((transition, Some(inverse))) => Some((transition, inverse)),
+            Some((_, None)) => return Err(corrupt("a moving aggregate has no inverse transition function")),
         };
         Ok(AggregateDesc {
-            direct: stored.direct.map(|count| count as usize),
+            direct_arg_count: stored.direct_arg_count.map(|count| count as usize),
             is_hypothetical: stored.is_hypothetical,
-            course: decode_transition(stored.course)?.0,
+            transition: decode_transition(stored.transition)?.0,
             moving,
-            combine: function(stored.combine)?,
-            sort_operator: function(stored.sort_operator)?,
+            combine: decode_function(stored.combine)?,
+            sort_operator: decode_function(stored.sort_operator)?,
         })
     }
 }
@@ -207,11 +208,11 @@ impl TryFrom<StoredAggregate> for AggregateDesc {
 impl From<&OperatorDesc> for StoredOperator {
     fn from(operator: &OperatorDesc) -> StoredOperator {
         let symbol =
-            |(schema, symbol): &(u32, String)| StoredSymbol { schema: *schema, symbol: symbol.clone() };
+            |(schema, symbol): &(u32, String)| StoredOperatorName { schema: *schema, symbol: symbol.clone() };
         StoredOperator {
-            left: operator.left.map(kind),
-            right: kind(operator.right),
-            result: kind(operator.result),
+            left: operator.left.map(encode_kind),
+            right: encode_kind(operator.right),
+            result: encode_kind(operator.result),
             function: (&operator.function).into(),
             commutator: operator.commutator.as_ref().map(symbol),
             negator: operator.negator.as_ref().map(symbol),
@@ -227,7 +228,7 @@ impl TryFrom<StoredOperator> for OperatorDesc {
     type Error = SqlError;
 
     fn try_from(stored: StoredOperator) -> Result<OperatorDesc> {
-        let symbol = |named: StoredSymbol| (named.schema, named.symbol);
+        let symbol = |named: StoredOperatorName| (named.schema, named.symbol);
         Ok(OperatorDesc {
             left: stored.left.map(|left| Ok::<_, SqlError>(decode_type(&left)?.kind)).transpose()?,
             right: decode_type(&stored.right)?.kind,
@@ -247,14 +248,14 @@ impl From<&CastDesc> for StoredCast {
     fn from(cast: &CastDesc) -> StoredCast {
         let context = CONTEXTS.iter().position(|context| *context == cast.context);
         StoredCast {
-            from: kind(cast.from),
-            to: kind(cast.to),
-            context: context.expect("all are listed") as u32,
+            from: encode_kind(cast.from),
+            to: encode_kind(cast.to),
+            context: context.expect("CONTEXTS lists every cast context") as u32,
             function: match &cast.method {
-                Conversion::Function(function) => Some(function.into()),
-                Conversion::Relabel | Conversion::ByText => None,
+                UserCastMethod::Function(function) => Some(function.into()),
+                UserCastMethod::Relabel | UserCastMethod::InOut => None,
             },
-            by_text: cast.method == Conversion::ByText,
+            is_inout: cast.method == UserCastMethod::InOut,
         }
     }
 }
@@ -267,39 +268,53 @@ impl TryFrom<StoredCast> for CastDesc {
         Ok(CastDesc {
             from: decode_type(&stored.from)?.kind,
             to: decode_type(&stored.to)?.kind,
-            context: context.ok_or_else(|| corrupt("unknown context of a cast"))?,
-            method: match function(stored.function)? {
-                Some(function) => Conversion::Function(function),
-                None if stored.by_text => Conversion::ByText,
-                None => Conversion::Relabel,
+            context: context.ok_or_else(|| corrupt("unknown cast context"))?,
+            method: match decode_function(stored.function)? {
+                Some(function) => UserCastMethod::Function(function),
+                None if stored.is_inout => UserCastMethod::InOut,
+                None => UserCastMethod::Relabel,
             },
         })
     }
 }
 
 impl StoredAggregate {
-    pub(super) fn renumber(&mut self, new: &Renumbering) {
-        for course in std::iter::once(&mut self.course).chain(&mut self.moving) {
-            new.column(&mut course.state);
-            new.oid(&mut course.function.oid);
-            new.oids(course.last.iter_mut().chain(&mut course.back).map(|function| &mut function.oid));
+    pub(super) fn renumber(&mut self, renumbering: &Renumbering) {
+        for transition in std::iter::once(&mut self.transition).chain(&mut self.moving) {
+            renumbering.map_column(&mut transition.state);
+            renumbering.map_oid(&mut transition.function.oid);
+            renumbering.map_oids(
+                transition
+                    .final_function
+                    .iter_mut()
+                    .chain(&mut transition.inverse)
+                    .map(|function| &mut function.oid),
+            );
         }
-        new.oids(self.combine.iter_mut().chain(&mut self.sort_operator).map(|function| &mut function.oid));
+        renumbering.map_oids(
+            self.combine.iter_mut().chain(&mut self.sort_operator).map(|function| &mut function.oid),
+        );
     }
 }
 
 impl StoredOperator {
-    pub(super) fn renumber(&mut self, new: &Renumbering) {
-        self.left.iter_mut().chain([&mut self.right, &mut self.result]).for_each(|ty| new.column(ty));
-        new.oid(&mut self.function.oid);
-        self.commutator.iter_mut().chain(&mut self.negator).for_each(|other| new.place(&mut other.schema));
+    pub(super) fn renumber(&mut self, renumbering: &Renumbering) {
+        self.left
+            .iter_mut()
+            .chain([&mut self.right, &mut self.result])
+            .for_each(|ty| renumbering.map_column(ty));
+        renumbering.map_oid(&mut self.function.oid);
+        self.commutator
+            .iter_mut()
+            .chain(&mut self.negator)
+            .for_each(|other| renumbering.map_object_oid(&mut other.schema));
     }
 }
 
 impl StoredCast {
-    pub(super) fn renumber(&mut self, new: &Renumbering) {
-        new.column(&mut self.from);
-        new.column(&mut self.to);
-        new.oids(self.function.iter_mut().map(|function| &mut function.oid));
+    pub(super) fn renumber(&mut self, renumbering: &Renumbering) {
+        renumbering.map_column(&mut self.from);
+        renumbering.map_column(&mut self.to);
+        renumbering.map_oids(self.function.iter_mut().map(|function| &mut function.oid));
     }
 }

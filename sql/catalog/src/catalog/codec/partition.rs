@@ -1,4 +1,4 @@
-//! Keys and bounds of partitions as stored bytes.
+//! Encoding of partition keys and partition bounds.
 
 use prost::Message;
 
@@ -6,13 +6,15 @@ use super::{
     Renumbering, StoredColumn, StoredIndexColumn, corrupt, decode_index_column, decode_type,
     encode_index_column, encode_type,
 };
-use crate::catalog::{BoundValue, Edge, PartitionBound, PartitionKey, Strategy, TableDesc};
+use crate::catalog::{
+    BoundValue, PartitionBound, PartitionKey, PartitionStrategy, RangeBoundDatum, TableDesc,
+};
 use crate::storage::value;
 use crate::types::Datum;
 use crate::{Result, SqlError};
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct StoredKey {
+pub(super) struct StoredPartitionKey {
     /// Letter of `pg_partitioned_table.partstrat`.
     #[prost(uint32, tag = "1")]
     strategy: u32,
@@ -25,12 +27,12 @@ pub(super) struct StoredBound {
     /// 0: default, 1: list, 2: range, 3: hash.
     #[prost(uint32, tag = "1")]
     kind: u32,
-    /// Of a list, or of where a range begins.
+    /// The values of a list bound, or the lower bound of a range.
     #[prost(message, repeated, tag = "2")]
-    values: Vec<StoredValue>,
-    /// Of where a range ends.
+    values: Vec<StoredBoundValue>,
+    /// The upper bound of a range.
     #[prost(message, repeated, tag = "3")]
-    to: Vec<StoredValue>,
+    to: Vec<StoredBoundValue>,
     #[prost(uint32, tag = "4")]
     modulus: u32,
     #[prost(uint32, tag = "5")]
@@ -38,70 +40,71 @@ pub(super) struct StoredBound {
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct StoredValue {
-    /// 0: a value, 1: below all, 2: above all.
+struct StoredBoundValue {
+    /// 0: a value, 1: MINVALUE, 2: MAXVALUE.
     #[prost(uint32, tag = "1")]
-    edge: u32,
-    /// A column with nothing but its type, and the value as what is `missing` there.
+    kind: u32,
+    /// Reuses the column message: only the type fields are set, and `missing` holds the value.
     #[prost(message, optional, tag = "2")]
     value: Option<StoredColumn>,
 }
 
-pub(super) fn encode_key(key: &PartitionKey, table: &TableDesc) -> StoredKey {
-    StoredKey {
+pub(super) fn encode_key(key: &PartitionKey, table: &TableDesc) -> StoredPartitionKey {
+    StoredPartitionKey {
         strategy: key.strategy.letter().into(),
         columns: key.columns.iter().map(|column| encode_index_column(column, table)).collect(),
     }
 }
 
 pub(super) fn decode_key(
-    stored: StoredKey,
+    stored: StoredPartitionKey,
     position: &impl Fn(i32) -> Result<usize>,
 ) -> Result<PartitionKey> {
     let letter = u8::try_from(stored.strategy).ok();
-    let strategy =
-        letter.and_then(Strategy::of_letter).ok_or_else(|| corrupt("unknown kind of partitions"))?;
+    let strategy = letter
+        .and_then(PartitionStrategy::from_letter)
+        .ok_or_else(|| corrupt("unknown partition strategy"))?;
     let columns = stored.columns.into_iter().map(|column| decode_index_column(column, position));
     Ok(PartitionKey { strategy, columns: columns.collect::<Result<_>>()? })
 }
 
-fn encode_value(value: &BoundValue) -> Result<StoredValue> {
+fn encode_value(value: &BoundValue) -> Result<StoredBoundValue> {
     let missing = match &value.value {
         Datum::Null => None,
-        datum => Some(value::bytes_of(datum, value.ty.kind)?),
+        datum => Some(value::encode_datum(datum, value.ty.kind)?),
     };
-    Ok(StoredValue { edge: 0, value: Some(StoredColumn { missing, ..encode_type(value.ty) }) })
+    Ok(StoredBoundValue { kind: 0, value: Some(StoredColumn { missing, ..encode_type(value.ty) }) })
 }
 
-fn decode_value(stored: StoredValue) -> Result<BoundValue> {
-    let stored = stored.value.ok_or_else(|| corrupt("a bound lacks a value"))?;
+fn decode_value(stored: StoredBoundValue) -> Result<BoundValue> {
+    let stored = stored.value.ok_or_else(|| corrupt("a partition bound has no value"))?;
     let ty = decode_type(&stored)?;
     let value = match stored.missing {
-        Some(bytes) => value::datum_of(&bytes, ty.kind)?,
+        Some(bytes) => value::decode_datum(&bytes, ty.kind)?,
         None => Datum::Null,
     };
     Ok(BoundValue { value, ty })
 }
 
-fn encode_edge(edge: &Edge) -> Result<StoredValue> {
-    match edge {
-        Edge::Least => Ok(StoredValue { edge: 1, value: None }),
-        Edge::Greatest => Ok(StoredValue { edge: 2, value: None }),
-        Edge::Value(value) => encode_value(value),
+fn encode_range_datum(bound_datum: &RangeBoundDatum) -> Result<StoredBoundValue> {
+    match bound_datum {
+        RangeBoundDatum::MinValue => Ok(StoredBoundValue { kind: 1, value: None }),
+        RangeBoundDatum::MaxValue => Ok(StoredBoundValue { kind: 2, value: None }),
+        RangeBoundDatum::Value(value) => encode_value(value),
     }
 }
 
-fn decode_edge(stored: StoredValue) -> Result<Edge> {
-    match stored.edge {
-        0 => decode_value(stored).map(Edge::Value),
-        1 => Ok(Edge::Least),
-        2 => Ok(Edge::Greatest),
-        _ => Err(corrupt("unknown edge of a range")),
+fn decode_range_datum(stored: StoredBoundValue) -> Result<RangeBoundDatum> {
+    match stored.kind {
+        0 => decode_value(stored).map(RangeBoundDatum::Value),
+        1 => Ok(RangeBoundDatum::MinValue),
+        2 => Ok(RangeBoundDatum::MaxValue),
+        _ => Err(corrupt("unknown kind of range bound")),
     }
 }
 
 pub(super) fn encode_bound(bound: &PartitionBound) -> Result<StoredBound> {
-    let edges = |edges: &[Edge]| edges.iter().map(encode_edge).collect::<Result<Vec<_>>>();
+    let edges = |edges: &[RangeBoundDatum]| edges.iter().map(encode_range_datum).collect::<Result<Vec<_>>>();
     Ok(match bound {
         PartitionBound::Default => StoredBound::default(),
         PartitionBound::List(values) => StoredBound {
@@ -123,27 +126,28 @@ impl TryFrom<StoredBound> for PartitionBound {
 
     fn try_from(stored: StoredBound) -> Result<PartitionBound> {
         let StoredBound { kind, values, to, modulus, remainder } = stored;
-        let edges =
-            |edges: Vec<StoredValue>| edges.into_iter().map(decode_edge).collect::<Result<Vec<Edge>>>();
+        let edges = |edges: Vec<StoredBoundValue>| {
+            edges.into_iter().map(decode_range_datum).collect::<Result<Vec<RangeBoundDatum>>>()
+        };
         match kind {
             0 => Ok(PartitionBound::Default),
             1 => Ok(PartitionBound::List(values.into_iter().map(decode_value).collect::<Result<_>>()?)),
             2 => Ok(PartitionBound::Range { from: edges(values)?, to: edges(to)? }),
             3 if modulus > 0 => Ok(PartitionBound::Hash { modulus, remainder }),
-            _ => Err(corrupt("unknown bound of a partition")),
+            _ => Err(corrupt("invalid partition bound")),
         }
     }
 }
 
-impl StoredKey {
-    pub(super) fn renumber(&mut self, new: &Renumbering) {
-        self.columns.iter_mut().for_each(|part| new.key(part));
+impl StoredPartitionKey {
+    pub(super) fn renumber(&mut self, renumbering: &Renumbering) {
+        self.columns.iter_mut().for_each(|part| renumbering.map_index_column(part));
     }
 }
 
 impl StoredBound {
-    pub(super) fn renumber(&mut self, new: &Renumbering) {
+    pub(super) fn renumber(&mut self, renumbering: &Renumbering) {
         let values = self.values.iter_mut().chain(&mut self.to);
-        values.filter_map(|stored| stored.value.as_mut()).for_each(|value| new.column(value));
+        values.filter_map(|stored| stored.value.as_mut()).for_each(|value| renumbering.map_column(value));
     }
 }

@@ -1,4 +1,4 @@
-//! Policies as stored bytes.
+//! Encoding of row-level security policies.
 
 use prost::Message;
 
@@ -44,12 +44,12 @@ impl TryFrom<StoredPolicy> for PolicyDesc {
     type Error = SqlError;
 
     fn try_from(stored: StoredPolicy) -> Result<PolicyDesc> {
-        let command = u8::try_from(stored.command).ok().and_then(PolicyCommand::of_letter);
+        let command = u8::try_from(stored.command).ok().and_then(PolicyCommand::from_letter);
         Ok(PolicyDesc {
             id: stored.id,
             name: stored.name,
             is_permissive: stored.is_permissive,
-            command: command.ok_or_else(|| corrupt("a policy is for an unknown command"))?,
+            command: command.ok_or_else(|| corrupt("unknown policy command"))?,
             roles: stored.roles,
             using: stored.using.map(ViewDesc::from),
             check: stored.check.map(ViewDesc::from),
@@ -58,8 +58,8 @@ impl TryFrom<StoredPolicy> for PolicyDesc {
 }
 
 impl StoredPolicy {
-    pub(super) fn renumber(&mut self, new: &Renumbering) {
-        new.oid(&mut self.id);
-        self.using.iter_mut().chain(&mut self.check).for_each(|condition| new.view(condition));
+    pub(super) fn renumber(&mut self, renumbering: &Renumbering) {
+        renumbering.map_oid(&mut self.id);
+        self.using.iter_mut().chain(&mut self.check).for_each(|condition| renumbering.map_view(condition));
     }
 }

@@ -1,4 +1,4 @@
-//! Routines and triggers as stored bytes.
+//! Encoding of routines, triggers and event triggers.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use crate::{Result, SqlError};
 pub(super) struct StoredRoutine {
     #[prost(bool, tag = "1")]
     is_procedure: bool,
-    /// Modes are in `modes`.
+    /// The argument modes are stored separately, in `modes`.
     #[prost(message, repeated, tag = "2")]
     args: Vec<StoredColumn>,
     /// Letters of `pg_proc.proargmodes`.
@@ -46,7 +46,7 @@ pub(super) struct StoredRoutine {
     cost: f32,
     #[prost(float, tag = "13")]
     rows: f32,
-    /// Names and values in turn.
+    /// Alternating names and values.
     #[prost(string, repeated, tag = "14")]
     settings: Vec<String>,
     #[prost(string, tag = "15")]
@@ -105,12 +105,12 @@ const VOLATILITIES: [Volatility; 3] = [Volatility::Immutable, Volatility::Stable
 const TIMINGS: [TriggerTiming; 3] = [TriggerTiming::Before, TriggerTiming::After, TriggerTiming::InsteadOf];
 const MODES: [ArgMode; 5] = [ArgMode::In, ArgMode::Out, ArgMode::InOut, ArgMode::Variadic, ArgMode::Table];
 
-fn number<T: PartialEq>(all: &[T], one: &T) -> u32 {
-    all.iter().position(|other| other == one).expect("all are listed") as u32
+fn encode_variant<T: PartialEq>(all: &[T], variant: &T) -> u32 {
+    all.iter().position(|other| other == variant).expect("the table lists every variant") as u32
 }
 
-fn numbered<T: Copy>(all: &[T], number: u32, what: &str) -> Result<T> {
-    all.get(number as usize).copied().ok_or_else(|| corrupt(what))
+fn decode_variant<T: Copy>(all: &[T], number: u32, error_message: &str) -> Result<T> {
+    all.get(number as usize).copied().ok_or_else(|| corrupt(error_message))
 }
 
 impl From<&RoutineDesc> for StoredRoutine {
@@ -128,8 +128,8 @@ impl From<&RoutineDesc> for StoredRoutine {
             modes: routine.args.iter().map(|arg| char::from(arg.mode.letter())).collect(),
             result: Some(StoredColumn { domain: result.domain.unwrap_or(0), ..encode_type(result.ty) }),
             is_set: result.is_set,
-            language: number(&LANGUAGES, &routine.language),
-            volatility: number(&VOLATILITIES, &routine.volatility),
+            language: encode_variant(&LANGUAGES, &routine.language),
+            volatility: encode_variant(&VOLATILITIES, &routine.volatility),
             strict: routine.strict,
             leakproof: routine.leakproof,
             is_definer: routine.is_definer,
@@ -157,7 +157,7 @@ impl TryFrom<StoredRoutine> for RoutineDesc {
             let mode = MODES.into_iter().find(|mode| mode.letter() == letter);
             Ok(ArgDesc {
                 name: arg.name.clone(),
-                mode: mode.ok_or_else(|| corrupt("unknown mode of an argument"))?,
+                mode: mode.ok_or_else(|| corrupt("unknown argument mode"))?,
                 ty: decode_type(arg)?,
                 domain: (arg.domain != 0).then_some(arg.domain),
                 default: arg.default_text.clone(),
@@ -172,8 +172,8 @@ impl TryFrom<StoredRoutine> for RoutineDesc {
                 domain: (result.domain != 0).then_some(result.domain),
                 is_set: stored.is_set,
             },
-            language: numbered(&LANGUAGES, stored.language, "unknown language")?,
-            volatility: numbered(&VOLATILITIES, stored.volatility, "unknown volatility")?,
+            language: decode_variant(&LANGUAGES, stored.language, "unknown language")?,
+            volatility: decode_variant(&VOLATILITIES, stored.volatility, "unknown volatility")?,
             strict: stored.strict,
             leakproof: stored.leakproof,
             is_definer: stored.is_definer,
@@ -200,7 +200,7 @@ impl From<&TriggerDesc> for StoredTrigger {
             id: trigger.id,
             name: trigger.name.clone(),
             function: trigger.function,
-            timing: number(&TIMINGS, &trigger.timing),
+            timing: encode_variant(&TIMINGS, &trigger.timing),
             for_each_row: trigger.for_each_row,
             events: events.iter().enumerate().map(|(bit, is_on)| u32::from(*is_on) << bit).sum(),
             columns: trigger.columns.iter().map(|attnum| i32::from(*attnum)).collect(),
@@ -226,15 +226,15 @@ impl TryFrom<StoredTrigger> for TriggerDesc {
         Ok(TriggerDesc {
             id: stored.id,
             function: stored.function,
-            timing: numbered(&TIMINGS, stored.timing, "unknown timing of a trigger")?,
+            timing: decode_variant(&TIMINGS, stored.timing, "unknown trigger timing")?,
             for_each_row: stored.for_each_row,
             on_insert: is_on(0),
             on_update: is_on(1),
             on_delete: is_on(2),
             on_truncate: is_on(3),
             columns: stored.columns.iter().map(|attnum| *attnum as i16).collect(),
-            enabled: TriggerState::of_letter(stored.enabled as u8)
-                .ok_or_else(|| corrupt("unknown state of a trigger"))?,
+            enabled: TriggerState::from_letter(stored.enabled as u8)
+                .ok_or_else(|| corrupt("unknown trigger state"))?,
             name: stored.name,
             condition: stored.condition,
             arguments: stored.arguments,
@@ -255,7 +255,7 @@ pub(super) struct StoredEventTrigger {
     id: u32,
     #[prost(string, tag = "2")]
     name: String,
-    /// Place in [`CommandEvent::ALL`].
+    /// Index into [`CommandEvent::ALL`].
     #[prost(uint32, tag = "3")]
     event: u32,
     #[prost(string, repeated, tag = "4")]
@@ -274,7 +274,7 @@ impl From<&EventTriggerDesc> for StoredEventTrigger {
         StoredEventTrigger {
             id: trigger.id,
             name: trigger.name.clone(),
-            event: number(&CommandEvent::ALL, &trigger.event),
+            event: encode_variant(&CommandEvent::ALL, &trigger.event),
             tags: trigger.tags.clone(),
             function: trigger.function,
             owner: trigger.owner,
@@ -290,36 +290,36 @@ impl TryFrom<StoredEventTrigger> for EventTriggerDesc {
         Ok(EventTriggerDesc {
             id: stored.id,
             name: stored.name,
-            event: numbered(&CommandEvent::ALL, stored.event, "unknown event of a trigger")?,
+            event: decode_variant(&CommandEvent::ALL, stored.event, "unknown event trigger event")?,
             tags: stored.tags,
             function: stored.function,
             owner: stored.owner,
-            enabled: TriggerState::of_letter(stored.enabled as u8)
-                .ok_or_else(|| corrupt("unknown state of a trigger"))?,
+            enabled: TriggerState::from_letter(stored.enabled as u8)
+                .ok_or_else(|| corrupt("unknown trigger state"))?,
         })
     }
 }
 
 impl StoredRoutine {
-    pub(super) fn renumber(&mut self, new: &Renumbering) {
-        self.args.iter_mut().chain(&mut self.result).for_each(|value| new.column(value));
-        self.aggregate.iter_mut().for_each(|aggregate| aggregate.renumber(new));
+    pub(super) fn renumber(&mut self, renumbering: &Renumbering) {
+        self.args.iter_mut().chain(&mut self.result).for_each(|value| renumbering.map_column(value));
+        self.aggregate.iter_mut().for_each(|aggregate| aggregate.renumber(renumbering));
         if let Some(bindings) = &mut self.bindings {
-            bindings.renumber(new);
-            self.sql_body.iter_mut().for_each(|text| new.text(text));
+            bindings.renumber(renumbering);
+            self.sql_body.iter_mut().for_each(|text| renumbering.map_text(text));
         }
     }
 }
 
 impl StoredTrigger {
-    pub(super) fn renumber(&mut self, new: &Renumbering) {
-        new.oids([&mut self.id, &mut self.function, &mut self.referenced, &mut self.parent]);
-        self.condition.iter_mut().for_each(|condition| new.text(condition));
+    pub(super) fn renumber(&mut self, renumbering: &Renumbering) {
+        renumbering.map_oids([&mut self.id, &mut self.function, &mut self.referenced, &mut self.parent]);
+        self.condition.iter_mut().for_each(|condition| renumbering.map_text(condition));
     }
 }
 
 impl StoredEventTrigger {
-    pub(super) fn renumber(&mut self, new: &Renumbering) {
-        new.oids([&mut self.id, &mut self.function]);
+    pub(super) fn renumber(&mut self, renumbering: &Renumbering) {
+        renumbering.map_oids([&mut self.id, &mut self.function]);
     }
 }

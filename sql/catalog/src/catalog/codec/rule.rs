@@ -1,4 +1,4 @@
-//! Rules as stored bytes.
+//! Encoding of rewrite rules.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ pub(super) struct StoredRule {
     id: u32,
     #[prost(string, tag = "2")]
     name: String,
-    /// Its letter.
+    /// Letter of `pg_rewrite.ev_type`.
     #[prost(uint32, tag = "3")]
     event: u32,
     #[prost(bool, tag = "4")]
@@ -27,16 +27,16 @@ pub(super) struct StoredRule {
     #[prost(string, repeated, tag = "6")]
     actions: Vec<String>,
     #[prost(message, repeated, tag = "7")]
-    uses: Vec<StoredUse>,
+    uses: Vec<StoredRuleDependency>,
     #[prost(message, optional, tag = "8")]
     bindings: Option<StoredBindings>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct StoredUse {
+struct StoredRuleDependency {
     #[prost(uint32, tag = "1")]
     object: u32,
-    /// Attribute number; 0: all of it.
+    /// Attribute number, or 0 for the whole object.
     #[prost(int32, tag = "2")]
     column: i32,
 }
@@ -45,7 +45,7 @@ impl From<&RuleDesc> for StoredRule {
     fn from(rule: &RuleDesc) -> StoredRule {
         let stored = |used: &ObjectRef| {
             let column = if let Part::Column(attnum) = used.part { attnum.into() } else { 0 };
-            StoredUse { object: used.object, column }
+            StoredRuleDependency { object: used.object, column }
         };
         StoredRule {
             id: rule.id,
@@ -64,26 +64,26 @@ impl TryFrom<StoredRule> for RuleDesc {
     type Error = SqlError;
 
     fn try_from(stored: StoredRule) -> Result<RuleDesc, SqlError> {
-        let event = u8::try_from(stored.event).ok().and_then(RuleEvent::of_letter);
+        let event = u8::try_from(stored.event).ok().and_then(RuleEvent::from_letter);
         let StoredRule { id, name, is_instead, condition, actions, uses, bindings, .. } = stored;
         let bindings = bindings.map(|bindings| Arc::new(bindings.into()));
-        let used = |StoredUse { object, column }: StoredUse| ObjectRef {
+        let used = |StoredRuleDependency { object, column }: StoredRuleDependency| ObjectRef {
             object,
             part: if column == 0 { Part::Whole } else { Part::Column(column as i16) },
         };
         let uses = uses.into_iter().map(used).collect();
-        let event = event.ok_or_else(|| corrupt("a rule for an unknown event"))?;
+        let event = event.ok_or_else(|| corrupt("unknown rule event"))?;
         Ok(RuleDesc { id, name, event, is_instead, condition, actions, bindings, uses })
     }
 }
 
 impl StoredRule {
-    pub(super) fn renumber(&mut self, new: &Renumbering) {
-        new.oid(&mut self.id);
-        new.oids(self.uses.iter_mut().map(|used| &mut used.object));
+    pub(super) fn renumber(&mut self, renumbering: &Renumbering) {
+        renumbering.map_oid(&mut self.id);
+        renumbering.map_oids(self.uses.iter_mut().map(|used| &mut used.object));
         if let Some(bindings) = &mut self.bindings {
-            bindings.renumber(new);
-            self.condition.iter_mut().chain(&mut self.actions).for_each(|text| new.text(text));
+            bindings.renumber(renumbering);
+            self.condition.iter_mut().chain(&mut self.actions).for_each(|text| renumbering.map_text(text));
         }
     }
 }

@@ -2,46 +2,45 @@
 
 use crate::types::Oid;
 
-/// What tells statements apart.
+/// Identifies a statistics entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Key {
-    /// The database.
+pub struct StatementKey {
     pub database: Oid,
-    /// Who ran it.
+    /// The role that ran the statement.
     pub role: Oid,
-    /// Hash of its text.
+    /// Hash of the normalized text.
     pub id: i64,
 }
 
-/// What the runs of a statement have taken: milliseconds and rows.
+/// Totals over the executions of a statement. Times are in milliseconds.
 #[derive(Clone, Copy, Debug, Default)]
 #[allow(missing_docs)]
-pub struct Taken {
+pub struct StatementCounters {
     pub calls: i64,
     pub rows: i64,
     pub total: f64,
-    pub least: f64,
-    pub most: f64,
+    pub min: f64,
+    pub max: f64,
     pub mean: f64,
-    /// Sum of the squares of differences from the mean (B. P. Welford, 1962).
+    /// Sum of squared differences from the mean (Welford's algorithm, 1962).
     squares: f64,
 }
 
-impl Taken {
+impl StatementCounters {
     /// Counts one execution.
     pub fn add(&mut self, millis: f64, rows: u64) {
         self.calls += 1;
         self.rows += rows as i64;
         self.total += millis;
-        self.least = if self.calls == 1 { millis } else { self.least.min(millis) };
-        self.most = self.most.max(millis);
+        self.min = if self.calls == 1 { millis } else { self.min.min(millis) };
+        self.max = self.max.max(millis);
         let before = self.mean;
         self.mean += (millis - before) / self.calls as f64;
         self.squares += (millis - before) * (millis - self.mean);
     }
 
-    /// Standard deviation of the times.
-    pub fn deviation(&self) -> f64 {
+    /// Returns the standard deviation of the execution times.
+    pub fn stddev(&self) -> f64 {
         if self.calls > 1 { (self.squares / self.calls as f64).sqrt() } else { 0.0 }
     }
 }

@@ -3,49 +3,47 @@
 use std::sync::Arc;
 
 use cairn_kv::engine::SharedEngine;
-use cairn_kv::seam::Disk;
+use cairn_kv::env::Disk;
 use cairn_txn::Db;
 
 use super::Row;
 use crate::Result;
 use crate::types::Datum;
 
-/// The schema of these tables.
 pub const SCHEMA: &str = "cairn_internal";
 
-/// The store that is looked into.
+/// The store that the views read.
 #[derive(Clone)]
-pub struct Inspected {
-    /// Its engine.
+pub struct InspectedStore {
     pub engine: SharedEngine,
-    /// Its log.
+    /// The disk that holds the Raft log.
     pub log: Arc<dyn Disk>,
-    /// What serves it, where that is more than looked at.
+    /// The running database; `None` for a stopped store.
     pub live: Option<Arc<Db>>,
 }
 
-impl Inspected {
-    /// The store of a live node.
-    pub fn live(db: &Arc<Db>) -> Inspected {
+impl InspectedStore {
+    /// Returns the store of a live node.
+    pub fn live(db: &Arc<Db>) -> InspectedStore {
         let store = db.store();
         let log = Arc::clone(&store.env().disk);
-        Inspected { engine: Arc::clone(store.engine()), log, live: Some(Arc::clone(db)) }
+        InspectedStore { engine: Arc::clone(store.engine()), log, live: Some(Arc::clone(db)) }
     }
 }
 
-/// What a query says of the rows that it wants: columns and the values they must have.
+/// Equality conditions pushed down from the query: column names and required values.
 #[derive(Clone, Debug, Default)]
-pub struct Wanted(pub Vec<(&'static str, Datum)>);
+pub struct ColumnFilters(pub Vec<(&'static str, Datum)>);
 
-impl Wanted {
-    /// The text that a column must have.
+impl ColumnFilters {
+    /// Returns the required value of a text column, if there is one.
     pub fn text(&self, column: &str) -> Option<&str> {
         self.0.iter().find(|(name, _)| *name == column).and_then(|(_, value)| value.as_str())
     }
 }
 
-/// Rows on their way.
+/// An iterator over the rows of a view, in batches.
 pub trait StoreRows: Send {
-    /// Appends some; false: there are no more.
-    fn more(&mut self, rows: &mut Vec<Row>) -> Result<bool>;
+    /// Appends the next batch to `rows`. Returns false if no more follow.
+    fn next_batch(&mut self, rows: &mut Vec<Row>) -> Result<bool>;
 }

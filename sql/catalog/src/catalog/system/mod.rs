@@ -4,66 +4,60 @@
 
 pub mod figures;
 pub mod inspect;
-mod kept;
+mod view_cache;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock, OnceLock};
 
-use cairn_kv::seam::BoxFuture;
+use cairn_kv::env::BoxFuture;
 use cairn_txn::LockEntry;
 
-use self::figures::{Key, Taken};
-use self::inspect::{Inspected, StoreRows, Wanted};
+use self::figures::{StatementCounters, StatementKey};
+use self::inspect::{ColumnFilters, InspectedStore, StoreRows};
 use super::activity::Activity;
 use super::cache::CatalogView;
 use super::dependency::Part;
-use super::privilege::Rights;
+use super::privilege::Privileges;
 use super::{ColumnDesc, RelationKind, SequenceDesc, TableDesc, TableStats, namespace, oids};
 use crate::Result;
 use crate::batch::Batch;
 use crate::expr::ConnectionInfo;
-use crate::role::{Roles, denied};
-use crate::settings::Described;
+use crate::role::{Roles, permission_denied};
+use crate::settings::SettingInfo;
 use crate::types::{Datum, Oid, TextContext, TypeKind};
 
-pub use kept::KeptViews;
+pub use view_cache::SystemViewCache;
 
-/// A system view.
 #[derive(Debug)]
 pub struct SystemView {
-    /// Schema's name.
+    /// Name of the view's schema.
     pub schema: &'static str,
-    /// Name.
     pub name: &'static str,
     /// OID of the view itself.
     pub oid: u32,
-    /// Columns.
     pub columns: &'static [(&'static str, TypeKind)],
-    /// Where its rows come from.
     pub rows: Rows,
 }
 
-/// Where the rows of a system view come from; they are in the order of its columns.
+/// The source of a system view's rows. Values are in the order of the view's columns.
 #[derive(Clone, Copy, Debug)]
 pub enum Rows {
-    /// From the catalog and the node's memory, all at once.
+    /// Built all at once from the catalog and the node's in-memory state.
     Catalog(fn(&dyn CatalogSource) -> Vec<Row>),
-    /// Large objects, or their pages, which are data.
+    /// Large objects or their pages, which are read like user data.
     Objects {
-        /// Their pages.
+        /// True for `pg_largeobject`, false for `pg_largeobject_metadata`.
         has_pages: bool,
     },
-    /// From the node's store, some at a time.
-    Store(fn(&Inspected, &Wanted) -> Result<Box<dyn StoreRows>>),
+    /// Read in batches from the node's store.
+    Store(fn(&InspectedStore, &ColumnFilters) -> Result<Box<dyn StoreRows>>),
 }
 
 /// A constant row, for callers that evaluate plans of constants.
 pub type Row = Vec<Datum>;
 
-/// Schema of the catalog's views.
 pub const PG_CATALOG: &str = "pg_catalog";
 
-/// Schema of the standard's views.
 pub const INFORMATION_SCHEMA: &str = "information_schema";
 
 /// The system views of this build. They are defined in a higher crate, next to the functions that
@@ -90,24 +84,24 @@ fn registry() -> &'static Registry {
     REGISTRY.get().expect("system views are registered at startup")
 }
 
-/// All system views that clients' catalogs list.
+/// Returns all system views that appear in the system catalogs.
 pub fn all_views() -> impl Iterator<Item = &'static SystemView> {
     registry().listed.iter().copied()
 }
 
-/// Descriptors of all system views by OID, for those who ask for the type of their rows.
-pub static DESCRIBED: LazyLock<BTreeMap<Oid, TableDesc>> = LazyLock::new(|| {
-    let described = |view: &'static SystemView| {
+/// Descriptors of all system views by OID. They provide the views' row types.
+pub static DESCRIPTORS: LazyLock<BTreeMap<Oid, TableDesc>> = LazyLock::new(|| {
+    let describe = |view: &'static SystemView| {
         let columns = view.columns.iter().zip(1..).map(|((name, kind), attnum)| ColumnDesc {
             name: (*name).to_owned(),
             ty: (*kind).into(),
             attnum,
             ..ColumnDesc::default()
         });
-        let is_standard = view.schema == INFORMATION_SCHEMA;
+        let in_information_schema = view.schema == INFORMATION_SCHEMA;
         let desc = TableDesc {
             id: view.oid,
-            schema: if is_standard { oids::INFORMATION_SCHEMA } else { oids::PG_CATALOG },
+            schema: if in_information_schema { oids::INFORMATION_SCHEMA } else { oids::PG_CATALOG },
             name: view.name.to_owned(),
             kind: RelationKind::View,
             columns: columns.collect(),
@@ -116,15 +110,15 @@ pub static DESCRIBED: LazyLock<BTreeMap<Oid, TableDesc>> = LazyLock::new(|| {
         };
         (view.oid, desc)
     };
-    all_views().map(described).collect()
+    all_views().map(describe).collect()
 });
 
-/// A system view as if it were one of the users'.
-pub fn described(oid: Oid) -> Option<&'static TableDesc> {
-    DESCRIBED.get(&oid)
+/// Returns a descriptor for a system view, as if it were a user-defined view.
+pub fn descriptor(oid: Oid) -> Option<&'static TableDesc> {
+    DESCRIPTORS.get(&oid)
 }
 
-/// Finds a system view; without a schema, one of `pg_catalog`.
+/// Finds a system view. The schema defaults to `pg_catalog`.
 pub fn lookup(schema: Option<&str>, name: &str) -> Option<&'static SystemView> {
     let schema = schema.unwrap_or(PG_CATALOG);
     if schema == inspect::SCHEMA {
@@ -134,12 +128,14 @@ pub fn lookup(schema: Option<&str>, name: &str) -> Option<&'static SystemView> {
 }
 
 impl SystemView {
-    /// Whether PostgreSQL has it as a table: those have the OIDs that it gives by hand.
+    /// Returns whether this is a table in PostgreSQL. Those have manually assigned OIDs, which are
+    /// below 10000.
     pub fn is_table(&self) -> bool {
         self.oid < 10_000
     }
 
-    /// Fails where the session must not read it: what is kept of passwords, others' large objects, and the store as it lies there.
+    /// Checks that the session may read the view. Password verifiers, large object contents and the
+    /// raw store are restricted to superusers.
     pub fn check_access(&self, source: &dyn CatalogSource) -> Result<()> {
         let kind = match self.name {
             "pg_authid" | "pg_largeobject" => "table",
@@ -150,36 +146,37 @@ impl SystemView {
         if source.is_superuser() {
             Ok(())
         } else {
-            Err(denied(format!("permission denied for {kind} {}", self.name)))
+            Err(permission_denied(format!("permission denied for {kind} {}", self.name)))
         }
     }
 
-    /// A row with some columns given and NULL in the others.
+    /// Builds a row with the given columns set and all others NULL.
     pub fn row(&self, cells: &[(&str, Datum)]) -> Row {
         let mut row = vec![Datum::Null; self.columns.len()];
         self.set(&mut row, cells);
         row
     }
 
-    /// A row of names, with that of the database in each column of a catalog.
+    /// Builds a row in which each `*_catalog` column is `database` and the other columns take
+    /// `names` in order.
     pub fn row_of_names(&self, database: &str, names: &[&str]) -> Row {
         let mut names = names.iter();
         let cell = |(column, _): &(&str, TypeKind)| match column.ends_with("_catalog") {
             true => Datum::text(database),
-            false => Datum::text(*names.next().expect("there is one for each column")),
+            false => Datum::text(*names.next().expect("a name is given for each column")),
         };
         self.columns.iter().map(cell).collect()
     }
 
-    /// Gives some columns of a row their values.
+    /// Sets the named columns of a row. Panics if a column does not exist.
     pub fn set(&self, row: &mut Row, cells: &[(&str, Datum)]) {
-        // Cells come in the columns' order, so that each search goes on behind the last.
-        let mut at = 0;
+        // Cells are normally in column order, so each search starts after the previous match.
+        let mut start = 0;
         for (name, value) in cells {
-            let found = (at..self.columns.len()).chain(0..at).find(|i| self.columns[*i].0 == *name);
+            let found = (start..self.columns.len()).chain(0..start).find(|i| self.columns[*i].0 == *name);
             let index = found.unwrap_or_else(|| panic!("{} has no column {name}", self.name));
             row[index] = value.clone();
-            at = index + 1;
+            start = index + 1;
         }
     }
 }
@@ -189,50 +186,44 @@ impl SystemView {
 pub struct SessionEntry {
     /// Backend process id.
     pub pid: i32,
-    /// Who asks may not know what it does.
+    /// True if the querying role may not see this session's activity.
     pub is_hidden: bool,
-    /// Role.
     pub user: String,
-    /// Database.
     pub database: String,
     /// `application_name`.
     pub application: String,
-    /// How its client is connected.
     pub connection: Option<Arc<ConnectionInfo>>,
     /// `idle`, `active`, `idle in transaction`, `idle in transaction (aborted)`.
     pub state: &'static str,
-    /// The statement that runs or ran last.
+    /// The current or most recent statement.
     pub query: String,
-    /// When the session, transaction and statement began and the state changed: microseconds since
-    /// 2000; the transaction's is absent outside of one.
+    /// Start of the session. This and the following times are in microseconds since 2000-01-01.
     pub backend_start: i64,
-    /// See `backend_start`.
+    /// Start of the transaction, or `None` outside a transaction.
     pub xact_start: Option<i64>,
-    /// See `backend_start`.
+    /// Start of the current or most recent statement.
     pub query_start: Option<i64>,
-    /// See `backend_start`.
+    /// Time of the last change of `state`.
     pub state_change: Option<i64>,
-    /// What it waits for outside of the lock tables: the kind of event, and which.
+    /// The wait event type and name, for waits other than those in the lock tables.
     pub wait_event: Option<(&'static str, &'static str)>,
 }
 
 /// A sequence's parameters and state.
 #[derive(Clone, Debug)]
 pub struct SequenceEntry {
-    /// Parameters.
     pub sequence: SequenceDesc,
-    /// The value handed out last, if any was.
+    /// The most recently allocated value, if any.
     pub last_value: Option<i64>,
 }
 
 /// A setting, for `pg_settings`.
 #[derive(Clone, Debug)]
 pub struct SettingEntry {
-    /// What it is.
-    pub described: Described,
-    /// Value.
+    /// The setting's metadata.
+    pub info: SettingInfo,
     pub value: String,
-    /// Value after RESET.
+    /// The value that RESET would restore.
     pub reset: String,
 }
 
@@ -245,7 +236,7 @@ pub struct CursorEntry {
     pub is_holdable: bool,
     pub is_binary: bool,
     pub is_scrollable: bool,
-    /// Microseconds since 2000.
+    /// Microseconds since 2000-01-01.
     pub created: i64,
 }
 
@@ -255,11 +246,11 @@ pub struct CursorEntry {
 pub struct PreparedEntry {
     pub name: String,
     pub statement: String,
-    /// Microseconds since 2000.
+    /// Microseconds since 2000-01-01.
     pub prepared: i64,
-    /// OIDs of types.
+    /// OIDs of the parameter types.
     pub parameters: Vec<Oid>,
-    pub by_sql: bool,
+    pub from_sql: bool,
     pub generic_plans: i64,
     pub custom_plans: i64,
 }
@@ -267,88 +258,88 @@ pub struct PreparedEntry {
 /// A statement, for `pg_stat_statements`.
 #[derive(Clone, Debug)]
 pub struct StatementEntry {
-    /// What tells it from others.
-    pub key: Key,
-    /// Its text; `None`: it is none of who asks.
+    pub key: StatementKey,
+    /// The statement's text, or `None` if the querying role may not see it.
     pub text: Option<String>,
-    /// What it has taken.
-    pub taken: Taken,
+    pub stats: StatementCounters,
 }
 
-/// The catalog and the node as the system views and functions like `pg_get_indexdef` see them, at
-/// one version.
+/// The data source for system views and for functions such as `pg_get_indexdef`: one version of the
+/// catalog, plus the state of the session and the node.
 pub trait CatalogSource: Send + Sync {
-    /// All tables and sequences, ordered by OID.
+    /// Returns all relations in OID order.
     fn relations(&self) -> Vec<Arc<TableDesc>>;
-    /// Those of a database, which may be another one.
+    /// Returns the relations of a database, which need not be the current one.
     fn relations_in(&self, database: Oid) -> Vec<Arc<TableDesc>> {
         let _ = database;
         self.relations()
     }
-    /// One of them.
+    /// Finds a relation by OID.
     fn relation(&self, oid: Oid) -> Option<Arc<TableDesc>> {
         self.relations().into_iter().find(|t| t.id == oid)
     }
-    /// All columns of a system view, where they were kept.
-    fn kept(&self, view: Oid) -> Option<Batch> {
+    /// Returns the cached contents of a system view, with all columns, if there are any.
+    fn cached_view(&self, view: Oid) -> Option<Batch> {
         let _ = view;
         None
     }
-    /// Whether all that was told so far stays as it is for as long as the catalog does.
-    fn is_lasting(&self) -> bool {
+    /// Returns whether everything read from this source so far depends only on the catalog version,
+    /// so that the result may be cached.
+    fn is_cacheable(&self) -> bool {
         false
     }
-    /// Keeps all columns of a view, which were made of what is lasting.
-    fn keep(&self, view: Oid, rows: Batch) {
+    /// Caches the contents of a view, with all columns. They must have been built from cacheable
+    /// data only.
+    fn cache_view(&self, view: Oid, rows: Batch) {
         let _ = (view, rows);
     }
-    /// The catalog as queries are bound by it, where there is one.
+    /// Returns the catalog as the binder sees it, if available.
     fn reader(&self) -> Option<CatalogView> {
         None
     }
-    /// All users' types, ordered by OID.
+    /// Returns all user-defined types in OID order.
     fn types(&self) -> Vec<Arc<TableDesc>> {
         Vec::new()
     }
-    /// All users' routines, ordered by OID.
+    /// Returns all user-defined routines in OID order.
     fn routines(&self) -> Vec<Arc<TableDesc>> {
         Vec::new()
     }
-    /// All users' operators, ordered by OID.
+    /// Returns all user-defined operators in OID order.
     fn operators(&self) -> Vec<Arc<TableDesc>> {
         Vec::new()
     }
-    /// All users' casts.
+    /// Returns all user-defined casts.
     fn casts(&self) -> Vec<Arc<TableDesc>> {
         Vec::new()
     }
-    /// The extensions that were created, ordered by OID.
+    /// Returns the installed extensions in OID order.
     fn extensions(&self) -> Vec<Arc<TableDesc>> {
         Vec::new()
     }
-    /// User schemas (`public` and those created), ordered by OID; the built-in ones are added here.
+    /// Returns `public` and the user-created schemas in OID order. The free function `schemas` adds
+    /// the system schemas.
     fn schemas(&self) -> Vec<Arc<TableDesc>>;
-    /// A schema's name by OID (empty when it is gone).
+    /// Returns a schema's name, or an empty string if it no longer exists.
     fn schema_name(&self, oid: Oid) -> String {
         schemas(self).into_iter().find(|s| s.id == oid).map_or(String::new(), |s| s.name.clone())
     }
-    /// All databases, ordered by OID.
+    /// Returns all databases in OID order.
     fn databases(&self) -> Vec<Arc<TableDesc>> {
         Vec::new()
     }
-    /// Schemas of the session's search path, without the implicit `pg_catalog`.
+    /// Returns the session's search path, without the implicit `pg_catalog`.
     fn search_path(&self) -> Vec<String>;
-    /// The database.
+    /// Returns the name of the current database.
     fn database(&self) -> String;
-    /// The clock, microseconds since 2000.
+    /// Returns the current time in microseconds since 2000-01-01.
     fn now(&self) -> i64 {
         0
     }
-    /// When the node started, likewise.
+    /// Returns the node's start time in microseconds since 2000-01-01.
     fn started(&self) -> i64 {
         0
     }
-    /// Roles.
     fn roles(&self) -> Roles {
         Roles::default()
     }
@@ -356,37 +347,37 @@ pub trait CatalogSource: Send + Sync {
     fn current_roles(&self) -> Roles {
         self.roles()
     }
-    /// The rights of a role on an object or one of its columns, and those that it may grant; `None`: there is no such object.
-    fn rights(&self, role: Oid, object: Oid, part: Part) -> Option<(Rights, Rights)> {
+    /// Returns the privileges that a role has on an object or column, and those that it may grant.
+    /// Returns `None` if the object does not exist.
+    fn privileges(&self, role: Oid, object: Oid, part: Part) -> Option<(Privileges, Privileges)> {
         let _ = (role, object, part);
-        Some((Rights(u16::MAX), Rights(u16::MAX)))
+        Some((Privileges(u16::MAX), Privileges(u16::MAX)))
     }
-    /// Whether the session may read a column.
+    /// Returns whether the session may read a column.
     fn may_read(&self, table: &TableDesc, attnum: i16) -> bool {
         let _ = (table, attnum);
         true
     }
-    /// Whether the session owns an object, or has one of some rights on it or on a part of it: the standard's views show
-    /// no others.
-    fn may(&self, object: &TableDesc, part: Part, rights: Rights) -> bool {
-        let _ = (object, part, rights);
+    /// Returns whether the session owns the object or has any of the privileges on `part`.
+    /// `information_schema` shows only such objects.
+    fn has_any_privilege(&self, object: &TableDesc, part: Part, privileges: Privileges) -> bool {
+        let _ = (object, part, privileges);
         true
     }
-    /// Whether policies may hide rows of a table from the session.
-    fn is_held(&self, table: &TableDesc) -> bool {
+    /// Returns whether row-level security may hide rows of the table from the session.
+    fn is_rls_enforced(&self, table: &TableDesc) -> bool {
         let _ = table;
         false
     }
-    /// Whether the session has the rights of a role.
-    fn acts_for(&self, role: Oid) -> bool {
+    /// Returns whether the session has the privileges of a role.
+    fn has_privs_of_role(&self, role: Oid) -> bool {
         let _ = role;
         true
     }
-    /// Whether the session may see what only superusers may.
     fn is_superuser(&self) -> bool {
         true
     }
-    /// Sessions of this node.
+    /// Returns the sessions on this node.
     fn sessions(&self) -> Vec<SessionEntry> {
         Vec::new()
     }
@@ -394,27 +385,28 @@ pub trait CatalogSource: Send + Sync {
     fn fetch_remote_sessions(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {})
     }
-    /// All locks, as they were looked up before.
+    /// Returns all locks. They must have been fetched beforehand.
     fn locks(&self) -> Arc<[LockEntry]> {
         Arc::new([])
     }
-    /// The session's cursors.
+    /// Returns the session's cursors.
     fn cursors(&self) -> Vec<CursorEntry> {
         Vec::new()
     }
-    /// What the session has prepared.
+    /// Returns the session's prepared statements.
     fn prepared(&self) -> Vec<PreparedEntry> {
         Vec::new()
     }
-    /// What statements have taken on this node.
+    /// Returns this node's statement statistics.
     fn statements(&self) -> Vec<StatementEntry> {
         Vec::new()
     }
-    /// How often some of them were forgotten for others, and since when they are counted, in microseconds since 2000.
-    fn statement_history(&self) -> (i64, i64) {
+    /// Returns how often statement statistics were evicted, and when they were last reset, in
+    /// microseconds since 2000-01-01.
+    fn statement_stats_info(&self) -> (i64, i64) {
         (0, self.started())
     }
-    /// Settings of the session, ordered by name.
+    /// Returns the session's settings in name order.
     fn settings(&self) -> Vec<SettingEntry> {
         Vec::new()
     }
@@ -426,28 +418,29 @@ pub trait CatalogSource: Send + Sync {
     fn activity(&self, _table: &TableDesc) -> Activity {
         Activity::default()
     }
-    /// Bytes that a relation's index occupies (the primary index holds the rows); approximate.
+    /// Returns the approximate size of an index in bytes. The primary index holds the table's rows.
     fn index_size(&self, index: Oid) -> Option<u64> {
         let _ = index;
         None
     }
-    /// Bytes of its newest entries as far as they lie in files, which is known at once.
+    /// Returns the bytes that the latest versions of an index's entries occupy in on-disk files.
+    /// This is available without a scan.
     fn size_in_files(&self, index: Oid) -> Option<u64> {
         let _ = index;
         None
     }
-    /// How text is shown, with the names that users' types have.
+    /// Returns the context for text output, including the names of user-defined types.
     fn text(&self) -> TextContext {
         TextContext::default()
     }
-    /// A sequence's parameters and state.
+    /// Returns a sequence's parameters and state.
     fn sequence(&self, sequence: Oid) -> Option<SequenceEntry> {
         let _ = sequence;
         None
     }
 }
 
-/// All schemas, built-in ones included, ordered by OID.
+/// Returns all schemas in OID order, including the system schemas.
 pub fn schemas(source: &(impl CatalogSource + ?Sized)) -> Vec<Arc<TableDesc>> {
     let mut all = source.schemas();
     all.extend(namespace::built_in().map(Arc::new));

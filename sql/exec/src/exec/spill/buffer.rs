@@ -1,49 +1,49 @@
-//! Rows that are kept to be read again.
+//! A row buffer that can be read repeatedly and spills to disk (PostgreSQL's tuplestore).
 
 use std::sync::Arc;
 
-use cairn_kv::seam::BoxFuture;
+use cairn_kv::env::BoxFuture;
 
-use super::{Run, TempFile};
+use super::{SpillRun, TempFile};
 use crate::Result;
 use crate::batch::Batch;
 use crate::exec::{Context, Operator};
 use crate::types::TypeKind;
 
-/// Batches of rows, in memory as far as they fit there, the others in a temporary file.
-pub struct Buffer {
+/// An append-only list of batches. Those beyond `work_mem` are stored in a temporary file.
+pub struct RowBuffer {
     kinds: Arc<[TypeKind]>,
-    /// The first ones, and their bytes.
+    /// The leading batches, which are in memory.
     batches: Vec<Batch>,
+    /// Total size of all pushed batches, including the spilled ones.
     bytes: usize,
-    rest: Option<Run>,
-    /// How many rows there are up to each batch's end.
+    spilled: Option<SpillRun>,
+    /// The cumulative row count at the end of each batch.
     ends: Vec<u64>,
 }
 
-/// Reads a buffer from its beginning.
+/// Reads a buffer from the beginning.
 pub struct BufferScan {
-    buffer: Buffer,
+    buffer: RowBuffer,
     next: usize,
 }
 
-impl Buffer {
-    /// Without rows, of these types.
-    pub fn new(kinds: Arc<[TypeKind]>) -> Buffer {
-        Buffer { kinds, batches: Vec::new(), bytes: 0, rest: None, ends: Vec::new() }
+impl RowBuffer {
+    pub fn new(kinds: Arc<[TypeKind]>) -> RowBuffer {
+        RowBuffer { kinds, batches: Vec::new(), bytes: 0, spilled: None, ends: Vec::new() }
     }
 
-    /// Number of batches that can be read.
+    /// Returns the number of batches.
     pub fn batches(&self) -> usize {
         self.ends.len()
     }
 
-    /// Number of rows.
+    /// Returns the number of rows.
     pub fn rows(&self) -> u64 {
         self.ends.last().copied().unwrap_or(0)
     }
 
-    /// The batch that has a row, counted from zero, and its place there.
+    /// Returns the batch that contains row number `row`, and the row's position in it.
     pub fn find(&self, row: u64) -> Result<Option<(Batch, usize)>> {
         let n = self.ends.partition_point(|end| *end <= row);
         let Some(batch) = self.read(n)? else { return Ok(None) };
@@ -54,48 +54,47 @@ impl Buffer {
     /// Appends the rows of a dense batch.
     pub fn push(&mut self, batch: Batch, cx: &Context<'_>) -> Result<()> {
         self.bytes += batch.memory();
-        // What comes behind something in the file is there, too.
+        // `bytes` never decreases, so all batches after a spilled one spill too.
         if self.bytes <= cx.memory.limit() {
             self.ends.push(self.rows() + batch.rows as u64);
             self.batches.push(batch);
             return Ok(());
         }
-        let rest = match &mut self.rest {
-            Some(rest) => rest,
+        let spilled = match &mut self.spilled {
+            Some(spilled) => spilled,
             None => {
                 let file = TempFile::create(cx)?;
-                self.rest.insert(Run::new(file, self.kinds.clone(), cx.memory.piece(4)))
+                self.spilled.insert(SpillRun::new(file, self.kinds.clone(), cx.memory.buffer_size(4)))
             }
         };
-        let before = rest.pieces();
-        rest.append_batch(&batch)?;
-        rest.flush()?;
-        for piece in before..rest.pieces() {
+        let before = spilled.block_count();
+        spilled.append_batch(&batch)?;
+        spilled.flush()?;
+        for block in before..spilled.block_count() {
             let end = self.ends.last().copied().unwrap_or(0);
-            self.ends.push(end + rest.rows_of(piece) as u64);
+            self.ends.push(end + spilled.block_rows(block) as u64);
         }
         Ok(())
     }
 
-    /// Appends a dense batch that somebody else accounts for.
-    pub fn hold(&mut self, batch: Batch) {
+    /// Appends a dense batch in memory. The caller is responsible for accounting for it.
+    pub fn push_in_memory(&mut self, batch: Batch) {
         self.ends.push(self.rows() + batch.rows as u64);
         self.batches.push(batch);
     }
 
-    /// Batch `n`; `None`: there is none.
+    /// Returns batch `n`, or `None` past the end.
     pub fn read(&self, n: usize) -> Result<Option<Batch>> {
-        match (self.batches.get(n), &self.rest) {
+        match (self.batches.get(n), &self.spilled) {
             (Some(batch), _) => Ok(Some(batch.clone())),
-            (None, Some(rest)) => rest.read(n - self.batches.len()),
+            (None, Some(spilled)) => spilled.read(n - self.batches.len()),
             (None, None) => Ok(None),
         }
     }
 }
 
 impl BufferScan {
-    /// At the beginning of a buffer.
-    pub fn new(buffer: Buffer) -> BufferScan {
+    pub fn new(buffer: RowBuffer) -> BufferScan {
         BufferScan { buffer, next: 0 }
     }
 }
@@ -103,7 +102,7 @@ impl BufferScan {
 impl Operator for BufferScan {
     fn next<'a>(&'a mut self, cx: &'a mut Context<'_>) -> BoxFuture<'a, Result<Option<Batch>>> {
         Box::pin(async move {
-            cx.breathe().await?;
+            cx.yield_now().await?;
             self.next += 1;
             self.buffer.read(self.next - 1)
         })

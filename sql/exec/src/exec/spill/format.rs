@@ -1,12 +1,13 @@
-//! Columns as bytes.
+//! The encoding of columns in temporary files.
 //!
-//! A column begins with a byte that says how its values follow: one of the constants below, and [`NULLS`] where a
-//! byte for each row says whether it is NULL. Fixed widths are little-endian, byte strings follow their lengths.
+//! Each column starts with a tag byte that identifies its encoding (one of the constants below). If
+//! the [`NULLS`] bit is set, one NULL flag byte per row follows. Then come the values: fixed-width
+//! values are little-endian, and byte strings are stored as all lengths followed by all contents.
 
 use std::sync::Arc;
 
-use crate::batch::{Batch, Bitmap, Column, Strings, Values};
-use crate::storage::value::{datum_of, put_datum};
+use crate::batch::{Batch, Bitmap, Column, ColumnValues, Strings};
+use crate::storage::value::{decode_datum, put_datum};
 use crate::types::{Datum, TypeKind};
 use crate::{Result, SqlError, SqlState};
 
@@ -20,11 +21,11 @@ const F64: u8 = 7;
 const UUID: u8 = 8;
 const TEXT: u8 = 9;
 const BYTEA: u8 = 10;
-/// Values in the form in which rows store them.
+/// Any other type. Each non-NULL value is stored as a length and its row encoding.
 const DATA: u8 = 11;
 const NULLS: u8 = 0x80;
 
-/// Appends the columns.
+/// Appends the encoded columns to `out`.
 pub fn encode(columns: &[Column], out: &mut Vec<u8>) -> Result<()> {
     for column in columns {
         let start = out.len();
@@ -39,29 +40,29 @@ pub fn encode(columns: &[Column], out: &mut Vec<u8>) -> Result<()> {
             }};
         }
         let tag = match column.values() {
-            Values::Bool(v) => {
+            ColumnValues::Bool(v) => {
                 out.extend(v.iter().map(|v| u8::from(*v)));
                 BOOL
             }
-            Values::I16(v) => fixed!(I16, v),
-            Values::I32(v) => fixed!(I32, v),
-            Values::I64(v) => fixed!(I64, v),
-            Values::U32(v) => fixed!(U32, v),
-            Values::F32(v) => fixed!(F32, v),
-            Values::F64(v) => fixed!(F64, v),
-            Values::Uuid(v) => {
+            ColumnValues::I16(v) => fixed!(I16, v),
+            ColumnValues::I32(v) => fixed!(I32, v),
+            ColumnValues::I64(v) => fixed!(I64, v),
+            ColumnValues::U32(v) => fixed!(U32, v),
+            ColumnValues::F32(v) => fixed!(F32, v),
+            ColumnValues::F64(v) => fixed!(F64, v),
+            ColumnValues::Uuid(v) => {
                 v.iter().for_each(|v| out.extend_from_slice(v));
                 UUID
             }
-            Values::Text(v) => strings(v, TEXT, out),
-            Values::Bytea(v) => strings(v, BYTEA, out),
+            ColumnValues::Text(v) => encode_strings(v, TEXT, out),
+            ColumnValues::Bytea(v) => encode_strings(v, BYTEA, out),
             _ => {
                 for i in (0..column.len()).filter(|i| !column.is_null(*i)) {
-                    let at = out.len();
+                    let length_offset = out.len();
                     out.extend_from_slice(&[0; 4]);
                     put_datum(&column.get(i), column.kind(), out)?;
-                    let len = (out.len() - at - 4) as u32;
-                    out[at..at + 4].copy_from_slice(&len.to_le_bytes());
+                    let len = (out.len() - length_offset - 4) as u32;
+                    out[length_offset..length_offset + 4].copy_from_slice(&len.to_le_bytes());
                 }
                 DATA
             }
@@ -71,7 +72,7 @@ pub fn encode(columns: &[Column], out: &mut Vec<u8>) -> Result<()> {
     Ok(())
 }
 
-fn strings(values: &Strings, tag: u8, out: &mut Vec<u8>) -> u8 {
+fn encode_strings(values: &Strings, tag: u8, out: &mut Vec<u8>) -> u8 {
     for i in 0..values.len() {
         out.extend_from_slice(&(values.get(i).len() as u32).to_le_bytes());
     }
@@ -81,40 +82,40 @@ fn strings(values: &Strings, tag: u8, out: &mut Vec<u8>) -> u8 {
     tag
 }
 
-/// The `rows` rows that [`encode`] wrote.
+/// Decodes `rows` rows written by [`encode`].
 pub fn decode(mut bytes: &[u8], kinds: &[TypeKind], rows: usize) -> Result<Batch> {
     let mut columns = Vec::with_capacity(kinds.len());
     for kind in kinds {
-        columns.push(Arc::new(column(&mut bytes, *kind, rows)?));
+        columns.push(Arc::new(decode_column(&mut bytes, *kind, rows)?));
     }
     Ok(Batch::new(columns, rows))
 }
 
-fn column(bytes: &mut &[u8], kind: TypeKind, rows: usize) -> Result<Column> {
+fn decode_column(bytes: &mut &[u8], kind: TypeKind, rows: usize) -> Result<Column> {
     let tag = take(bytes, 1)?[0];
     let nulls = (tag & NULLS != 0).then(|| take(bytes, rows)).transpose()?;
     macro_rules! fixed {
         ($variant:ident, $ty:ty) => {{
             let (values, _) = take(bytes, rows * size_of::<$ty>())?.as_chunks();
-            Values::$variant(values.iter().map(|v| <$ty>::from_le_bytes(*v)).collect())
+            ColumnValues::$variant(values.iter().map(|v| <$ty>::from_le_bytes(*v)).collect())
         }};
     }
     let values = match tag & !NULLS {
-        BOOL => Values::Bool(take(bytes, rows)?.iter().map(|v| *v != 0).collect()),
+        BOOL => ColumnValues::Bool(take(bytes, rows)?.iter().map(|v| *v != 0).collect()),
         I16 => fixed!(I16, i16),
         I32 => fixed!(I32, i32),
         I64 => fixed!(I64, i64),
         U32 => fixed!(U32, u32),
         F32 => fixed!(F32, f32),
         F64 => fixed!(F64, f64),
-        UUID => Values::Uuid(take(bytes, rows * 16)?.as_chunks().0.to_vec()),
+        UUID => ColumnValues::Uuid(take(bytes, rows * 16)?.as_chunks().0.to_vec()),
         tag @ (TEXT | BYTEA) => {
             let lengths = take(bytes, rows * 4)?.as_chunks().0;
             let mut strings = Strings::default();
             for length in lengths {
                 strings.push(take(bytes, u32::from_le_bytes(*length) as usize)?);
             }
-            if tag == TEXT { Values::Text(strings) } else { Values::Bytea(strings) }
+            if tag == TEXT { ColumnValues::Text(strings) } else { ColumnValues::Bytea(strings) }
         }
         DATA => {
             let mut column = Column::new(kind, rows);
@@ -124,7 +125,7 @@ fn column(bytes: &mut &[u8], kind: TypeKind, rows: usize) -> Result<Column> {
                     continue;
                 }
                 let length = take(bytes, 4)?.as_chunks().0[0];
-                column.push(&datum_of(take(bytes, u32::from_le_bytes(length) as usize)?, kind)?);
+                column.push(&decode_datum(take(bytes, u32::from_le_bytes(length) as usize)?, kind)?);
             }
             return Ok(column);
         }
@@ -145,5 +146,5 @@ fn take<'b>(bytes: &mut &'b [u8], len: usize) -> Result<&'b [u8]> {
 }
 
 fn malformed() -> SqlError {
-    SqlError::new(SqlState::DATA_CORRUPTED, "a temporary file does not hold what was written")
+    SqlError::new(SqlState::DATA_CORRUPTED, "temporary file is corrupted: invalid column encoding")
 }

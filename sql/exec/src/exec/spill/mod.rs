@@ -1,9 +1,12 @@
-//! Rows that do not fit into memory, in temporary files.
+//! Spilling of rows to temporary files.
 //!
-//! An operator may hold `work_mem` of rows ([`Memory::limit`](super::Memory::limit)); then it writes them to a
-//! [`TempFile`] as [`Run`]s: to sort them piece by piece, or to split them by hash ([`Partitions`]) into
-//! parts that fit, each of which is handled as if it were the whole input. The files' format is private to the
-//! process that writes them, and a node that starts removes those of the one before.
+//! An operator may hold up to `work_mem` of rows ([`Memory::limit`](super::Memory::limit)). It
+//! writes the excess to a [`TempFile`] as [`SpillRun`]s. A sort writes sorted runs and merges them.
+//! A hash operator splits its input into [`SpillPartitions`] that fit in memory and processes each
+//! as if it were the whole input.
+//!
+//! The file format is private to the process that writes it. At startup, a node removes the files
+//! of its previous process.
 
 mod buffer;
 mod file;
@@ -11,7 +14,7 @@ mod format;
 mod partition;
 mod run;
 
-pub use buffer::{Buffer, BufferScan};
-pub use file::{TempFile, TempSpace, remove_left};
-pub use partition::{MAX_LEVEL, Partitions};
-pub use run::{Run, RunScan};
+pub use buffer::{BufferScan, RowBuffer};
+pub use file::{TempFile, TempSpace, remove_stale_files};
+pub use partition::{MAX_SPILL_DEPTH, SpillPartitions};
+pub use run::{RunScan, SpillRun};

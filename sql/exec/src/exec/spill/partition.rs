@@ -1,58 +1,59 @@
-//! Splitting rows by the hash of their keys.
+//! Hash partitioning of spilled rows.
 
 use std::sync::Arc;
 
 use super::file::TempFile;
-use super::run::Run;
+use super::run::SpillRun;
 use crate::Result;
 use crate::batch::Column;
 use crate::exec::Context;
 use crate::types::TypeKind;
 
-/// How many parts rows are split into at once: a power of two.
-const PARTS: usize = 32;
+/// Number of partitions per level. Must be a power of two.
+const FANOUT: usize = 32;
 
-/// How often rows may be split: the bits of their hash suffice for this many times. What does not fit into memory
-/// after that has the same keys.
-pub const MAX_LEVEL: u32 = 5;
+/// Maximum partitioning depth. Each level consumes different bits of the hash. Rows that still do
+/// not fit in memory after this many levels are assumed to have equal keys.
+pub const MAX_SPILL_DEPTH: u32 = 5;
 
-/// Rows split by hash: equal keys are in the same part.
-pub struct Partitions {
-    runs: Vec<Run>,
+/// Rows partitioned by hash into runs. Rows with equal keys are in the same partition.
+pub struct SpillPartitions {
+    runs: Vec<SpillRun>,
     level: u32,
 }
 
-impl Partitions {
-    /// Empty parts for rows of these types, which have been split `level` times before.
-    pub fn new(kinds: &[TypeKind], level: u32, cx: &Context<'_>) -> Result<Partitions> {
+impl SpillPartitions {
+    /// Creates empty partitions for rows that have already been partitioned `level` times.
+    pub fn new(kinds: &[TypeKind], level: u32, cx: &Context<'_>) -> Result<SpillPartitions> {
         let file = TempFile::create(cx)?;
         let kinds: Arc<[TypeKind]> = kinds.into();
-        let piece = cx.memory.piece(PARTS);
-        let runs = (0..PARTS).map(|_| Run::new(file.clone(), kinds.clone(), piece)).collect();
-        Ok(Partitions { runs, level })
+        let block_bytes = cx.memory.buffer_size(FANOUT);
+        let runs = (0..FANOUT).map(|_| SpillRun::new(file.clone(), kinds.clone(), block_bytes)).collect();
+        Ok(SpillPartitions { runs, level })
     }
 
-    /// Adds rows of columns; `hashes` are those of all rows of the columns.
+    /// Adds the given rows of `columns`. `hashes` has one entry for every row of the columns.
     pub fn add(
         &mut self,
         columns: &[&Column],
         hashes: &[u64],
         rows: impl Iterator<Item = u32>,
     ) -> Result<()> {
-        let mut parts: [Vec<u32>; PARTS] = Default::default();
-        // A hash table within a part is indexed by the low bits, which must differ there.
-        let shift = u64::BITS - 7 - (self.level + 1) * PARTS.ilog2();
+        let mut partitions: [Vec<u32>; FANOUT] = Default::default();
+        // Use high bits. A partition's hash table is indexed by the low bits, which must still vary
+        // within it.
+        let shift = u64::BITS - 7 - (self.level + 1) * FANOUT.ilog2();
         for row in rows {
-            parts[(hashes[row as usize] >> shift) as usize % PARTS].push(row);
+            partitions[(hashes[row as usize] >> shift) as usize % FANOUT].push(row);
         }
-        for (run, rows) in self.runs.iter_mut().zip(&parts) {
+        for (run, rows) in self.runs.iter_mut().zip(&partitions) {
             run.append(columns, rows)?;
         }
         Ok(())
     }
 
-    /// The parts.
-    pub fn finish(self) -> Result<Vec<Arc<Run>>> {
-        self.runs.into_iter().map(Run::finish).collect()
+    /// Flushes and returns the partitions.
+    pub fn finish(self) -> Result<Vec<Arc<SpillRun>>> {
+        self.runs.into_iter().map(SpillRun::finish).collect()
     }
 }

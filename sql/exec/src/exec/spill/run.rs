@@ -1,8 +1,8 @@
-//! Rows in a temporary file, one after the other.
+//! A run: a sequence of rows in a temporary file.
 
 use std::sync::Arc;
 
-use cairn_kv::seam::BoxFuture;
+use cairn_kv::env::BoxFuture;
 
 use super::file::TempFile;
 use super::format;
@@ -11,72 +11,73 @@ use crate::exec::{Context, Operator};
 use crate::types::TypeKind;
 use crate::{Result, SqlError, SqlState};
 
-/// Rows in a temporary file. They are written in pieces of a batch, or less where that would take more memory than
-/// the run was given, and any piece may be read again.
-pub struct Run {
+/// A sequence of rows in a temporary file. It is written in checksummed blocks of at most one
+/// batch, or less if a batch would exceed the run's buffer size. Blocks can be read in any order
+/// and repeatedly.
+pub struct SpillRun {
     file: Arc<TempFile>,
     kinds: Arc<[TypeKind]>,
-    pieces: Vec<Piece>,
+    blocks: Vec<RunBlock>,
     rows: usize,
-    /// Rows not yet written.
+    /// Rows that have not been written yet.
     pending: Vec<Column>,
     pending_rows: usize,
     pending_bytes: usize,
-    /// Bytes that make a piece.
-    piece_bytes: usize,
+    /// Buffered bytes at which a block is written.
+    block_bytes: usize,
 }
 
 #[derive(Clone, Copy)]
-struct Piece {
+struct RunBlock {
     offset: u64,
     bytes: usize,
     rows: usize,
     checksum: u32,
 }
 
-impl Run {
-    /// An empty run of rows of these types, written in pieces of about `piece_bytes`.
-    pub fn new(file: Arc<TempFile>, kinds: Arc<[TypeKind]>, piece_bytes: usize) -> Run {
+impl SpillRun {
+    /// Creates an empty run that writes blocks of about `block_bytes`.
+    pub fn new(file: Arc<TempFile>, kinds: Arc<[TypeKind]>, block_bytes: usize) -> SpillRun {
         let pending = kinds.iter().map(|kind| Column::new(*kind, 0)).collect();
-        Run {
+        SpillRun {
             file,
             kinds,
-            pieces: Vec::new(),
+            blocks: Vec::new(),
             rows: 0,
             pending,
             pending_rows: 0,
             pending_bytes: 0,
-            piece_bytes,
+            block_bytes,
         }
     }
 
-    /// Number of rows.
+    /// Returns the number of rows.
     pub fn rows(&self) -> usize {
         self.rows
     }
 
-    /// Appends the rows `rows` of columns.
+    /// Appends the given rows of `columns`.
     pub fn append(&mut self, columns: &[&Column], rows: &[u32]) -> Result<()> {
-        let varying: Vec<&&Column> = columns.iter().filter(|c| c.varies()).collect();
+        let varying: Vec<&&Column> = columns.iter().filter(|c| c.is_variable_width()).collect();
         let mut rest = rows;
         while !rest.is_empty() {
             let mut count = 0;
             while count < rest.len()
                 && self.pending_rows + count < BATCH_ROWS
-                && self.pending_bytes < self.piece_bytes
+                && self.pending_bytes < self.block_bytes
             {
                 let heap = varying.iter().map(|c| c.heap_size(rest[count] as usize)).sum::<usize>();
                 self.pending_bytes += heap + 8 * columns.len();
                 count += 1;
             }
-            let (now, later) = rest.split_at(count);
-            for (own, column) in self.pending.iter_mut().zip(columns) {
-                now.iter().for_each(|row| own.push_from(column, *row as usize));
+            let (current, remaining) = rest.split_at(count);
+            for (buffered, column) in self.pending.iter_mut().zip(columns) {
+                current.iter().for_each(|row| buffered.push_from(column, *row as usize));
             }
             self.pending_rows += count;
             self.rows += count;
-            rest = later;
-            if self.pending_rows == BATCH_ROWS || self.pending_bytes >= self.piece_bytes {
+            rest = remaining;
+            if self.pending_rows == BATCH_ROWS || self.pending_bytes >= self.block_bytes {
                 self.flush()?;
             }
         }
@@ -90,17 +91,17 @@ impl Run {
         self.append(&columns, &rows)
     }
 
-    /// Number of pieces written.
-    pub fn pieces(&self) -> usize {
-        self.pieces.len()
+    /// Returns the number of blocks written.
+    pub fn block_count(&self) -> usize {
+        self.blocks.len()
     }
 
-    /// Number of rows of piece `n`.
-    pub fn rows_of(&self, n: usize) -> usize {
-        self.pieces[n].rows
+    /// Returns the number of rows in block `n`.
+    pub fn block_rows(&self, n: usize) -> usize {
+        self.blocks[n].rows
     }
 
-    /// Writes what is pending.
+    /// Writes the buffered rows as a block.
     pub fn flush(&mut self) -> Result<()> {
         if self.pending_rows == 0 {
             return Ok(());
@@ -109,47 +110,46 @@ impl Run {
         format::encode(&self.pending, &mut bytes)?;
         let offset = self.file.append(&bytes)?;
         let checksum = crc32c::crc32c(&bytes);
-        self.pieces.push(Piece { offset, bytes: bytes.len(), rows: self.pending_rows, checksum });
+        self.blocks.push(RunBlock { offset, bytes: bytes.len(), rows: self.pending_rows, checksum });
         self.pending = self.kinds.iter().map(|kind| Column::new(*kind, 0)).collect();
         (self.pending_rows, self.pending_bytes) = (0, 0);
         Ok(())
     }
 
-    /// Ends writing: the run may be read, by several at once.
-    pub fn finish(mut self) -> Result<Arc<Run>> {
+    /// Finishes writing. The result can be shared by several readers.
+    pub fn finish(mut self) -> Result<Arc<SpillRun>> {
         self.flush()?;
         self.pending = Vec::new();
         Ok(Arc::new(self))
     }
 
-    /// Piece `n` of a run, as a dense batch; `None`: there is none.
+    /// Reads block `n` as a dense batch. Returns `None` past the end.
     pub fn read(&self, n: usize) -> Result<Option<Batch>> {
-        let Some(piece) = self.pieces.get(n) else { return Ok(None) };
-        let mut bytes = vec![0; piece.bytes];
-        self.file.read(piece.offset, &mut bytes)?;
-        if crc32c::crc32c(&bytes) != piece.checksum {
+        let Some(block) = self.blocks.get(n) else { return Ok(None) };
+        let mut bytes = vec![0; block.bytes];
+        self.file.read(block.offset, &mut bytes)?;
+        if crc32c::crc32c(&bytes) != block.checksum {
             return Err(SqlError::new(
                 SqlState::DATA_CORRUPTED,
-                "a temporary file does not hold what was written",
+                "temporary file is corrupted: checksum mismatch",
             ));
         }
-        format::decode(&bytes, &self.kinds, piece.rows).map(Some)
+        format::decode(&bytes, &self.kinds, block.rows).map(Some)
     }
 }
 
-/// Reads a run from its beginning.
+/// Reads a run from the beginning.
 pub struct RunScan {
-    run: Arc<Run>,
+    run: Arc<SpillRun>,
     next: usize,
 }
 
 impl RunScan {
-    /// At the beginning of a run.
-    pub fn new(run: Arc<Run>) -> RunScan {
+    pub fn new(run: Arc<SpillRun>) -> RunScan {
         RunScan { run, next: 0 }
     }
 
-    /// The next rows.
+    /// Returns the next batch, or `None` at the end.
     pub fn read(&mut self) -> Result<Option<Batch>> {
         self.next += 1;
         self.run.read(self.next - 1)
@@ -159,7 +159,7 @@ impl RunScan {
 impl Operator for RunScan {
     fn next<'a>(&'a mut self, cx: &'a mut Context<'_>) -> BoxFuture<'a, Result<Option<Batch>>> {
         Box::pin(async move {
-            cx.breathe().await?;
+            cx.yield_now().await?;
             self.read()
         })
     }

@@ -1,217 +1,229 @@
-//! What window functions tell of the rows of a batch.
+//! Evaluation of one window function call for the rows of a batch.
 
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::fold::MovingFold;
-use super::frame::{Frames, Places, Rows, Surroundings};
-use super::store::{Reader, Store};
+use super::frame::{FrameContext, FrameRows, FrameTracker, RowPositions};
+use super::store::{WindowBuffer, WindowReader};
+use super::user_aggregate::MovingUserAggregate;
 use crate::ast::{Frame, FrameBound};
-use crate::batch::{BATCH_BYTES, Batch, Column, Values};
+use crate::batch::{BATCH_BYTES, Batch, Column, ColumnValues};
 use crate::exec::Context;
-use crate::exec::fold::Fold;
+use crate::exec::aggregate_state::CompiledAggregate;
 use crate::func::aggregate::Accumulator;
 use crate::func::{Aggregate, WindowFunction, WindowKind};
 use crate::interrupt;
-use crate::plan::physical::OverWindow;
+use crate::plan::physical::WindowCallee;
 use crate::types::{Datum, Type};
 use crate::{Result, SqlError, SqlState};
 
-/// Which function is called, compiled.
-pub enum Function {
+/// A compiled window function or aggregate.
+pub enum WindowFunctionImpl {
     Aggregate(&'static Aggregate),
-    /// The second one is for frames whose beginning moves.
-    Defined(Arc<Fold>, Option<Arc<Fold>>),
+    /// A user-defined aggregate. The optional second implementation is the moving-aggregate one,
+    /// used if the frame start moves.
+    Defined(Arc<CompiledAggregate>, Option<Arc<CompiledAggregate>>),
     Window(&'static WindowFunction),
 }
 
-impl Function {
-    pub fn new(function: &OverWindow) -> Result<Function> {
+impl WindowFunctionImpl {
+    pub fn new(function: &WindowCallee) -> Result<WindowFunctionImpl> {
         Ok(match function {
-            OverWindow::Aggregate(function) => Function::Aggregate(function),
-            OverWindow::Function(function) => Function::Window(function),
-            OverWindow::Defined(function) => {
-                let fold = |course| Fold::new(function, course, &[]).map(Arc::new);
-                Function::Defined(fold(&function.course)?, function.moving.as_ref().map(fold).transpose()?)
+            WindowCallee::Aggregate(function) => WindowFunctionImpl::Aggregate(function),
+            WindowCallee::Function(function) => WindowFunctionImpl::Window(function),
+            WindowCallee::UserAggregate(function) => {
+                let aggregate = |course| CompiledAggregate::new(function, course, &[]).map(Arc::new);
+                WindowFunctionImpl::Defined(
+                    aggregate(&function.steps)?,
+                    function.moving.as_ref().map(aggregate).transpose()?,
+                )
             }
         })
     }
 }
 
-/// A compiled call; its arguments and the like are columns of the stored rows.
-pub struct Call {
-    /// Which.
-    pub function: Function,
-    /// Arguments, and their types.
+/// A compiled window function call. Its arguments, filter and frame offsets are columns of the
+/// stored rows.
+pub struct CompiledWindowCall {
+    pub function: WindowFunctionImpl,
+    /// The column and type of each argument.
     pub args: Vec<(usize, Type)>,
-    /// The second argument, where it is a constant.
+    /// The second argument, if it is a constant.
     pub constant: Option<Datum>,
-    /// FILTER.
+    /// The column that holds the FILTER result.
     pub filter: Option<usize>,
-    /// The frame, with distances in columns.
+    /// The frame, with each offset given as a column.
     pub frame: Frame<usize>,
     /// Result type.
     pub ty: Type,
 }
 
-/// Rows that may enter a frame before others get their turn.
-const WORK: u64 = 100_000;
+/// Number of rows to add to or remove from frames before yielding to other tasks.
+const ROWS_PER_YIELD: u64 = 100_000;
 
-/// A call at work.
-pub struct Running {
-    frames: Frames,
-    state: State,
-    reader: Reader,
-    /// The values for the next rows of the batch at work, and their bytes, roughly.
+/// The execution state of a call.
+pub struct WindowCallState {
+    frames: FrameTracker,
+    state: WindowFunctionState,
+    reader: WindowReader,
+    /// The results for the current batch that have not been returned yet. `bytes` is their
+    /// approximate size.
     values: Column,
     bytes: usize,
-    /// How many rows of that batch have been returned.
+    /// Number of rows of the current batch that have been returned.
     returned: usize,
 }
 
-enum State {
-    /// What places alone tell.
+enum WindowFunctionState {
+    /// A ranking function, which depends only on row positions.
     Ranking(WindowKind),
-    /// The parts of a partition, once its first row has said how many.
-    Tiles(Option<i64>),
-    /// A value of a row so far before the current one; negative: behind it.
-    Shifted {
-        ahead: bool,
+    /// `ntile`, with the bucket count taken from the partition's first row.
+    Ntile(Option<i64>),
+    /// `lead` if `ahead` is true, otherwise `lag`.
+    LeadLag {
+        is_lead: bool,
     },
-    /// A value of the frame, with the row that it is of.
-    Picked {
+    /// `first_value`, `last_value` or `nth_value`, with the row number and value of the previous
+    /// result.
+    FrameValue {
         kind: WindowKind,
         last: Option<(u64, Datum)>,
     },
-    Aggregate(Box<Moving>),
-    Defined(Box<MovingFold>),
+    Aggregate(Box<MovingAggregate>),
+    Defined(Box<MovingUserAggregate>),
 }
 
-/// An aggregate whose frame moves.
-struct Moving {
+/// A built-in aggregate over a moving frame.
+struct MovingAggregate {
     function: &'static Aggregate,
     types: Vec<Type>,
     accumulator: Box<dyn Accumulator>,
-    /// The rows that it has taken and not given back; where some are left out it has just those of the last frame.
-    rows: Rows,
+    /// The rows of the previous frame, which the accumulator currently holds.
+    rows: FrameRows,
     value: Option<Datum>,
 }
 
-/// How far rows are needed behind a batch before it can be computed.
+/// The rows after a batch that must be read before the batch can be computed.
 #[derive(Clone, Copy, Default)]
-pub struct Ahead {
-    /// So many rows.
+pub struct Lookahead {
+    /// A fixed number of rows.
     pub rows: u64,
-    /// All that are equal to the last one.
+    /// All peers of the batch's last row.
     pub peers: bool,
-    /// The whole partition.
+    /// The rest of the partition.
     pub partition: bool,
 }
 
-impl Call {
-    /// What it needs, if it sees these frames.
-    pub fn ahead(&self, frames: &Frames) -> Ahead {
-        let partition = Ahead { partition: true, ..Ahead::default() };
+impl CompiledWindowCall {
+    /// Returns the lookahead that this call needs with the given frames.
+    pub fn lookahead(&self, frames: &FrameTracker) -> Lookahead {
+        let partition = Lookahead { partition: true, ..Lookahead::default() };
         let kind = match self.function {
-            Function::Window(function) => Some(function.kind),
-            Function::Aggregate(_) | Function::Defined(..) => None,
+            WindowFunctionImpl::Window(function) => Some(function.kind),
+            WindowFunctionImpl::Aggregate(_) | WindowFunctionImpl::Defined(..) => None,
         };
         match kind {
-            Some(WindowKind::RowNumber | WindowKind::Rank | WindowKind::DenseRank) => Ahead::default(),
+            Some(WindowKind::RowNumber | WindowKind::Rank | WindowKind::DenseRank) => Lookahead::default(),
             Some(WindowKind::PercentRank | WindowKind::CumeDist | WindowKind::NTile) => partition,
             Some(WindowKind::Lag | WindowKind::Lead) => {
-                match (self.shift(), kind == Some(WindowKind::Lead)) {
-                    (Some(rows), true) => Ahead { rows, ..Ahead::default() },
-                    (Some(_), false) => Ahead::default(),
+                match (self.constant_offset(), kind == Some(WindowKind::Lead)) {
+                    (Some(rows), true) => Lookahead { rows, ..Lookahead::default() },
+                    (Some(_), false) => Lookahead::default(),
                     (None, _) => partition,
                 }
             }
-            _ => match frames.rows_behind() {
-                Some(rows) => Ahead { rows, peers: frames.needs_peers(), partition: false },
+            _ => match frames.max_following_rows() {
+                Some(rows) => Lookahead { rows, peers: frames.needs_peers(), partition: false },
                 None => partition,
             },
         }
     }
 
-    /// By how many rows LAG and LEAD go, where that is known and not against their names.
-    fn shift(&self) -> Option<u64> {
+    /// Returns the offset of `lag` or `lead`, if it is a non-negative constant.
+    fn constant_offset(&self) -> Option<u64> {
         match &self.constant {
             None if self.args.len() == 1 => Some(1),
             constant => constant.as_ref()?.as_i64()?.try_into().ok(),
         }
     }
 
-    /// Begins; `frames` have the distances of the first row.
-    pub fn run(&self, frames: Frames) -> Running {
+    /// Creates the execution state. `frames` holds the offsets evaluated for the first row.
+    pub fn start(&self, frames: FrameTracker) -> WindowCallState {
         use WindowKind as K;
         let state = match &self.function {
-            Function::Defined(plain, moving) => {
+            WindowFunctionImpl::Defined(plain, moving) => {
                 let moves = !matches!(self.frame.start, FrameBound::Unbounded);
-                let fold = moving.as_ref().filter(|_| moves).unwrap_or(plain);
-                State::Defined(Box::new(MovingFold::new(fold.clone())))
+                let aggregate = moving.as_ref().filter(|_| moves).unwrap_or(plain);
+                WindowFunctionState::Defined(Box::new(MovingUserAggregate::new(aggregate.clone())))
             }
-            Function::Aggregate(function) => State::Aggregate(Box::new(Moving::new(
-                function,
-                self.args.iter().map(|(_, ty)| *ty).collect(),
-            ))),
-            Function::Window(function) => match function.kind {
-                K::NTile => State::Tiles(None),
-                K::Lag | K::Lead => State::Shifted { ahead: function.kind == K::Lead },
+            WindowFunctionImpl::Aggregate(function) => WindowFunctionState::Aggregate(Box::new(
+                MovingAggregate::new(function, self.args.iter().map(|(_, ty)| *ty).collect()),
+            )),
+            WindowFunctionImpl::Window(function) => match function.kind {
+                K::NTile => WindowFunctionState::Ntile(None),
+                K::Lag | K::Lead => WindowFunctionState::LeadLag { is_lead: function.kind == K::Lead },
                 K::FirstValue | K::LastValue | K::NthValue => {
-                    State::Picked { kind: function.kind, last: None }
+                    WindowFunctionState::FrameValue { kind: function.kind, last: None }
                 }
-                kind => State::Ranking(kind),
+                kind => WindowFunctionState::Ranking(kind),
             },
         };
         let values = Column::new(self.ty.kind, 0);
-        Running { frames, state, reader: Reader::default(), values, bytes: 0, returned: 0 }
+        WindowCallState { frames, state, reader: WindowReader::default(), values, bytes: 0, returned: 0 }
     }
 }
 
-fn invalid(state: &[u8; 5], what: &str) -> SqlError {
-    SqlError::new(SqlState(*state), format!("argument of {what} must be greater than zero"))
+fn non_positive_argument(state: &[u8; 5], function_name: &str) -> SqlError {
+    SqlError::new(SqlState(*state), format!("argument of {function_name} must be greater than zero"))
 }
 
-impl Running {
-    /// Whether it calls what users have made, which only [`Running::fold`] can.
-    pub fn is_users(&self) -> bool {
-        matches!(self.state, State::Defined(_))
+impl WindowCallState {
+    /// Returns true for a user-defined aggregate, which must be computed with
+    /// [`WindowCallState::compute_user_defined`].
+    pub fn is_user_defined(&self) -> bool {
+        matches!(self.state, WindowFunctionState::Defined(_))
     }
 
-    /// The same as [`Running::compute`], for a batch and the column that RANGE measures.
-    pub async fn fold(
+    /// Like [`WindowCallState::compute`], for a user-defined aggregate. `key` is the ordering
+    /// column for RANGE offsets.
+    pub async fn compute_user_defined(
         &mut self,
-        call: &Call,
-        places: &Places,
-        store: &Store,
+        call: &CompiledWindowCall,
+        positions: &RowPositions,
+        store: &WindowBuffer,
         (batch, key): (&Batch, Option<usize>),
         cx: &mut Context<'_>,
     ) -> Result<bool> {
-        let (mut work, ready) = (0, self.ready());
-        let State::Defined(moving) = &mut self.state else { unreachable!("the caller has asked") };
+        let (mut work, ready) = (0, self.computed_rows());
+        let WindowFunctionState::Defined(moving) = &mut self.state else {
+            unreachable!("the caller has checked that the aggregate is user-defined")
+        };
         for i in ready..batch.rows {
-            if work > WORK || self.bytes > BATCH_BYTES {
+            if work > ROWS_PER_YIELD || self.bytes > BATCH_BYTES {
                 return Ok(false);
             }
-            let rows = self.frames.of(i, places, &Surroundings { store, batch, eval: &*cx.eval, key })?;
-            let value = moving.see(rows, self.frames.excludes(), call, store, &mut work, cx).await?;
-            self.bytes += bytes_of(&value);
+            let rows =
+                self.frames.frame_of(i, positions, &FrameContext { store, batch, eval: &*cx.eval, key })?;
+            let value =
+                moving.evaluate_frame(rows, self.frames.has_exclusion(), call, store, &mut work, cx).await?;
+            self.bytes += shallow_size(&value);
             self.values.push(&value);
         }
         Ok(true)
     }
 
-    /// How many rows of the batch at work have their values.
-    pub fn ready(&self) -> usize {
+    /// Returns the number of rows of the current batch whose results have been computed.
+    pub fn computed_rows(&self) -> usize {
         self.returned + self.values.len()
     }
 
-    /// Whether the values at hand take so much that they are to be returned before there are more.
+    /// Returns true if the buffered results are large enough that they should be returned before
+    /// more are computed.
     pub fn is_full(&self) -> bool {
         self.bytes > BATCH_BYTES
     }
 
-    /// Takes the values up to a row of the batch at work.
+    /// Removes and returns the results up to position `end` of the current batch.
     pub fn take(&mut self, end: usize) -> Column {
         let (count, all) = (end - self.returned, self.values.len());
         let next = Column::new(self.values.kind(), all);
@@ -221,37 +233,47 @@ impl Running {
             self.bytes = 0;
             return values;
         }
-        // Another function is slower: what is left of these still counts.
+        // Another call has computed fewer rows. Keep the remaining results and their share of the
+        // bytes.
         self.bytes = self.bytes * (all - count) / all;
-        let part = |from: usize, to: usize| values.gather(&(from as u32..to as u32).collect::<Vec<_>>());
-        self.values = part(count, all);
-        part(0, count)
+        let slice = |from: usize, to: usize| values.gather(&(from as u32..to as u32).collect::<Vec<_>>());
+        self.values = slice(count, all);
+        slice(0, count)
     }
 
-    /// The batch at work is through.
+    /// Resets the state for the next batch.
     pub fn next_batch(&mut self) {
         self.returned = 0;
     }
 
-    /// Bytes of what it has taken, roughly.
+    /// Returns the approximate size of the aggregate state in bytes.
     pub fn memory(&self) -> usize {
         match &self.state {
-            State::Aggregate(moving) => moving.accumulator.memory(),
-            State::Defined(moving) => moving.memory(),
-            State::Ranking(_) | State::Tiles(_) | State::Shifted { .. } | State::Picked { .. } => 0,
+            WindowFunctionState::Aggregate(moving) => moving.accumulator.memory(),
+            WindowFunctionState::Defined(moving) => moving.memory(),
+            WindowFunctionState::Ranking(_)
+            | WindowFunctionState::Ntile(_)
+            | WindowFunctionState::LeadLag { .. }
+            | WindowFunctionState::FrameValue { .. } => 0,
         }
     }
 
-    /// Computes the values of a batch's rows that are missing; false: it has worked for a while, and is not through.
-    pub fn compute(&mut self, call: &Call, places: &Places, around: Surroundings<'_>) -> Result<bool> {
+    /// Computes the missing results for a batch. Returns false if it stopped early, to yield or to
+    /// return large results.
+    pub fn compute(
+        &mut self,
+        call: &CompiledWindowCall,
+        positions: &RowPositions,
+        frame_cx: FrameContext<'_>,
+    ) -> Result<bool> {
         let mut work = 0;
-        for i in self.ready()..around.batch.rows {
-            if work > WORK || self.is_full() {
+        for i in self.computed_rows()..frame_cx.batch.rows {
+            if work > ROWS_PER_YIELD || self.is_full() {
                 return Ok(false);
             }
             interrupt::checkpoint();
-            let value = self.value(call, i, places, around, &mut work)?;
-            self.bytes += bytes_of(&value);
+            let value = self.value(call, i, positions, frame_cx, &mut work)?;
+            self.bytes += shallow_size(&value);
             self.values.push(&value);
         }
         Ok(true)
@@ -259,112 +281,122 @@ impl Running {
 
     fn value(
         &mut self,
-        call: &Call,
+        call: &CompiledWindowCall,
         i: usize,
-        places: &Places,
-        around: Surroundings<'_>,
+        positions: &RowPositions,
+        frame_cx: FrameContext<'_>,
         work: &mut u64,
     ) -> Result<Datum> {
-        let (partition, row) = (&places.partitions[i], places.start + i as u64);
-        let arg = |n: usize| around.batch.columns[call.args[n].0].get(i);
+        let (partition, row) = (&positions.partitions[i], positions.start + i as u64);
+        let arg = |n: usize| frame_cx.batch.columns[call.args[n].0].get(i);
         let size = partition.end - partition.start;
         Ok(match &mut self.state {
-            State::Ranking(kind) => ranking(*kind, i, places),
-            State::Tiles(tiles) => {
+            WindowFunctionState::Ranking(kind) => ranking(*kind, i, positions),
+            WindowFunctionState::Ntile(buckets) => {
                 if row == partition.start {
-                    *tiles = None;
+                    *buckets = None;
                 }
-                if tiles.is_none() {
-                    *tiles = arg(0).as_i64();
+                if buckets.is_none() {
+                    *buckets = arg(0).as_i64();
                 }
-                match *tiles {
+                match *buckets {
                     None => Datum::Null,
-                    Some(tiles) if tiles <= 0 => return Err(invalid(b"22014", "ntile")),
-                    Some(tiles) => Datum::Int4(tile(row - partition.start, size, tiles as u64)),
+                    Some(buckets) if buckets <= 0 => return Err(non_positive_argument(b"22014", "ntile")),
+                    Some(buckets) => Datum::Int4(ntile_bucket(row - partition.start, size, buckets as u64)),
                 }
             }
-            State::Shifted { ahead } => {
+            WindowFunctionState::LeadLag { is_lead } => {
                 let distance = if call.args.len() > 1 { arg(1).as_i64() } else { Some(1) };
                 let Some(distance) = distance else { return Ok(Datum::Null) };
-                let at = i128::from(row) + i128::from(if *ahead { distance } else { -distance });
+                let at = i128::from(row) + i128::from(if *is_lead { distance } else { -distance });
                 match u64::try_from(at).ok().filter(|at| partition.contains(at)) {
                     Some(at) => {
-                        let (column, at) = self.reader.column(around.store, at, call.args[0].0)?;
+                        let (column, at) = self.reader.column(frame_cx.store, at, call.args[0].0)?;
                         column.get(at)
                     }
                     None if call.args.len() > 2 => arg(2),
                     None => Datum::Null,
                 }
             }
-            State::Picked { kind, last } => {
-                let rows = self.frames.of(i, places, &around)?;
-                let wanted = match kind {
+            WindowFunctionState::FrameValue { kind, last } => {
+                let rows = self.frames.frame_of(i, positions, &frame_cx)?;
+                let target_row = match kind {
                     WindowKind::FirstValue => rows.first().map(|range| range.start),
                     WindowKind::LastValue => rows.last().map(|range| range.end - 1),
                     _ => match arg(1).as_i64() {
                         None => None,
-                        Some(n) if n <= 0 => return Err(invalid(b"22016", "nth_value")),
+                        Some(n) if n <= 0 => return Err(non_positive_argument(b"22016", "nth_value")),
                         Some(n) => nth(&rows, n as u64 - 1),
                     },
                 };
-                let Some(wanted) = wanted else { return Ok(Datum::Null) };
+                let Some(target_row) = target_row else { return Ok(Datum::Null) };
                 match last {
-                    Some((row, value)) if *row == wanted => value.clone(),
+                    Some((row, value)) if *row == target_row => value.clone(),
                     _ => {
-                        let (column, at) = self.reader.column(around.store, wanted, call.args[0].0)?;
-                        last.insert((wanted, column.get(at))).1.clone()
+                        let (column, at) = self.reader.column(frame_cx.store, target_row, call.args[0].0)?;
+                        last.insert((target_row, column.get(at))).1.clone()
                     }
                 }
             }
-            State::Aggregate(moving) => {
-                let rows = self.frames.of(i, places, &around)?;
-                moving.see(rows, self.frames.excludes(), call, &mut self.reader, around, work)?
+            WindowFunctionState::Aggregate(moving) => {
+                let rows = self.frames.frame_of(i, positions, &frame_cx)?;
+                moving.evaluate_frame(
+                    rows,
+                    self.frames.has_exclusion(),
+                    call,
+                    &mut self.reader,
+                    frame_cx,
+                    work,
+                )?
             }
-            State::Defined(_) => unreachable!("users' functions are called elsewhere"),
+            WindowFunctionState::Defined(_) => {
+                unreachable!("user-defined aggregates are computed separately")
+            }
         })
     }
 
-    /// Rows before this one are not read again; `end`: that of the batch at work, which is through.
-    pub fn keeps(&self, call: &Call, places: &Places, end: u64) -> u64 {
-        let partition = places.partitions.last().map_or(end, |partition| partition.start);
-        let own = match &self.state {
-            State::Ranking(_) | State::Tiles(_) => end,
-            State::Shifted { ahead } => match call.shift() {
-                Some(_) if *ahead => end,
+    /// Returns the first row that this call may read again. `end` is the end of the batch just
+    /// completed.
+    pub fn first_needed_row(&self, call: &CompiledWindowCall, positions: &RowPositions, end: u64) -> u64 {
+        let partition = positions.partitions.last().map_or(end, |partition| partition.start);
+        let current = match &self.state {
+            WindowFunctionState::Ranking(_) | WindowFunctionState::Ntile(_) => end,
+            WindowFunctionState::LeadLag { is_lead } => match call.constant_offset() {
+                Some(_) if *is_lead => end,
                 Some(distance) => end.saturating_sub(distance),
                 None => partition,
             },
-            // Once it is known, the partition's first value stays the same.
-            State::Picked { kind: WindowKind::FirstValue, last: Some((row, _)) }
+            // Once known, the partition's first value does not change.
+            WindowFunctionState::FrameValue { kind: WindowKind::FirstValue, last: Some((row, _)) }
                 if self.frames.only_grows() && *row == partition =>
             {
                 end
             }
-            State::Picked { kind: WindowKind::FirstValue | WindowKind::LastValue, last }
-                if !self.frames.excludes() =>
-            {
-                last.as_ref().map_or(partition, |(row, _)| *row)
-            }
-            State::Picked { .. } => partition,
-            State::Aggregate(moving) => self.first_read(&moving.rows, partition),
-            State::Defined(moving) => self.first_read(&moving.rows, partition),
+            WindowFunctionState::FrameValue {
+                kind: WindowKind::FirstValue | WindowKind::LastValue,
+                last,
+            } if !self.frames.has_exclusion() => last.as_ref().map_or(partition, |(row, _)| *row),
+            WindowFunctionState::FrameValue { .. } => partition,
+            WindowFunctionState::Aggregate(moving) => self.first_aggregate_row(&moving.rows, partition),
+            WindowFunctionState::Defined(moving) => self.first_aggregate_row(&moving.rows, partition),
         };
-        own.min(self.frames.keeps()).min(end)
+        current.min(self.frames.first_needed_row()).min(end)
     }
 
-    /// The first row that an aggregate may read again whose last frame had some rows.
-    fn first_read(&self, rows: &Rows, partition: u64) -> u64 {
+    /// Returns the first row that an aggregate may read again, given the rows of its previous
+    /// frame.
+    fn first_aggregate_row(&self, rows: &FrameRows, partition: u64) -> u64 {
         match rows.last() {
             Some(range) if self.frames.only_grows() => range.end,
-            _ if self.frames.excludes() => partition,
+            _ if self.frames.has_exclusion() => partition,
             Some(range) => range.start,
             None => partition,
         }
     }
 }
 
-/// Bytes of a value as far as it may be large, without a look at all that is in it.
-fn bytes_of(value: &Datum) -> usize {
+/// Returns a cheap size estimate for values that can be large. Nested data is not counted.
+fn shallow_size(value: &Datum) -> usize {
     match value {
         Datum::Array(array) => array.items.len() * size_of::<Datum>(),
         Datum::Text(text) => text.len(),
@@ -374,31 +406,36 @@ fn bytes_of(value: &Datum) -> usize {
     }
 }
 
-/// Functions that ask for no values.
-fn ranking(kind: WindowKind, i: usize, places: &Places) -> Datum {
-    let (partition, peers) = (&places.partitions[i], &places.peers[i]);
+/// Computes a ranking function, which reads no column values.
+fn ranking(kind: WindowKind, i: usize, positions: &RowPositions) -> Datum {
+    let (partition, peers) = (&positions.partitions[i], &positions.peers[i]);
     let before = peers.start - partition.start;
     let size = partition.end - partition.start;
     match kind {
-        WindowKind::RowNumber => Datum::Int8((places.start + i as u64 - partition.start) as i64 + 1),
+        WindowKind::RowNumber => Datum::Int8((positions.start + i as u64 - partition.start) as i64 + 1),
         WindowKind::Rank => Datum::Int8(before as i64 + 1),
-        WindowKind::DenseRank => Datum::Int8(places.groups[i] as i64),
+        WindowKind::DenseRank => Datum::Int8(positions.groups[i] as i64),
         WindowKind::PercentRank if size <= 1 => Datum::Float8(0.0),
         WindowKind::PercentRank => Datum::Float8(before as f64 / (size - 1) as f64),
         WindowKind::CumeDist => Datum::Float8((peers.end - partition.start) as f64 / size as f64),
-        other => unreachable!("{other:?} asks for values"),
+        other => unreachable!("{other:?} is not a ranking function"),
     }
 }
 
-/// Which of some parts a row is in, of which the first ones have a row more than the others.
-fn tile(row: u64, rows: u64, tiles: u64) -> i32 {
-    let (each, longer) = (rows / tiles, rows % tiles);
-    let in_longer = longer * (each + 1);
-    let tile = if row < in_longer { row / (each + 1) } else { longer + (row - in_longer) / each };
+/// Returns the `ntile` bucket of a row. If the rows do not divide evenly, the first buckets get one
+/// extra row.
+fn ntile_bucket(row: u64, rows: u64, buckets: u64) -> i32 {
+    let (bucket_size, larger_buckets) = (rows / buckets, rows % buckets);
+    let rows_in_larger = larger_buckets * (bucket_size + 1);
+    let tile = if row < rows_in_larger {
+        row / (bucket_size + 1)
+    } else {
+        larger_buckets + (row - rows_in_larger) / bucket_size
+    };
     tile as i32 + 1
 }
 
-fn nth(rows: &Rows, mut n: u64) -> Option<u64> {
+fn nth(rows: &FrameRows, mut n: u64) -> Option<u64> {
     for range in rows {
         let length = range.end - range.start;
         if n < length {
@@ -409,10 +446,10 @@ fn nth(rows: &Rows, mut n: u64) -> Option<u64> {
     None
 }
 
-impl Moving {
-    fn new(function: &'static Aggregate, types: Vec<Type>) -> Moving {
-        let accumulator = Moving::accumulator(function, &types);
-        Moving { function, types, accumulator, rows: Rows::new(), value: None }
+impl MovingAggregate {
+    fn new(function: &'static Aggregate, types: Vec<Type>) -> MovingAggregate {
+        let accumulator = MovingAggregate::accumulator(function, &types);
+        MovingAggregate { function, types, accumulator, rows: FrameRows::new(), value: None }
     }
 
     fn accumulator(function: &Aggregate, types: &[Type]) -> Box<dyn Accumulator> {
@@ -421,35 +458,38 @@ impl Moving {
         accumulator
     }
 
-    /// The value for a frame.
-    fn see(
+    /// Returns the aggregate's result for a frame.
+    fn evaluate_frame(
         &mut self,
-        rows: Rows,
+        rows: FrameRows,
         excludes: bool,
-        call: &Call,
-        reader: &mut Reader,
-        around: Surroundings<'_>,
+        call: &CompiledWindowCall,
+        reader: &mut WindowReader,
+        frame_cx: FrameContext<'_>,
         work: &mut u64,
     ) -> Result<Datum> {
         if let Some(value) = self.value.as_ref().filter(|_| rows == self.rows) {
             return Ok(value.clone());
         }
-        let known = match (self.rows.as_slice(), rows.as_slice()) {
-            ([own], [new])
-                if !excludes && (own.start..own.end).contains(&new.start) && own.end <= new.end =>
+        let reusable_end = match (self.rows.as_slice(), rows.as_slice()) {
+            ([current], [new])
+                if !excludes
+                    && (current.start..current.end).contains(&new.start)
+                    && current.end <= new.end =>
             {
-                let (goes, end) = (own.start..new.start, own.end);
-                let gone = goes.is_empty() || self.shrink(goes, call, reader, around, work)?;
-                gone.then_some(end)
+                let (leaving, end) = (current.start..new.start, current.end);
+                let removed =
+                    leaving.is_empty() || self.remove_rows(leaving, call, reader, frame_cx, work)?;
+                removed.then_some(end)
             }
             _ => None,
         };
-        match known {
-            Some(end) => self.grow(end..rows[0].end, call, reader, around, work)?,
+        match reusable_end {
+            Some(end) => self.add_rows(end..rows[0].end, call, reader, frame_cx, work)?,
             None => {
-                self.accumulator = Moving::accumulator(self.function, &self.types);
+                self.accumulator = MovingAggregate::accumulator(self.function, &self.types);
                 for range in &rows {
-                    self.grow(range.clone(), call, reader, around, work)?;
+                    self.add_rows(range.clone(), call, reader, frame_cx, work)?;
                 }
             }
         }
@@ -457,52 +497,54 @@ impl Moving {
         Ok(self.value.insert(self.accumulator.finish(0)?).clone())
     }
 
-    fn grow(
+    fn add_rows(
         &mut self,
         rows: Range<u64>,
-        call: &Call,
-        reader: &mut Reader,
-        around: Surroundings<'_>,
+        call: &CompiledWindowCall,
+        reader: &mut WindowReader,
+        frame_cx: FrameContext<'_>,
         work: &mut u64,
     ) -> Result<()> {
         let accumulator = &mut self.accumulator;
         *work += rows.end - rows.start;
-        each_run(rows, call, reader, around, &mut |args, run| {
-            accumulator.enter(around.eval, args, run)?;
+        for_each_row_range(rows, call, reader, frame_cx, &mut |args, run| {
+            accumulator.add_rows(frame_cx.eval, args, run)?;
             Ok(true)
         })?;
         Ok(())
     }
 
-    /// False: that cannot be told, and everything has to be taken anew.
-    fn shrink(
+    /// Removes rows from the aggregate. Returns false if that is not possible, in which case it
+    /// must be recomputed.
+    fn remove_rows(
         &mut self,
         rows: Range<u64>,
-        call: &Call,
-        reader: &mut Reader,
-        around: Surroundings<'_>,
+        call: &CompiledWindowCall,
+        reader: &mut WindowReader,
+        frame_cx: FrameContext<'_>,
         work: &mut u64,
     ) -> Result<bool> {
         let accumulator = &mut self.accumulator;
         *work += rows.end - rows.start;
-        each_run(rows, call, reader, around, &mut |args, run| accumulator.leave(args, run))
+        for_each_row_range(rows, call, reader, frame_cx, &mut |args, run| accumulator.remove_rows(args, run))
     }
 }
 
-/// Takes some rows of arguments; false: there shall be no more.
-type Visit<'a> = dyn FnMut(&[&Column], Range<usize>) -> Result<bool> + 'a;
+/// A callback that receives a range of rows of the argument columns. It returns false to stop.
+type RowRangeVisitor<'a> = dyn FnMut(&[&Column], Range<usize>) -> Result<bool> + 'a;
 
-/// Calls `visit` with the arguments of rows that the filter lets through, as long as it returns true.
-fn each_run(
+/// Calls `visit` for each contiguous range of rows that pass the FILTER clause. Returns false as
+/// soon as `visit` does.
+fn for_each_row_range(
     rows: Range<u64>,
-    call: &Call,
-    reader: &mut Reader,
-    around: Surroundings<'_>,
-    visit: &mut Visit<'_>,
+    call: &CompiledWindowCall,
+    reader: &mut WindowReader,
+    frame_cx: FrameContext<'_>,
+    visit: &mut RowRangeVisitor<'_>,
 ) -> Result<bool> {
     let mut next = rows.start;
     while next < rows.end {
-        let (batch, from) = reader.at(around.store, next)?;
+        let (batch, from) = reader.batch_at(frame_cx.store, next)?;
         let to = batch.rows.min(from + (rows.end - next) as usize);
         let args: smallvec::SmallVec<[&Column; 2]> =
             call.args.iter().map(|(column, _)| &*batch.columns[*column]).collect();
@@ -514,7 +556,9 @@ fn each_run(
             continue;
         };
         let filter = &batch.columns[filter];
-        let Values::Bool(passes) = filter.values() else { unreachable!("a condition is boolean") };
+        let ColumnValues::Bool(passes) = filter.values() else {
+            unreachable!("a FILTER condition is boolean")
+        };
         let passes = |i: &usize| passes[*i] && !filter.is_null(*i);
         let mut at = from;
         while let Some(start) = (at..to).find(passes) {

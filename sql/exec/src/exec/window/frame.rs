@@ -1,100 +1,101 @@
-//! Which rows a window function sees.
+//! Computes the window frame of each row, for ROWS, RANGE and GROUPS with frame exclusion.
 
 use std::ops::Range;
 
 use smallvec::SmallVec;
 
-use super::distance::Limit;
-use super::store::{NEW_PEERS, Reader, Store};
+use super::range_offset::RangeOffset;
+use super::store::{NEW_PEERS, WindowBuffer, WindowReader};
 use crate::Result;
-use crate::ast::{Exclusion, Frame, FrameBound, FrameUnit};
+use crate::ast::{Frame, FrameBound, FrameExclusion, FrameUnit};
 use crate::batch::Batch;
 use crate::exec::sort::SortColumn;
 use crate::expr::EvalContext;
 use crate::types::{Datum, TypeKind};
 use crate::{SqlError, SqlState};
 
-/// Where the rows of a batch stand, all by their numbers in the input.
+/// The partition and peer group of each row of a batch. Rows are identified by their number in the
+/// input.
 #[derive(Default)]
-pub struct Places {
-    /// Number of the batch's first row.
+pub struct RowPositions {
+    /// The number of the batch's first row.
     pub start: u64,
-    /// For each row where its partition begins, and where it ends, as far as that is known.
+    /// The bounds of each row's partition. The end is only as far as rows have been read.
     pub partitions: Vec<Range<u64>>,
-    /// The same of those rows that are equal to it in the order.
+    /// The bounds of each row's peer group, likewise.
     pub peers: Vec<Range<u64>>,
-    /// The number of those groups in the partition, from one.
+    /// The number of each row's peer group within its partition, starting at 1.
     pub groups: Vec<u64>,
 }
 
-/// A frame, minus what it leaves out: rows in their order.
-pub type Rows = SmallVec<[Range<u64>; 3]>;
+/// The rows of a frame after exclusion, as ascending ranges.
+pub type FrameRows = SmallVec<[Range<u64>; 3]>;
 
-/// The frames of one function.
-pub struct Frames {
+/// Computes the frames for one window function call.
+pub struct FrameTracker {
     unit: FrameUnit,
-    exclusion: Exclusion,
-    start: Bound,
-    end: Bound,
+    exclusion: FrameExclusion,
+    start: FrameEdge,
+    end: FrameEdge,
 }
 
-enum Bound {
+enum FrameEdge {
     Unbounded,
     CurrentRow,
-    /// So many rows, or groups, behind the current one.
-    Count(i64, Pointer),
-    Distance(Box<Limit>, Pointer),
+    /// An offset in rows or peer groups after the current one. Negative for PRECEDING.
+    Count(i64, FrameCursor),
+    Distance(Box<RangeOffset>, FrameCursor),
 }
 
-/// A bound moves forward only, as the current row does.
+/// The position of a frame bound. It only moves forward, as the current row does.
 #[derive(Default)]
-struct Pointer {
+struct FrameCursor {
     row: u64,
-    /// The number of the group that the row is in, and where its partition begins.
+    /// The peer group number of `row`. `partition` is the start of its partition.
     group: u64,
     partition: Option<u64>,
-    reader: Reader,
+    reader: WindowReader,
 }
 
-/// What a frame needs besides places.
+/// The inputs for computing a frame, besides the row positions.
 #[derive(Clone, Copy)]
-pub struct Surroundings<'a> {
-    /// Rows.
-    pub store: &'a Store,
-    /// The batch at work.
+pub struct FrameContext<'a> {
+    pub store: &'a WindowBuffer,
+    /// The current batch.
     pub batch: &'a Batch,
-    /// For arithmetic.
+    /// Used for offset arithmetic.
     pub eval: &'a EvalContext,
-    /// The column that RANGE measures.
+    /// The ordering column, for RANGE offsets.
     pub key: Option<usize>,
 }
 
-impl Frames {
-    /// `distances` are those of the frame's bounds; `key` is what RANGE measures, with its type.
-    pub fn new(frame: &Frame<Datum>, key: Option<(SortColumn, TypeKind)>) -> Result<Frames> {
+impl FrameTracker {
+    /// Creates the tracker from a frame with evaluated offsets. `key` is the ordering column and
+    /// its type, for RANGE offsets.
+    pub fn new(frame: &Frame<Datum>, key: Option<(SortColumn, TypeKind)>) -> Result<FrameTracker> {
         let bound = |bound: &FrameBound<Datum>, which: &str| {
-            let (distance, precedes) = match bound {
-                FrameBound::Unbounded => return Ok(Bound::Unbounded),
-                FrameBound::CurrentRow => return Ok(Bound::CurrentRow),
-                FrameBound::Preceding(distance) => (distance, true),
-                FrameBound::Following(distance) => (distance, false),
+            let (offset_value, precedes) = match bound {
+                FrameBound::Unbounded => return Ok(FrameEdge::Unbounded),
+                FrameBound::CurrentRow => return Ok(FrameEdge::CurrentRow),
+                FrameBound::Preceding(offset_value) => (offset_value, true),
+                FrameBound::Following(offset_value) => (offset_value, false),
             };
-            if distance.is_null() {
+            if offset_value.is_null() {
                 let message = format!("frame {which} offset must not be null");
                 return Err(SqlError::new(SqlState::NULL_NOT_ALLOWED, message));
             }
             if let (FrameUnit::Range, Some((key, kind))) = (frame.unit, key) {
-                let limit = Limit::new(kind, key, precedes, distance.clone())?;
-                return Ok(Bound::Distance(Box::new(limit), Pointer::default()));
+                let offset = RangeOffset::new(kind, key, precedes, offset_value.clone())?;
+                return Ok(FrameEdge::Distance(Box::new(offset), FrameCursor::default()));
             }
-            let count = distance.as_i64().expect("rows are counted in bigint");
+            let count = offset_value.as_i64().expect("ROWS and GROUPS offsets have type bigint");
             if count < 0 {
                 let message = format!("frame {which} offset must not be negative");
                 return Err(SqlError::new(SqlState(*b"22013"), message));
             }
-            Ok(Bound::Count(if precedes { -count } else { count }, Pointer::default()))
+            Ok(FrameEdge::Count(if precedes { -count } else { count }, FrameCursor::default()))
         };
-        Ok(Frames {
+        Ok(FrameTracker {
             unit: frame.unit,
             exclusion: frame.exclusion,
             start: bound(&frame.start, "starting")?,
@@ -102,121 +103,132 @@ impl Frames {
         })
     }
 
-    /// How many rows behind the current one, and those equal to it, the frame may have; `None`: that depends on them.
-    pub fn rows_behind(&self) -> Option<u64> {
+    /// Returns how many rows the frame can extend past the current row and its peers, or `None` if
+    /// that depends on the data.
+    pub fn max_following_rows(&self) -> Option<u64> {
         match self.end {
-            Bound::CurrentRow => Some(0),
-            Bound::Count(count, _) if count <= 0 || self.unit == FrameUnit::Rows => Some(count.max(0) as u64),
+            FrameEdge::CurrentRow => Some(0),
+            FrameEdge::Count(count, _) if count <= 0 || self.unit == FrameUnit::Rows => {
+                Some(count.max(0) as u64)
+            }
             _ => None,
         }
     }
 
-    /// Whether it matters which rows are equal in the order.
+    /// Returns true if the frame depends on peer groups.
     pub fn needs_peers(&self) -> bool {
-        self.unit != FrameUnit::Rows || matches!(self.exclusion, Exclusion::Group | Exclusion::Ties)
+        self.unit != FrameUnit::Rows || matches!(self.exclusion, FrameExclusion::Group | FrameExclusion::Ties)
     }
 
-    /// Whether the frame begins with the partition, and nothing is left out.
+    /// Returns true if the frame starts at UNBOUNDED PRECEDING and has no exclusion.
     pub fn only_grows(&self) -> bool {
-        matches!(self.start, Bound::Unbounded) && self.exclusion == Exclusion::NoOthers
+        matches!(self.start, FrameEdge::Unbounded) && self.exclusion == FrameExclusion::NoOthers
     }
 
-    /// Whether rows are left out.
-    pub fn excludes(&self) -> bool {
-        self.exclusion != Exclusion::NoOthers
+    pub fn has_exclusion(&self) -> bool {
+        self.exclusion != FrameExclusion::NoOthers
     }
 
-    /// Rows before this one are not looked at again to find bounds.
-    pub fn keeps(&self) -> u64 {
-        let of = |bound: &Bound| match bound {
-            Bound::Count(_, pointer) if self.unit == FrameUnit::Groups => pointer.row,
-            Bound::Distance(_, pointer) => pointer.row,
+    /// Returns the first row that may be read again to find a frame bound.
+    pub fn first_needed_row(&self) -> u64 {
+        let first_row_of = |bound: &FrameEdge| match bound {
+            FrameEdge::Count(_, cursor) if self.unit == FrameUnit::Groups => cursor.row,
+            FrameEdge::Distance(_, cursor) => cursor.row,
             _ => u64::MAX,
         };
-        of(&self.start).min(of(&self.end))
+        first_row_of(&self.start).min(first_row_of(&self.end))
     }
 
-    /// The rows that row `i` of a batch sees.
-    pub fn of(&mut self, i: usize, places: &Places, around: &Surroundings<'_>) -> Result<Rows> {
-        let (partition, peers) = (&places.partitions[i], &places.peers[i]);
-        let row = places.start + i as u64;
+    /// Returns the frame of row `i` of the batch.
+    pub fn frame_of(
+        &mut self,
+        i: usize,
+        positions: &RowPositions,
+        frame_cx: &FrameContext<'_>,
+    ) -> Result<FrameRows> {
+        let (partition, peers) = (&positions.partitions[i], &positions.peers[i]);
+        let row = positions.start + i as u64;
         let is_rows = self.unit == FrameUnit::Rows;
-        let at = |bound: &mut Bound, is_end: bool| -> Result<u64> {
+        let at = |bound: &mut FrameEdge, is_end: bool| -> Result<u64> {
             let found = match bound {
-                Bound::Unbounded if is_end => partition.end,
-                Bound::Unbounded => partition.start,
-                Bound::CurrentRow if is_rows => row + u64::from(is_end),
-                Bound::CurrentRow if is_end => peers.end,
-                Bound::CurrentRow => peers.start,
-                Bound::Count(count, _) if is_rows => {
+                FrameEdge::Unbounded if is_end => partition.end,
+                FrameEdge::Unbounded => partition.start,
+                FrameEdge::CurrentRow if is_rows => row + u64::from(is_end),
+                FrameEdge::CurrentRow if is_end => peers.end,
+                FrameEdge::CurrentRow => peers.start,
+                FrameEdge::Count(count, _) if is_rows => {
                     let at = i128::from(row) + i128::from(*count) + i128::from(is_end);
                     at.clamp(partition.start.into(), partition.end.into()) as u64
                 }
-                Bound::Count(count, pointer) => {
-                    let group = places.groups[i].saturating_add_signed(*count);
-                    pointer.seek_group(group.saturating_add(u64::from(is_end)), partition, around)?
+                FrameEdge::Count(count, cursor) => {
+                    let group = positions.groups[i].saturating_add_signed(*count);
+                    cursor.seek_group(group.saturating_add(u64::from(is_end)), partition, frame_cx)?
                 }
-                Bound::Distance(limit, pointer) => {
-                    let base = around.batch.columns[around.key.expect("RANGE measures one")].get(i);
-                    pointer.seek_limit(limit, &base, is_end, partition, around)?
+                FrameEdge::Distance(offset, cursor) => {
+                    let base = frame_cx.batch.columns
+                        [frame_cx.key.expect("a RANGE offset requires an ordering column")]
+                    .get(i);
+                    cursor.seek_offset(offset, &base, is_end, partition, frame_cx)?
                 }
             };
             Ok(found.min(partition.end))
         };
         let start = at(&mut self.start, false)?;
         let end = at(&mut self.end, true)?.max(start);
-        let mut rows = Rows::new();
+        let mut rows = FrameRows::new();
         let mut add = |range: Range<u64>| {
             if !range.is_empty() {
                 rows.push(range);
             }
         };
-        let out = match self.exclusion {
-            Exclusion::NoOthers => {
+        let excluded = match self.exclusion {
+            FrameExclusion::NoOthers => {
                 add(start..end);
                 return Ok(rows);
             }
-            Exclusion::CurrentRow => row..row + 1,
-            Exclusion::Group | Exclusion::Ties => peers.clone(),
+            FrameExclusion::CurrentRow => row..row + 1,
+            FrameExclusion::Group | FrameExclusion::Ties => peers.clone(),
         };
-        add(start..end.min(out.start));
-        if self.exclusion == Exclusion::Ties && (start..end).contains(&row) {
+        add(start..end.min(excluded.start));
+        if self.exclusion == FrameExclusion::Ties && (start..end).contains(&row) {
             add(row..row + 1);
         }
-        add(start.max(out.end)..end);
+        add(start.max(excluded.end)..end);
         Ok(rows)
     }
 }
 
-impl Pointer {
-    /// The first row of a partition's group; its end, where there are fewer.
-    fn seek_group(&mut self, group: u64, partition: &Range<u64>, around: &Surroundings<'_>) -> Result<u64> {
+impl FrameCursor {
+    /// Advances to the first row of peer group `group`, or to the end of the partition if it has
+    /// fewer groups.
+    fn seek_group(&mut self, group: u64, partition: &Range<u64>, frame_cx: &FrameContext<'_>) -> Result<u64> {
         if self.partition != Some(partition.start) {
             (self.row, self.group, self.partition) = (partition.start, 1, Some(partition.start));
         }
         while self.group < group && self.row < partition.end {
             self.row += 1;
-            if self.row < partition.end && self.reader.marks(around.store, self.row)? & NEW_PEERS != 0 {
+            if self.row < partition.end && self.reader.flags(frame_cx.store, self.row)? & NEW_PEERS != 0 {
                 self.group += 1;
             }
         }
         Ok(self.row)
     }
 
-    /// The first row that is not before the limit that belongs to `base`; of an end the first one behind it.
-    fn seek_limit(
+    /// Advances to the first row that is not before the bound for `base`. For a frame end, advances
+    /// to the first row after the bound.
+    fn seek_offset(
         &mut self,
-        limit: &Limit,
+        offset: &RangeOffset,
         base: &Datum,
         is_end: bool,
         partition: &Range<u64>,
-        around: &Surroundings<'_>,
+        frame_cx: &FrameContext<'_>,
     ) -> Result<u64> {
-        let key = around.key.expect("RANGE measures one");
+        let key = frame_cx.key.expect("a RANGE offset requires an ordering column");
         self.row = self.row.max(partition.start);
         while self.row < partition.end {
-            let (column, at) = self.reader.column(around.store, self.row, key)?;
-            let order = limit.compare(&column.get(at), base, around.eval)?;
+            let (column, at) = self.reader.column(frame_cx.store, self.row, key)?;
+            let order = offset.compare(&column.get(at), base, frame_cx.eval)?;
             if if is_end { order.is_gt() } else { order.is_ge() } {
                 break;
             }

@@ -1,61 +1,61 @@
-//! The rows that window functions may still look at.
+//! The buffer of input rows that window functions may still read.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use crate::Result;
-use crate::batch::{Batch, Column, Values};
+use crate::batch::{Batch, Column, ColumnValues};
 use crate::exec::Context;
-use crate::exec::spill::{Run, TempFile};
+use crate::exec::spill::{SpillRun, TempFile};
 use crate::types::TypeKind;
 
-/// Marks of a row that differs from the one before it: in the order of its partition, or in the partition.
+/// Boundary flags: the row starts a new peer group, or a new partition.
 pub const NEW_PEERS: i16 = 1;
 pub const NEW_PARTITION: i16 = 2;
 
-/// Rows by their number in the input, their marks in the last column. As many as may be are in memory, the others in a
-/// temporary file.
-pub struct Store {
+/// Input rows, addressed by row number, with boundary flags in the last column. Rows beyond
+/// `work_mem` are stored in a temporary file.
+pub struct WindowBuffer {
     kinds: Arc<[TypeKind]>,
-    pieces: VecDeque<Piece>,
-    /// Number of rows that there were.
+    blocks: VecDeque<WindowBlock>,
+    /// Total number of rows added so far.
     end: u64,
-    /// Of the pieces in memory.
+    /// Size of the blocks that are in memory.
     bytes: usize,
-    run: Option<Run>,
+    run: Option<SpillRun>,
 }
 
-struct Piece {
+struct WindowBlock {
     start: u64,
     rows: usize,
-    /// Its first rows that begin new peers and a new partition.
-    firsts: [Option<u64>; 2],
-    place: Place,
+    /// The first rows in this block that start a peer group and a partition, respectively.
+    first_boundaries: [Option<u64>; 2],
+    location: BlockLocation,
 }
 
-enum Place {
+enum BlockLocation {
     Memory(Batch, usize),
     File(usize),
 }
 
-/// Reads rows near each other.
+/// Reads rows from a [`WindowBuffer`], and caches the most recent batch.
 #[derive(Default)]
-pub struct Reader(Option<(Batch, u64)>);
+pub struct WindowReader(Option<(Batch, u64)>);
 
-fn marks(batch: &Batch) -> &[i16] {
+fn boundary_flags(batch: &Batch) -> &[i16] {
     match batch.columns.last().map(|column| column.values()) {
-        Some(Values::I16(marks)) => marks,
-        _ => unreachable!("the last column has the marks"),
+        Some(ColumnValues::I16(flags)) => flags,
+        _ => unreachable!("the last column holds the boundary flags"),
     }
 }
 
-impl Store {
-    /// Without rows, of these types; marks come last.
-    pub fn new(kinds: Arc<[TypeKind]>) -> Store {
-        Store { kinds, pieces: VecDeque::new(), end: 0, bytes: 0, run: None }
+impl WindowBuffer {
+    /// Creates an empty buffer. The last of `kinds` is the type of the flag column.
+    pub fn new(kinds: Arc<[TypeKind]>) -> WindowBuffer {
+        WindowBuffer { kinds, blocks: VecDeque::new(), end: 0, bytes: 0, run: None }
     }
 
-    /// How many rows there were.
+    /// Returns the total number of rows added so far.
     pub fn end(&self) -> u64 {
         self.end
     }
@@ -65,89 +65,93 @@ impl Store {
         let memory = batch.memory();
         if self.bytes + memory <= cx.memory.limit() {
             self.bytes += memory;
-            let marks = marks(&batch).to_vec();
-            self.add(&marks, Place::Memory(batch, memory));
+            let flags = boundary_flags(&batch).to_vec();
+            self.add(&flags, BlockLocation::Memory(batch, memory));
             return Ok(());
         }
         let run = match &mut self.run {
             Some(run) => run,
             None => {
                 let file = TempFile::create(cx)?;
-                self.run.insert(Run::new(file, self.kinds.clone(), cx.memory.piece(4)))
+                self.run.insert(SpillRun::new(file, self.kinds.clone(), cx.memory.buffer_size(4)))
             }
         };
-        let before = run.pieces();
+        let before = run.block_count();
         run.append_batch(&batch)?;
         run.flush()?;
-        let lengths: Vec<usize> = (before..run.pieces()).map(|piece| run.rows_of(piece)).collect();
-        let mut marks = marks(&batch);
-        for (piece, rows) in (before..).zip(lengths) {
-            let (own, rest) = marks.split_at(rows);
-            self.add(own, Place::File(piece));
-            marks = rest;
+        let lengths: Vec<usize> = (before..run.block_count()).map(|block| run.block_rows(block)).collect();
+        let mut flags = boundary_flags(&batch);
+        for (block, rows) in (before..).zip(lengths) {
+            let (block_flags, rest) = flags.split_at(rows);
+            self.add(block_flags, BlockLocation::File(block));
+            flags = rest;
         }
         Ok(())
     }
 
-    fn add(&mut self, marks: &[i16], place: Place) {
-        let first = |mark: i16| marks.iter().position(|m| m & mark != 0).map(|i| self.end + i as u64);
-        let firsts = [first(NEW_PEERS), first(NEW_PARTITION)];
-        self.pieces.push_back(Piece { start: self.end, rows: marks.len(), firsts, place });
-        self.end += marks.len() as u64;
+    fn add(&mut self, flags: &[i16], location: BlockLocation) {
+        let first = |flag: i16| flags.iter().position(|m| m & flag != 0).map(|i| self.end + i as u64);
+        let first_boundaries = [first(NEW_PEERS), first(NEW_PARTITION)];
+        self.blocks.push_back(WindowBlock { start: self.end, rows: flags.len(), first_boundaries, location });
+        self.end += flags.len() as u64;
     }
 
-    /// The batch that has a row, and the number of its own first one.
+    /// Returns the batch that contains `row`, and the number of that batch's first row.
     pub fn batch(&self, row: u64) -> Result<(Batch, u64)> {
-        let at = self.pieces.partition_point(|piece| piece.start <= row);
-        let piece = &self.pieces[at.checked_sub(1).expect("rows that are read again are kept")];
-        let batch = match &piece.place {
-            Place::Memory(batch, _) => batch.clone(),
-            Place::File(number) => {
-                let run = self.run.as_ref().expect("it has the piece");
-                run.read(*number)?.expect("a piece stays where it was written")
+        let position = self.blocks.partition_point(|block| block.start <= row);
+        let block = &self.blocks[position.checked_sub(1).expect("the row has not been discarded")];
+        let batch = match &block.location {
+            BlockLocation::Memory(batch, _) => batch.clone(),
+            BlockLocation::File(number) => {
+                let run = self.run.as_ref().expect("a spilled block has a run");
+                run.read(*number)?.expect("the run contains the block")
             }
         };
-        Ok((batch, piece.start))
+        Ok((batch, block.start))
     }
 
-    /// The first row from a piece's beginning on that has a mark, if there is one yet.
-    pub fn next_mark(&self, from: u64, mark: i16) -> Option<u64> {
-        let at = self.pieces.partition_point(|piece| piece.start < from);
-        self.pieces.range(at..).find_map(|piece| piece.firsts[usize::from(mark == NEW_PARTITION)])
+    /// Returns the first row at or after `from` that has the flag `flag`, if one has been added.
+    /// `from` must be the start of a block.
+    pub fn next_boundary(&self, from: u64, flag: i16) -> Option<u64> {
+        let position = self.blocks.partition_point(|block| block.start < from);
+        self.blocks
+            .range(position..)
+            .find_map(|block| block.first_boundaries[usize::from(flag == NEW_PARTITION)])
     }
 
-    /// Rows before this one are not read again.
-    pub fn let_go(&mut self, before: u64) {
-        while let Some(piece) = self.pieces.front().filter(|piece| piece.start + piece.rows as u64 <= before)
+    /// Discards the blocks that end at or before row `before`.
+    pub fn discard_before(&mut self, before: u64) {
+        while let Some(block) = self.blocks.front().filter(|block| block.start + block.rows as u64 <= before)
         {
-            if let Place::Memory(_, bytes) = piece.place {
+            if let BlockLocation::Memory(_, bytes) = block.location {
                 self.bytes -= bytes;
             }
-            self.pieces.pop_front();
+            self.blocks.pop_front();
         }
     }
 }
 
-impl Reader {
-    /// The batch that has a row, and the row's place there.
-    pub fn at(&mut self, store: &Store, row: u64) -> Result<(&Batch, usize)> {
-        let is_there = |(batch, start): &(Batch, u64)| (*start..*start + batch.rows as u64).contains(&row);
-        if !self.0.as_ref().is_some_and(is_there) {
+impl WindowReader {
+    /// Returns the batch that contains `row`, and the row's position in it.
+    pub fn batch_at(&mut self, store: &WindowBuffer, row: u64) -> Result<(&Batch, usize)> {
+        let contains_row =
+            |(batch, start): &(Batch, u64)| (*start..*start + batch.rows as u64).contains(&row);
+        if !self.0.as_ref().is_some_and(contains_row) {
             self.0 = Some(store.batch(row)?);
         }
-        let (batch, start) = self.0.as_ref().expect("just read");
+        let (batch, start) = self.0.as_ref().expect("the batch was loaded above");
         Ok((batch, (row - start) as usize))
     }
 
-    /// A column, and the row's place there.
-    pub fn column(&mut self, store: &Store, row: u64, column: usize) -> Result<(&Column, usize)> {
-        let (batch, at) = self.at(store, row)?;
-        Ok((&batch.columns[column], at))
+    /// Returns a column of the batch that contains `row`, and the row's position in it.
+    pub fn column(&mut self, store: &WindowBuffer, row: u64, column: usize) -> Result<(&Column, usize)> {
+        let (batch, position) = self.batch_at(store, row)?;
+        Ok((&batch.columns[column], position))
     }
 
-    /// A row's marks.
-    pub fn marks(&mut self, store: &Store, row: u64) -> Result<i16> {
-        let (batch, at) = self.at(store, row)?;
-        Ok(marks(batch)[at])
+    /// Returns the boundary flags of a row.
+    pub fn flags(&mut self, store: &WindowBuffer, row: u64) -> Result<i16> {
+        let (batch, position) = self.batch_at(store, row)?;
+        Ok(boundary_flags(batch)[position])
     }
 }

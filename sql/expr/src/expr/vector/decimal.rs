@@ -1,30 +1,37 @@
-//! Loops over numerics that are integers of one scale; what does not fit 64 bits goes to the exact type, row by row.
+//! Kernels for `numeric` columns that are stored as 64-bit integers with a common scale. If a
+//! result does not fit, the caller falls back to arbitrary-precision arithmetic, row by row.
 
-use super::{Side, zip};
+use super::{KernelOperand, zip};
 use crate::batch::{Decimals, compare_scaled};
 use crate::func::{Comparison, Kernel};
 
-/// One side of a loop over numerics: digits and their scale.
+/// A `numeric` operand: `digits × 10^-scale`.
 #[derive(Clone, Copy)]
-pub(super) struct Scaled<'a> {
-    pub digits: Side<'a, i64>,
+pub(super) struct DecimalOperand<'a> {
+    pub digits: KernelOperand<'a, i64>,
     pub scale: u32,
 }
 
-impl Scaled<'_> {
-    /// The same value for all rows at a larger scale, if it fits.
-    fn same_at(self, scale: u32) -> Option<i64> {
+impl DecimalOperand<'_> {
+    /// Rescales a constant operand to a scale that is at least its own. Returns `None` for a column
+    /// or on overflow.
+    fn const_at_scale(self, scale: u32) -> Option<i64> {
         match self.digits {
-            Side::Same(v) if self.scale <= scale => v.checked_mul(10i64.pow(scale - self.scale)),
+            KernelOperand::Const(v) if self.scale <= scale => v.checked_mul(10i64.pow(scale - self.scale)),
             _ => None,
         }
     }
 }
 
-/// Sum, difference or product; `None`: it does not fit.
-pub(super) fn arithmetic(kernel: Kernel, a: Scaled<'_>, b: Scaled<'_>, len: usize) -> Option<Decimals> {
+/// Computes sums, differences or products. Returns `None` if a result or its scale does not fit.
+pub(super) fn arithmetic(
+    kernel: Kernel,
+    a: DecimalOperand<'_>,
+    b: DecimalOperand<'_>,
+    len: usize,
+) -> Option<Decimals> {
     let mut overflow = false;
-    let mut note = |(value, failed): (i64, bool)| {
+    let mut track_overflow = |(value, failed): (i64, bool)| {
         overflow |= failed;
         value
     };
@@ -34,20 +41,24 @@ pub(super) fn arithmetic(kernel: Kernel, a: Scaled<'_>, b: Scaled<'_>, len: usiz
             if scale > Decimals::MAX_SCALE {
                 return None;
             }
-            (zip(len, a.digits, b.digits, |x, y| note(x.overflowing_mul(y))), scale)
+            (zip(len, a.digits, b.digits, |x, y| track_overflow(x.overflowing_mul(y))), scale)
         }
         _ => {
             let scale = a.scale.max(b.scale);
             let (f, g) = (10i64.pow(scale - a.scale), 10i64.pow(scale - b.scale));
             let add = kernel == Kernel::Add;
             let combine = |x: i64, y: i64| if add { x.overflowing_add(y) } else { x.overflowing_sub(y) };
-            // Mostly the scales agree, or one side is a constant.
-            let digits = match (a.same_at(scale), b.same_at(scale)) {
-                (Some(x), None) if g == 1 => zip(len, Side::Same(x), b.digits, |x, y| note(combine(x, y))),
-                (None, Some(y)) if f == 1 => zip(len, a.digits, Side::Same(y), |x, y| note(combine(x, y))),
+            // Usually the scales are equal, or one operand is a constant that can be rescaled once.
+            let digits = match (a.const_at_scale(scale), b.const_at_scale(scale)) {
+                (Some(x), None) if g == 1 => {
+                    zip(len, KernelOperand::Const(x), b.digits, |x, y| track_overflow(combine(x, y)))
+                }
+                (None, Some(y)) if f == 1 => {
+                    zip(len, a.digits, KernelOperand::Const(y), |x, y| track_overflow(combine(x, y)))
+                }
                 _ => zip(len, a.digits, b.digits, |x, y| {
-                    let (x, y) = (note(x.overflowing_mul(f)), note(y.overflowing_mul(g)));
-                    note(combine(x, y))
+                    let (x, y) = (track_overflow(x.overflowing_mul(f)), track_overflow(y.overflowing_mul(g)));
+                    track_overflow(combine(x, y))
                 }),
             };
             (digits, scale)
@@ -56,16 +67,21 @@ pub(super) fn arithmetic(kernel: Kernel, a: Scaled<'_>, b: Scaled<'_>, len: usiz
     (!overflow).then(|| Decimals::new(digits, scale))
 }
 
-/// Compares row by row.
-pub(super) fn compare(comparison: Comparison, a: Scaled<'_>, b: Scaled<'_>, len: usize) -> Vec<bool> {
+/// Compares two operands, which may have different scales.
+pub(super) fn compare(
+    comparison: Comparison,
+    a: DecimalOperand<'_>,
+    b: DecimalOperand<'_>,
+    len: usize,
+) -> Vec<bool> {
     if a.scale == b.scale {
         return super::compare_ints(comparison, len, a.digits, b.digits);
     }
-    if let Some(x) = a.same_at(b.scale) {
-        return super::compare_ints(comparison, len, Side::Same(x), b.digits);
+    if let Some(x) = a.const_at_scale(b.scale) {
+        return super::compare_ints(comparison, len, KernelOperand::Const(x), b.digits);
     }
-    if let Some(y) = b.same_at(a.scale) {
-        return super::compare_ints(comparison, len, a.digits, Side::Same(y));
+    if let Some(y) = b.const_at_scale(a.scale) {
+        return super::compare_ints(comparison, len, a.digits, KernelOperand::Const(y));
     }
     zip(len, a.digits, b.digits, |x, y| comparison.holds(compare_scaled((x, a.scale), (y, b.scale))))
 }

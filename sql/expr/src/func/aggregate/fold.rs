@@ -1,54 +1,57 @@
-//! Aggregates that put a value to those before it by a function, and those of ranges.
+//! Aggregates that fold their input with a binary function (bit string operations,
+//! `sum(add_money)`, `range_intersect_agg`), and `range_agg`.
 
 use super::{Accumulator, ArrayAgg};
 use crate::Result;
 use crate::batch::Column;
 use crate::expr::EvalContext;
 use crate::func::bits::{and, or, xor};
-use crate::func::range::{common, many, ranges};
+use crate::func::range::{intersect_ranges, multirange_datum, ranges};
 use crate::types::{Datum, TypeKind};
 
-/// What makes one value of two.
-type Combine = fn(&Datum, &Datum) -> Result<Datum>;
+/// Combines the running value with the next input.
+type CombineFn = fn(&Datum, &Datum) -> Result<Datum>;
 
-/// The values of each group so far, as one; NULLs do not count.
+/// Accumulator whose state is the running value of each group. NULL inputs are ignored.
 pub(super) struct Fold {
-    combine: Combine,
+    combine: CombineFn,
     states: Vec<Option<Datum>>,
 }
 
 impl Fold {
-    pub(super) fn new(combine: Combine) -> Fold {
+    pub(super) fn new(combine: CombineFn) -> Fold {
         Fold { combine, states: Vec::new() }
     }
 
-    /// Bitwise operations over strings of bits.
-    pub(super) const AND: Combine = and;
-    pub(super) const OR: Combine = or;
-    pub(super) const XOR: Combine = xor;
+    /// Bitwise operations on bit strings.
+    pub(super) const AND: CombineFn = and;
+    pub(super) const OR: CombineFn = or;
+    pub(super) const XOR: CombineFn = xor;
 
-    /// The sum of amounts of money, which wraps as in PostgreSQL 15.
-    pub(super) fn money(a: &Datum, b: &Datum) -> Result<Datum> {
+    /// Adds two `add_money` values. Wraps on overflow, as PostgreSQL 15 does.
+    pub(super) fn add_money(a: &Datum, b: &Datum) -> Result<Datum> {
         let cents = |value: &Datum| value.as_i64().unwrap_or(0);
         Ok(Datum::Int8(cents(a).wrapping_add(cents(b))))
     }
 
-    /// What two ranges, or two multiranges, have in common.
+    /// Intersects two ranges or two multiranges.
     pub(super) fn intersection(a: &Datum, b: &Datum) -> Result<Datum> {
         Ok(match (a, b) {
             (Datum::Range(a), Datum::Range(b)) => Datum::Range(a.intersection(b).into()),
-            (Datum::Multirange(of), _) => many(of.of, common(ranges(a), ranges(b))),
+            (Datum::Multirange(of), _) => {
+                multirange_datum(of.subtype, intersect_ranges(ranges(a), ranges(b)))
+            }
             _ => a.clone(),
         })
     }
 
-    fn offer(&mut self, group: usize, value: &Datum) -> Result<()> {
+    fn accumulate(&mut self, group: usize, value: &Datum) -> Result<()> {
         if value.is_null() {
             return Ok(());
         }
         let state = &mut self.states[group];
         *state = Some(match state {
-            Some(so_far) => (self.combine)(so_far, value)?,
+            Some(current) => (self.combine)(current, value)?,
             None => value.clone(),
         });
         Ok(())
@@ -61,19 +64,19 @@ impl Accumulator for Fold {
     }
 
     fn update(&mut self, _: &EvalContext, args: &[&Column], groups: &[u32]) -> Result<()> {
-        groups.iter().enumerate().try_for_each(|(i, group)| self.offer(*group as usize, &args[0].get(i)))
+        groups.iter().enumerate().try_for_each(|(i, group)| self.accumulate(*group as usize, &args[0].get(i)))
     }
 
-    fn partial(&self, group: usize) -> Datum {
+    fn partial_state(&self, group: usize) -> Datum {
         self.states[group].clone().unwrap_or(Datum::Null)
     }
 
     fn merge(&mut self, group: usize, partial: &Datum) -> Result<()> {
-        self.offer(group, partial)
+        self.accumulate(group, partial)
     }
 
     fn finish(&self, group: usize) -> Result<Datum> {
-        Ok(self.partial(group))
+        Ok(self.partial_state(group))
     }
 
     fn memory(&self) -> usize {
@@ -81,7 +84,7 @@ impl Accumulator for Fold {
     }
 }
 
-/// `range_agg`: all ranges, joined at the end.
+/// `range_agg`: collects all ranges and merges them into a multirange in `finish`.
 pub(super) struct RangeAgg(ArrayAgg);
 
 impl RangeAgg {
@@ -99,8 +102,8 @@ impl Accumulator for RangeAgg {
         self.0.update(context, args, groups)
     }
 
-    fn partial(&self, group: usize) -> Datum {
-        self.0.partial(group)
+    fn partial_state(&self, group: usize) -> Datum {
+        self.0.partial_state(group)
     }
 
     fn merge(&mut self, group: usize, partial: &Datum) -> Result<()> {
@@ -108,14 +111,16 @@ impl Accumulator for RangeAgg {
     }
 
     fn finish(&self, group: usize) -> Result<Datum> {
-        let Datum::Array(all) = self.0.partial(group) else { return Ok(Datum::Null) };
+        let Datum::Array(all) = self.0.partial_state(group) else { return Ok(Datum::Null) };
         let of = all.items.iter().find_map(|item| match item {
-            Datum::Range(range) => Some(range.of),
-            Datum::Multirange(ranges) => Some(ranges.of),
+            Datum::Range(range) => Some(range.subtype),
+            Datum::Multirange(ranges) => Some(ranges.subtype),
             _ => None,
         });
         let present = all.items.iter().filter(|item| !item.is_null());
-        Ok(of.map_or(Datum::Null, |of| many(of, present.flat_map(|item| ranges(item).to_vec()).collect())))
+        Ok(of.map_or(Datum::Null, |of| {
+            multirange_datum(of, present.flat_map(|item| ranges(item).to_vec()).collect())
+        }))
     }
 
     fn memory(&self) -> usize {

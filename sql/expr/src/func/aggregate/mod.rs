@@ -1,8 +1,9 @@
-//! Aggregate functions.
+//! Aggregate functions: their signatures and the interface to their transition states.
 //!
-//! An [`Accumulator`] holds the states of all groups of one aggregate call in one vector. Batches
-//! update it, partial states merge (for aggregation spread over nodes), and each group yields its
-//! value. A window function is the same with one group, whose rows come and go as the frame moves.
+//! An [`Accumulator`] holds the transition states of all groups of one aggregate call in a single
+//! vector. The executor updates it batch by batch, merges partial states that were computed
+//! separately, and then finalizes each group. An aggregate used as a window function has a single
+//! group, to which rows are added and from which they are removed as the frame moves.
 
 mod fold;
 mod numeric_sum;
@@ -23,45 +24,45 @@ use fold::{Fold, RangeAgg};
 use numeric_sum::NumericSum;
 use ordered_set::{Hypothetical, Mode, Percentile};
 use regression::Regression;
-pub(super) use regression::Sums;
-pub(super) use state::malformed;
+pub(super) use regression::RegressionSums;
+pub(super) use state::malformed_state;
 use state::{
-    ArrayAgg, BitAgg, BoolAgg, BytesAgg, Count, Extreme, FloatSum, IntSum, IntervalSum, StringAgg, Variance,
+    ArrayAgg, BitAgg, BoolAgg, BytesAgg, Count, FloatSum, IntSum, IntervalSum, MinMax, StringAgg, Variance,
 };
 
-/// What an aggregate computes.
+/// The computation that an aggregate performs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(missing_docs, reason = "those of statistics are named as PostgreSQL's functions")]
+#[expect(missing_docs, reason = "variants are named after PostgreSQL's functions")]
 pub enum AggregateKind {
-    /// Rows, or arguments that are not NULL.
+    /// Number of rows, or of non-NULL arguments.
     Count,
-    /// Sum.
+    /// `sum`
     Sum,
-    /// Mean.
+    /// `avg`
     Avg,
-    /// Least value.
+    /// `min`
     Min,
-    /// Greatest value.
+    /// `max`
     Max,
-    /// Whether all are true.
+    /// `bool_and` and `every`
     BoolAnd,
-    /// Whether any is true.
+    /// `bool_or`
     BoolOr,
-    /// Bitwise and.
+    /// `bit_and`
     BitAnd,
-    /// Bitwise or.
+    /// `bit_or`
     BitOr,
-    /// Bitwise exclusive or.
+    /// `bit_xor`
     BitXor,
-    /// Texts joined by a delimiter.
+    /// `string_agg` over `text`.
     StringAgg,
-    /// Byte strings joined by a delimiter.
+    /// `string_agg` over `bytea`.
     BytesAgg,
-    /// Values as an array.
+    /// `array_agg`
     ArrayAgg,
-    /// Ranges as a multirange.
+    /// `range_agg`
     RangeAgg,
-    /// What all ranges have in common.
+    /// `range_intersect_agg`
     RangeIntersection,
     /// Sample variance.
     VarSamp,
@@ -71,9 +72,9 @@ pub enum AggregateKind {
     StddevSamp,
     /// Population standard deviation.
     StddevPop,
-    /// Values as an array of JSON.
+    /// `json_agg` and `jsonb_agg`
     JsonAgg,
-    /// Keys and values as an object of JSON.
+    /// `json_object_agg` and `jsonb_object_agg`
     JsonObjectAgg,
     Corr,
     CovarPop,
@@ -96,60 +97,66 @@ pub enum AggregateKind {
     CumeDist,
 }
 
-/// An aggregate function of one signature.
+/// One overload of an aggregate function.
 #[derive(Debug)]
 pub struct Aggregate {
-    /// Name.
     pub name: &'static str,
-    /// Argument types; empty: `count(*)`.
+    /// Argument types. Empty for `count(*)`.
     pub args: &'static [TypeKind],
-    /// Result type.
     pub result: TypeKind,
-    /// What it computes.
     pub kind: AggregateKind,
-    /// Of one that takes its rows in an order, WITHIN GROUP: how many arguments stand before that.
+    /// Number of direct arguments (those before `WITHIN GROUP`) of an ordered-set aggregate. `None`
+    /// for other aggregates.
     pub direct: Option<usize>,
 }
 
-/// Which way an order goes.
+/// Sort direction and NULL placement of one `ORDER BY` key.
 #[derive(Clone, Copy, Debug)]
-pub struct Direction {
-    /// Descending.
+pub struct SortDirection {
     pub descending: bool,
-    /// NULLs first.
     pub nulls_first: bool,
 }
 
-/// States of one aggregate call for groups numbered from 0.
+/// Transition states of one aggregate call, indexed by group number from 0.
 pub trait Accumulator: Send {
-    /// Makes room for groups below `groups`.
+    /// Grows the state vector to hold at least `groups` groups.
     fn resize(&mut self, groups: usize);
-    /// Takes a batch: row `i` of the arguments belongs to group `groups[i]`.
+    /// Accumulates a batch in which row `i` belongs to group `groups[i]`.
     fn update(&mut self, context: &EvalContext, args: &[&Column], groups: &[u32]) -> Result<()>;
-    /// Takes a batch of one group; `rows` counts where there are no arguments.
-    fn update_one(&mut self, context: &EvalContext, args: &[&Column], rows: usize, group: u32) -> Result<()> {
+    /// Accumulates a batch whose rows all belong to `group`. `rows` is passed explicitly because
+    /// `count(*)` has no argument columns.
+    fn update_group(
+        &mut self,
+        context: &EvalContext,
+        args: &[&Column],
+        rows: usize,
+        group: u32,
+    ) -> Result<()> {
         self.update(context, args, &vec![group; rows])
     }
-    /// Rows come in their order from now on, so many for each group.
-    fn expect(&mut self, _sizes: &[u64]) {}
-    /// Takes some rows of the arguments into the first group.
-    fn enter(&mut self, context: &EvalContext, args: &[&Column], rows: Range<usize>) -> Result<()> {
+    /// Announces the number of rows in each group, before the sorted input is fed. Percentiles need
+    /// it to locate their rows without buffering.
+    fn set_group_sizes(&mut self, _sizes: &[u64]) {}
+    /// Adds rows that enter the window frame to group 0.
+    fn add_rows(&mut self, context: &EvalContext, args: &[&Column], rows: Range<usize>) -> Result<()> {
         let count = rows.len();
         let rows: Vec<u32> = (rows.start as u32..rows.end as u32).collect();
         let args: Vec<Column> = args.iter().map(|column| column.gather(&rows)).collect();
-        self.update_one(context, &args.iter().collect::<Vec<_>>(), count, 0)
+        self.update_group(context, &args.iter().collect::<Vec<_>>(), count, 0)
     }
-    /// Takes rows out of the first group that came in before all others there; false: it cannot, and has to begin anew.
-    fn leave(&mut self, _args: &[&Column], _rows: Range<usize>) -> Result<bool> {
+    /// Removes the oldest rows from group 0 as they leave the window frame (the inverse
+    /// transition). Returns `false` if that is not possible; the caller must then recompute the
+    /// frame with a new accumulator.
+    fn remove_rows(&mut self, _args: &[&Column], _rows: Range<usize>) -> Result<bool> {
         Ok(false)
     }
-    /// A group's state as a datum, for [`Accumulator::merge`] elsewhere.
-    fn partial(&self, group: usize) -> Datum;
+    /// Serializes the state of a group for [`Accumulator::merge`] on another accumulator.
+    fn partial_state(&self, group: usize) -> Datum;
     /// Merges a partial state into a group.
     fn merge(&mut self, group: usize, partial: &Datum) -> Result<()>;
-    /// A group's value.
+    /// Returns the final value of a group.
     fn finish(&self, group: usize) -> Result<Datum>;
-    /// Bytes of memory of the states, roughly.
+    /// Returns the approximate size of all states, in bytes.
     fn memory(&self) -> usize;
 }
 
@@ -316,19 +323,19 @@ aggregates! {
     "cume_dist"(Any) within 1 -> Float8 CumeDist;
 }
 
-/// All aggregates of a name.
+/// Returns all overloads of the aggregate `name`.
 pub fn lookup_aggregate(name: &str) -> Vec<&'static Aggregate> {
     AGGREGATES.iter().filter(|a| a.name == name).collect()
 }
 
-/// All aggregates.
 pub fn all_aggregates() -> impl Iterator<Item = &'static Aggregate> {
     AGGREGATES.iter()
 }
 
 impl Aggregate {
-    /// Whether its value depends on the order of the rows: that of floats does in its last digits.
-    pub fn is_ordered(&self) -> bool {
+    /// Returns whether the result depends on the input order. This includes floating-point
+    /// aggregates, because of rounding.
+    pub fn is_order_sensitive(&self) -> bool {
         use AggregateKind as K;
         match self.kind {
             K::StringAgg | K::BytesAgg | K::ArrayAgg | K::JsonAgg | K::JsonObjectAgg => true,
@@ -340,15 +347,16 @@ impl Aggregate {
         }
     }
 
-    /// Whether it compares what is given with the rows, of whatever types both are.
+    /// Returns whether this is a hypothetical-set aggregate, which compares its direct arguments,
+    /// of any types, with the input rows.
     pub fn is_hypothetical(&self) -> bool {
         use AggregateKind as K;
         matches!(self.kind, K::Rank | K::DenseRank | K::PercentRank | K::CumeDist)
     }
 
-    /// States for a call whose arguments have these types (which polymorphic signatures leave open), and which takes its
-    /// rows in this order.
-    pub fn accumulator(&self, args: &[Type], order: &[Direction]) -> Box<dyn Accumulator> {
+    /// Creates the accumulator for a call. `args` are the actual argument types, which a
+    /// polymorphic signature does not determine, and `order` is the sort order of the input.
+    pub fn accumulator(&self, args: &[Type], order: &[SortDirection]) -> Box<dyn Accumulator> {
         use AggregateKind as K;
         let first = args.first().map_or(Text, |t| t.kind);
         match self.kind {
@@ -359,12 +367,12 @@ impl Aggregate {
                     Repr::Int2 | Repr::Int4 | Repr::Int8 => Box::new(IntSum::new(avg, self.result)),
                     Repr::Float4 | Repr::Float8 => Box::new(FloatSum::new(avg, self.result)),
                     Repr::Interval => Box::new(IntervalSum::new(avg)),
-                    Repr::Word => Box::new(Fold::new(Fold::money)),
+                    Repr::Packed64 => Box::new(Fold::new(Fold::add_money)),
                     _ => Box::new(NumericSum::new(avg)),
                 }
             }
-            K::Min => Box::new(Extreme::new(false, first)),
-            K::Max => Box::new(Extreme::new(true, first)),
+            K::Min => Box::new(MinMax::new(false, first)),
+            K::Max => Box::new(MinMax::new(true, first)),
             K::BoolAnd => Box::new(BoolAgg::new(true)),
             K::BoolOr => Box::new(BoolAgg::new(false)),
             K::RangeAgg => Box::new(RangeAgg::new(first)),

@@ -1,36 +1,39 @@
-//! Sum and mean of numerics.
+//! `sum` and `avg` over `numeric`.
+//!
+//! The sum is kept as a scaled 128-bit integer. Only values that do not fit are added with
+//! arbitrary-precision arithmetic.
 
 use std::ops::Range;
 
 use super::Accumulator;
-use super::state::{int_partial, malformed, pack, unpack};
+use super::state::{decode_int_state, malformed_state, pack, unpack};
 use crate::Result;
-use crate::batch::{Column, Decimals, Values};
+use crate::batch::{Column, ColumnValues, Decimals};
 use crate::expr::EvalContext;
 use crate::types::Datum;
 use crate::types::numeric::Numeric;
 
-/// The states of all groups.
 pub(super) struct NumericSum {
     avg: bool,
-    states: Vec<State>,
-    /// Memory of what did not fit the states.
-    rest_bytes: usize,
+    states: Vec<NumericSumState>,
+    /// Heap size of the groups' `overflow` values, in bytes.
+    overflow_bytes: usize,
 }
 
-/// A group's sum: `digits × 10^-scale`, and what does not fit that.
+/// The sum of one group: `digits × 10^-scale + overflow`.
 #[derive(Clone, Default)]
-struct State {
+struct NumericSumState {
     digits: i128,
-    /// The largest that was added; a sum is shown with it.
+    /// Largest input scale, which is also the display scale of the sum.
     scale: u32,
-    /// How many values have that scale.
-    widest: i64,
+    /// Number of inputs that have the largest scale.
+    max_scale_count: i64,
     count: i64,
-    rest: Option<Box<Numeric>>,
+    /// Sum of the inputs that did not fit in `digits`.
+    overflow: Option<Box<Numeric>>,
 }
 
-impl State {
+impl NumericSumState {
     /// Adds `count` values whose sum is `digits × 10^-scale`.
     #[inline]
     fn add_scaled(&mut self, digits: i128, scale: u32, count: i64) -> Result<()> {
@@ -39,18 +42,19 @@ impl State {
             && let Some(sum) = self.digits.checked_add(digits)
         {
             self.digits = sum;
-            self.widest += count;
+            self.max_scale_count += count;
             return Ok(());
         }
         if scale > self.scale {
-            self.widest = count;
+            self.max_scale_count = count;
         }
-        self.add_other(digits, scale)
+        self.add_slow(digits, scale)
     }
 
-    /// Takes `count` values back; false: what is left would be shown with another scale, or is not known exactly.
+    /// Removes `count` values whose sum is `digits × 10^-scale`. Returns `false` if the remaining
+    /// sum would have a smaller display scale or cannot be computed in 128 bits.
     fn subtract(&mut self, digits: i128, scale: u32, count: i64) -> bool {
-        if self.rest.is_some() || scale > self.scale {
+        if self.overflow.is_some() || scale > self.scale {
             return false;
         }
         let Some(sum) = 10i128
@@ -63,14 +67,15 @@ impl State {
         self.digits = sum;
         self.count -= count;
         if scale == self.scale {
-            self.widest -= count;
+            self.max_scale_count -= count;
         }
-        self.widest > 0 || self.scale == 0
+        self.max_scale_count > 0 || self.scale == 0
     }
 
-    /// Of another scale than the sum, or too large for it.
+    /// Slow path of `add_scaled`: the scale differs from that of the sum, or the addition
+    /// overflows.
     #[cold]
-    fn add_other(&mut self, digits: i128, scale: u32) -> Result<()> {
+    fn add_slow(&mut self, digits: i128, scale: u32) -> Result<()> {
         let raise = |digits: i128, by: u32| digits.checked_mul(10i128.pow(by));
         let common = self.scale.max(scale);
         let sum = raise(self.digits, common - self.scale)
@@ -80,46 +85,46 @@ impl State {
             (self.digits, self.scale) = (sum, common);
             return Ok(());
         }
-        self.add_exact(&Numeric::from_scaled_wide(digits, scale))
+        self.add_to_overflow(&Numeric::from_scaled_wide(digits, scale))
     }
 
-    fn add_exact(&mut self, value: &Numeric) -> Result<()> {
-        let sum = match &self.rest {
+    fn add_to_overflow(&mut self, value: &Numeric) -> Result<()> {
+        let sum = match &self.overflow {
             None => value.clone(),
-            Some(rest) => rest.add(value)?,
+            Some(overflow) => overflow.add(value)?,
         };
-        self.rest = Some(Box::new(sum));
+        self.overflow = Some(Box::new(sum));
         Ok(())
     }
 
-    fn rest_bytes(&self) -> usize {
-        self.rest.as_ref().map_or(0, |rest| std::mem::size_of::<Numeric>() + rest.heap_size())
+    fn overflow_bytes(&self) -> usize {
+        self.overflow.as_ref().map_or(0, |overflow| std::mem::size_of::<Numeric>() + overflow.heap_size())
     }
 
     fn sum(&self) -> Result<Numeric> {
         let sum = Numeric::from_scaled_wide(self.digits, self.scale);
-        match &self.rest {
+        match &self.overflow {
             None => Ok(sum),
-            Some(rest) => rest.add(&sum),
+            Some(overflow) => overflow.add(&sum),
         }
     }
 }
 
 impl NumericSum {
     pub(super) fn new(avg: bool) -> NumericSum {
-        NumericSum { avg, states: Vec::new(), rest_bytes: 0 }
+        NumericSum { avg, states: Vec::new(), overflow_bytes: 0 }
     }
 
-    /// Adds a value that is the sum of `count`.
+    /// Adds `value`, which is the sum of `count` inputs.
     fn add(&mut self, group: usize, value: &Numeric, count: i64) -> Result<()> {
         let state = &mut self.states[group];
         if let Some((digits, scale)) = value.to_scaled() {
             return state.add_scaled(digits.into(), scale, count);
         }
-        let before = state.rest_bytes();
+        let before = state.overflow_bytes();
         state.count += count;
-        state.add_exact(value)?;
-        self.rest_bytes = self.rest_bytes + state.rest_bytes() - before;
+        state.add_to_overflow(value)?;
+        self.overflow_bytes = self.overflow_bytes + state.overflow_bytes() - before;
         Ok(())
     }
 
@@ -133,26 +138,26 @@ impl NumericSum {
     }
 }
 
-/// Sum of the values that are not NULL, and their number.
-fn sum_of(values: &Decimals, column: &Column) -> (i128, i64) {
+/// Returns the sum and the count of the non-NULL values.
+fn sum_and_count(values: &Decimals, column: &Column) -> (i128, i64) {
     let digits = values.digits();
     match column.nulls() {
         None => (digits.iter().map(|v| i128::from(*v)).sum(), digits.len() as i64),
         Some(nulls) => {
-            let present = digits.iter().enumerate().filter(|(i, _)| !nulls.get(*i));
-            present.fold((0, 0), |(sum, count), (_, v)| (sum + i128::from(*v), count + 1))
+            let non_null = digits.iter().enumerate().filter(|(i, _)| !nulls.get(*i));
+            non_null.fold((0, 0), |(sum, count), (_, v)| (sum + i128::from(*v), count + 1))
         }
     }
 }
 
 impl Accumulator for NumericSum {
     fn resize(&mut self, groups: usize) {
-        self.states.resize(groups.max(self.states.len()), State::default());
+        self.states.resize(groups.max(self.states.len()), NumericSumState::default());
     }
 
     fn update(&mut self, _: &EvalContext, args: &[&Column], groups: &[u32]) -> Result<()> {
         let column = args[0];
-        let Values::Decimal(values) = column.values() else {
+        let ColumnValues::Decimal(values) = column.values() else {
             return self.add_each(column, groups.len(), |i| groups[i]);
         };
         let scale = values.scale();
@@ -164,27 +169,29 @@ impl Accumulator for NumericSum {
         Ok(())
     }
 
-    fn update_one(&mut self, _: &EvalContext, args: &[&Column], rows: usize, group: u32) -> Result<()> {
+    fn update_group(&mut self, _: &EvalContext, args: &[&Column], rows: usize, group: u32) -> Result<()> {
         let column = args[0];
-        let Values::Decimal(values) = column.values() else {
+        let ColumnValues::Decimal(values) = column.values() else {
             return self.add_each(column, rows, |_| group);
         };
-        // A batch is far below 2^63 rows: 128 bits hold the sum of 64-bit values.
-        let (sum, count) = sum_of(values, column);
+        // A batch has far fewer than 2^63 rows, so a sum of 64-bit values fits in 128 bits.
+        let (sum, count) = sum_and_count(values, column);
         match count {
             0 => Ok(()),
             _ => self.states[group as usize].add_scaled(sum, values.scale(), count),
         }
     }
 
-    fn enter(&mut self, _: &EvalContext, args: &[&Column], rows: Range<usize>) -> Result<()> {
+    fn add_rows(&mut self, _: &EvalContext, args: &[&Column], rows: Range<usize>) -> Result<()> {
         for i in rows.filter(|i| !args[0].is_null(*i)) {
             match args[0].values() {
-                Values::Decimal(values) => {
+                ColumnValues::Decimal(values) => {
                     self.states[0].add_scaled(values.digits()[i].into(), values.scale(), 1)?;
                 }
                 _ => {
-                    let Datum::Numeric(value) = args[0].get(i) else { unreachable!("it is no NULL") };
+                    let Datum::Numeric(value) = args[0].get(i) else {
+                        unreachable!("NULLs were filtered out")
+                    };
                     self.add(0, &value, 1)?;
                 }
             }
@@ -192,29 +199,30 @@ impl Accumulator for NumericSum {
         Ok(())
     }
 
-    fn leave(&mut self, args: &[&Column], rows: Range<usize>) -> Result<bool> {
-        let Values::Decimal(values) = args[0].values() else { return Ok(false) };
-        let mut present = rows.filter(|i| !args[0].is_null(*i));
-        Ok(present.all(|i| self.states[0].subtract(values.digits()[i].into(), values.scale(), 1)))
+    fn remove_rows(&mut self, args: &[&Column], rows: Range<usize>) -> Result<bool> {
+        let ColumnValues::Decimal(values) = args[0].values() else { return Ok(false) };
+        let mut non_null = rows.filter(|i| !args[0].is_null(*i));
+        Ok(non_null.all(|i| self.states[0].subtract(values.digits()[i].into(), values.scale(), 1)))
     }
 
-    fn partial(&self, group: usize) -> Datum {
+    fn partial_state(&self, group: usize) -> Datum {
         let state = &self.states[group];
         let sum = Datum::numeric(Numeric::from_scaled_wide(state.digits, state.scale));
-        let rest = state.rest.as_ref().map_or(Datum::Null, |rest| Datum::numeric(Numeric::clone(rest)));
-        pack(vec![sum, rest, Datum::Int8(state.count)])
+        let overflow =
+            state.overflow.as_ref().map_or(Datum::Null, |overflow| Datum::numeric(Numeric::clone(overflow)));
+        pack(vec![sum, overflow, Datum::Int8(state.count)])
     }
 
     fn merge(&mut self, group: usize, partial: &Datum) -> Result<()> {
-        let [sum, rest, count] = unpack(partial)?;
-        for value in [sum, rest] {
+        let [sum, overflow, count] = unpack(partial)?;
+        for value in [sum, overflow] {
             match value {
                 Datum::Numeric(value) => self.add(group, value, 0)?,
                 Datum::Null => {}
-                _ => return Err(malformed()),
+                _ => return Err(malformed_state()),
             }
         }
-        self.states[group].count += int_partial(count)?;
+        self.states[group].count += decode_int_state(count)?;
         Ok(())
     }
 
@@ -228,6 +236,6 @@ impl Accumulator for NumericSum {
     }
 
     fn memory(&self) -> usize {
-        self.states.len() * std::mem::size_of::<State>() + self.rest_bytes
+        self.states.len() * std::mem::size_of::<NumericSumState>() + self.overflow_bytes
     }
 }

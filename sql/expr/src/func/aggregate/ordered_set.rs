@@ -1,39 +1,44 @@
-//! Aggregates with WITHIN GROUP: they take their rows in its order and know in advance how many there are, so that they
-//! keep none.
+//! Ordered-set and hypothetical-set aggregates (`WITHIN GROUP`).
+//!
+//! The executor feeds the rows in sorted order and announces the group sizes in advance, so these
+//! accumulators do not buffer their input. They do not support partial aggregation.
 
 use std::cmp::Ordering;
 
-use super::state::malformed;
-use super::{Accumulator, AggregateKind, Direction};
+use super::state::malformed_state;
+use super::{Accumulator, AggregateKind, SortDirection};
 use crate::batch::Column;
 use crate::expr::EvalContext;
 use crate::interrupt;
 use crate::types::{Datum, Type, TypeKind, compare};
 use crate::{Result, SqlError, SqlState};
 
-/// `percentile_cont` and `percentile_disc`, of one fraction or of an array of them.
+/// `percentile_cont` and `percentile_disc`, for a single fraction or an array of fractions.
 pub(super) struct Percentile {
     interpolates: bool,
     kind: TypeKind,
-    states: Vec<Places>,
+    states: Vec<PercentileState>,
 }
 
-/// The places of the values that a group is asked for.
+/// State of one group: the rows needed for the requested fractions.
 #[derive(Clone, Default)]
-struct Places {
-    /// Rows that there will be, and that there were.
+struct PercentileState {
+    /// Total number of rows in the group.
     size: u64,
-    row: u64,
+    /// Index of the next input row.
+    next_row: u64,
     is_array: bool,
-    /// For each fraction that is not NULL.
-    places: Vec<Option<Place>>,
+    /// One entry per requested fraction. `None` if the fraction is NULL.
+    targets: Vec<Option<PercentileTarget>>,
 }
 
-/// A value between those of two rows, which may be one.
+/// The two rows between which a percentile is interpolated, and their values once seen. Both may be
+/// the same row.
 #[derive(Clone)]
-struct Place {
+struct PercentileTarget {
     rows: [u64; 2],
-    part: f64,
+    /// Interpolation weight of the second row, from 0 to 1.
+    proportion: f64,
     values: [Datum; 2],
 }
 
@@ -42,32 +47,32 @@ impl Percentile {
         Percentile { interpolates, kind, states: Vec::new() }
     }
 
-    fn place(&self, fraction: &Datum, size: u64) -> Result<Option<Place>> {
+    fn locate(&self, fraction: &Datum, size: u64) -> Result<Option<PercentileTarget>> {
         let Datum::Float8(fraction) = *fraction else { return Ok(None) };
         if !(0.0..=1.0).contains(&fraction) {
             let message = format!("percentile value {fraction} is not between 0 and 1");
             return Err(SqlError::new(SqlState::NUMERIC_OUT_OF_RANGE, message));
         }
-        let (rows, part) = match self.interpolates {
+        let (rows, proportion) = match self.interpolates {
             true => {
-                let at = fraction * (size - 1) as f64;
-                ([at.floor() as u64, at.ceil() as u64], at - at.floor())
+                let position = fraction * (size - 1) as f64;
+                ([position.floor() as u64, position.ceil() as u64], position - position.floor())
             }
             false => {
                 let row = ((fraction * size as f64).ceil() as u64).max(1) - 1;
                 ([row, row], 0.0)
             }
         };
-        Ok(Some(Place { rows, part, values: [Datum::Null, Datum::Null] }))
+        Ok(Some(PercentileTarget { rows, proportion, values: [Datum::Null, Datum::Null] }))
     }
 
-    fn value(&self, place: &Place) -> Result<Datum> {
+    fn interpolate(&self, place: &PercentileTarget) -> Result<Datum> {
         Ok(match &place.values {
             [Datum::Float8(low), Datum::Float8(high)] if place.rows[0] != place.rows[1] => {
-                Datum::Float8(low + place.part * (high - low))
+                Datum::Float8(low + place.proportion * (high - low))
             }
             [Datum::Interval(low), Datum::Interval(high)] if place.rows[0] != place.rows[1] => {
-                Datum::Interval(high.plus(low.negate()?)?.multiply(place.part)?.plus(*low)?)
+                Datum::Interval(high.plus(low.negate()?)?.multiply(place.proportion)?.plus(*low)?)
             }
             [value, _] => value.clone(),
         })
@@ -76,69 +81,74 @@ impl Percentile {
 
 impl Accumulator for Percentile {
     fn resize(&mut self, groups: usize) {
-        self.states.resize(groups.max(self.states.len()), Places::default());
+        self.states.resize(groups.max(self.states.len()), PercentileState::default());
     }
 
-    fn expect(&mut self, sizes: &[u64]) {
+    fn set_group_sizes(&mut self, sizes: &[u64]) {
         self.states.iter_mut().zip(sizes).for_each(|(state, size)| state.size = *size);
     }
 
     fn update(&mut self, _: &EvalContext, args: &[&Column], groups: &[u32]) -> Result<()> {
         for (i, group) in groups.iter().enumerate() {
             let group = *group as usize;
-            if self.states[group].row == 0 {
+            if self.states[group].next_row == 0 {
                 let size = self.states[group].size;
                 let (is_array, fractions) = match args[0].get(i) {
                     Datum::Array(fractions) => (true, fractions.items.clone()),
                     fraction => (false, vec![fraction]),
                 };
-                let places = fractions.iter().map(|fraction| self.place(fraction, size));
-                let places = places.collect::<Result<_>>()?;
-                self.states[group] = Places { is_array, places, ..self.states[group] };
+                let targets = fractions.iter().map(|fraction| self.locate(fraction, size));
+                let targets = targets.collect::<Result<_>>()?;
+                self.states[group] = PercentileState { is_array, targets, ..self.states[group] };
             }
             let state = &mut self.states[group];
-            for place in state.places.iter_mut().flatten() {
+            for place in state.targets.iter_mut().flatten() {
                 interrupt::checkpoint();
                 for (row, value) in place.rows.iter().zip(&mut place.values) {
-                    if *row == state.row {
+                    if *row == state.next_row {
                         *value = args[1].get(i);
                     }
                 }
             }
-            state.row += 1;
+            state.next_row += 1;
         }
         Ok(())
     }
 
-    fn partial(&self, _: usize) -> Datum {
-        unreachable!("rows in an order are taken in one place")
+    fn partial_state(&self, _: usize) -> Datum {
+        unreachable!("ordered-set aggregates have no partial state")
     }
 
     fn merge(&mut self, _: usize, _: &Datum) -> Result<()> {
-        Err(malformed())
+        Err(malformed_state())
     }
 
     fn finish(&self, group: usize) -> Result<Datum> {
         let state = &self.states[group];
-        let value = |place: &Option<Place>| place.as_ref().map_or(Ok(Datum::Null), |place| self.value(place));
-        match (state.is_array, state.places.as_slice()) {
+        let value = |place: &Option<PercentileTarget>| {
+            place.as_ref().map_or(Ok(Datum::Null), |place| self.interpolate(place))
+        };
+        match (state.is_array, state.targets.as_slice()) {
             (false, [place]) => value(place),
             (false, _) => Ok(Datum::Null),
-            (true, places) => {
-                Ok(Datum::array(self.kind, places.iter().map(value).collect::<Result<Vec<_>>>()?))
+            (true, targets) => {
+                Ok(Datum::array(self.kind, targets.iter().map(value).collect::<Result<Vec<_>>>()?))
             }
         }
     }
 
     fn memory(&self) -> usize {
-        self.states.iter().map(|state| size_of::<Places>() + state.places.len() * size_of::<Place>()).sum()
+        self.states
+            .iter()
+            .map(|state| size_of::<PercentileState>() + state.targets.len() * size_of::<PercentileTarget>())
+            .sum()
     }
 }
 
-/// `mode`: the most frequent value, of several the first.
+/// `mode`: the most frequent value. In a tie, the first in sort order wins.
 pub(super) struct Mode {
     kind: TypeKind,
-    /// The value at hand and the best one, each with how often it came.
+    /// Per group, the current value and the most frequent value so far, each with its count.
     states: Vec<[(Datum, u64); 2]>,
 }
 
@@ -168,12 +178,12 @@ impl Accumulator for Mode {
         Ok(())
     }
 
-    fn partial(&self, _: usize) -> Datum {
-        unreachable!("rows in an order are taken in one place")
+    fn partial_state(&self, _: usize) -> Datum {
+        unreachable!("ordered-set aggregates have no partial state")
     }
 
     fn merge(&mut self, _: usize, _: &Datum) -> Result<()> {
-        Err(malformed())
+        Err(malformed_state())
     }
 
     fn finish(&self, group: usize) -> Result<Datum> {
@@ -185,26 +195,29 @@ impl Accumulator for Mode {
     }
 }
 
-/// `rank` and its like with WITHIN GROUP: where a row would stand among the others.
+/// Hypothetical-set aggregates (`rank`, `dense_rank`, `percent_rank`, `cume_dist`): the rank that
+/// the direct arguments would have among the input rows.
 pub(super) struct Hypothetical {
     kind: AggregateKind,
-    /// Types of what is compared, which are those of the row and then of the others, and the order of each.
-    order: Vec<(TypeKind, Direction)>,
-    states: Vec<Stand>,
+    /// Type and direction of each sort key. The arguments are the hypothetical row's keys, followed
+    /// by the input row's keys.
+    order: Vec<(TypeKind, SortDirection)>,
+    states: Vec<HypotheticalState>,
 }
 
 #[derive(Clone, Default)]
-struct Stand {
+struct HypotheticalState {
     rows: i64,
-    /// Those before it, and how many different ones they are.
+    /// Number of input rows that sort before the hypothetical row.
     before: i64,
+    /// Number of distinct keys among the `before` rows.
     distinct: i64,
     equal: i64,
     last: Vec<Datum>,
 }
 
 impl Hypothetical {
-    pub(super) fn new(kind: AggregateKind, args: &[Type], order: &[Direction]) -> Hypothetical {
+    pub(super) fn new(kind: AggregateKind, args: &[Type], order: &[SortDirection]) -> Hypothetical {
         let order = args.iter().map(|ty| ty.kind).zip(order.iter().copied()).collect();
         Hypothetical { kind, order, states: Vec::new() }
     }
@@ -230,15 +243,15 @@ impl Hypothetical {
 
 impl Accumulator for Hypothetical {
     fn resize(&mut self, groups: usize) {
-        self.states.resize(groups.max(self.states.len()), Stand::default());
+        self.states.resize(groups.max(self.states.len()), HypotheticalState::default());
     }
 
     fn update(&mut self, _: &EvalContext, args: &[&Column], groups: &[u32]) -> Result<()> {
-        let (own, others) = args.split_at(self.order.len());
+        let (hypothetical, inputs) = args.split_at(self.order.len());
         for (i, group) in groups.iter().enumerate() {
             let read = |columns: &[&Column]| -> Vec<Datum> { columns.iter().map(|c| c.get(i)).collect() };
-            let other = read(others);
-            let place = self.compare(&other, &read(own));
+            let other = read(inputs);
+            let place = self.compare(&other, &read(hypothetical));
             let is_new = self.states[*group as usize].rows == 0
                 || self.compare(&other, &self.states[*group as usize].last).is_ne();
             let state = &mut self.states[*group as usize];
@@ -253,16 +266,16 @@ impl Accumulator for Hypothetical {
         Ok(())
     }
 
-    fn partial(&self, _: usize) -> Datum {
-        unreachable!("rows in an order are taken in one place")
+    fn partial_state(&self, _: usize) -> Datum {
+        unreachable!("ordered-set aggregates have no partial state")
     }
 
     fn merge(&mut self, _: usize, _: &Datum) -> Result<()> {
-        Err(malformed())
+        Err(malformed_state())
     }
 
     fn finish(&self, group: usize) -> Result<Datum> {
-        let Stand { rows, before, distinct, equal, .. } = self.states[group];
+        let HypotheticalState { rows, before, distinct, equal, .. } = self.states[group];
         Ok(match self.kind {
             AggregateKind::Rank => Datum::Int8(before + 1),
             AggregateKind::DenseRank => Datum::Int8(distinct + 1),
@@ -273,7 +286,8 @@ impl Accumulator for Hypothetical {
     }
 
     fn memory(&self) -> usize {
-        let last = |state: &Stand| state.last.iter().map(|value| 24 + value.heap_size()).sum::<usize>();
-        self.states.iter().map(|state| size_of::<Stand>() + last(state)).sum()
+        let last =
+            |state: &HypotheticalState| state.last.iter().map(|value| 24 + value.heap_size()).sum::<usize>();
+        self.states.iter().map(|state| size_of::<HypotheticalState>() + last(state)).sum()
     }
 }

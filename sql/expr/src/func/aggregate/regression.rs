@@ -1,9 +1,10 @@
-//! Correlation and linear regression of pairs of floats.
+//! Two-argument statistical aggregates: correlation, covariance and linear regression.
 //!
-//! Sums of squares are kept as those of the distances from the mean, so that large values with small differences keep
-//! their digits (Youngs and Cramer's recurrence); results have PostgreSQL's last digits.
+//! The state holds sums of squared deviations from the mean (the Youngs-Cramer algorithm), which
+//! avoids cancellation when large values differ only slightly. PostgreSQL uses the same algorithm,
+//! so the results round identically.
 
-use super::state::{float_at, malformed, pack, unpack};
+use super::state::{float_at, malformed_state, pack, unpack};
 use super::{Accumulator, AggregateKind};
 use crate::Result;
 use crate::batch::Column;
@@ -11,15 +12,15 @@ use crate::expr::EvalContext;
 use crate::func::math::float_overflow;
 use crate::types::Datum;
 
-/// The states of all groups.
 pub(super) struct Regression {
     kind: AggregateKind,
-    states: Vec<Sums>,
+    states: Vec<RegressionSums>,
 }
 
-/// What is known of some pairs: of Y, the first argument, and of X.
+/// Transition state for pairs (Y, X), where Y is the first argument. `x` and `y` are plain sums;
+/// `xx`, `yy` and `xy` are sums of products of deviations from the mean.
 #[derive(Clone, Copy, Default)]
-pub(in crate::func) struct Sums {
+pub(in crate::func) struct RegressionSums {
     count: f64,
     x: f64,
     xx: f64,
@@ -28,26 +29,26 @@ pub(in crate::func) struct Sums {
     xy: f64,
 }
 
-impl From<[f64; 6]> for Sums {
-    fn from([count, x, xx, y, yy, xy]: [f64; 6]) -> Sums {
-        Sums { count, x, xx, y, yy, xy }
+impl From<[f64; 6]> for RegressionSums {
+    fn from([count, x, xx, y, yy, xy]: [f64; 6]) -> RegressionSums {
+        RegressionSums { count, x, xx, y, yy, xy }
     }
 }
 
-impl From<Sums> for [f64; 6] {
-    fn from(Sums { count, x, xx, y, yy, xy }: Sums) -> [f64; 6] {
+impl From<RegressionSums> for [f64; 6] {
+    fn from(RegressionSums { count, x, xx, y, yy, xy }: RegressionSums) -> [f64; 6] {
         [count, x, xx, y, yy, xy]
     }
 }
 
-impl Sums {
+impl RegressionSums {
     pub fn add(&mut self, y: f64, x: f64) -> Result<()> {
         let before = *self;
         self.count += 1.0;
         self.x += x;
         self.y += y;
         if before.count == 0.0 {
-            // Nothing has a distance from what is no number.
+            // If the first input is infinite or NaN, the sums that depend on it are NaN.
             if !x.is_finite() {
                 (self.xx, self.xy) = (f64::NAN, f64::NAN);
             }
@@ -61,16 +62,17 @@ impl Sums {
         self.xx += dx * dx * scale;
         self.yy += dy * dy * scale;
         self.xy += dx * dy * scale;
-        self.check(&before, y, x)
+        self.check_overflow(&before, y, x)
     }
 
-    /// An infinity that did not come in is an overflow; one that did leaves no sums.
-    fn check(&mut self, before: &Sums, y: f64, x: f64) -> Result<()> {
-        let (came_x, came_y) =
+    /// Reports an overflow if a sum became infinite although its inputs were finite. If an input
+    /// was infinite, sets the infinite deviation sums to NaN.
+    fn check_overflow(&mut self, before: &RegressionSums, y: f64, x: f64) -> Result<()> {
+        let (infinite_x, infinite_y) =
             (before.x.is_infinite() || x.is_infinite(), before.y.is_infinite() || y.is_infinite());
-        let overflows = (self.x.is_infinite() || self.xx.is_infinite()) && !came_x
-            || (self.y.is_infinite() || self.yy.is_infinite()) && !came_y
-            || self.xy.is_infinite() && !came_x && !came_y;
+        let overflows = (self.x.is_infinite() || self.xx.is_infinite()) && !infinite_x
+            || (self.y.is_infinite() || self.yy.is_infinite()) && !infinite_y
+            || self.xy.is_infinite() && !infinite_x && !infinite_y;
         if overflows {
             return Err(float_overflow());
         }
@@ -82,7 +84,7 @@ impl Sums {
         Ok(())
     }
 
-    pub fn merge(&mut self, other: Sums) {
+    pub fn merge(&mut self, other: RegressionSums) {
         if other.count == 0.0 {
             return;
         }
@@ -104,12 +106,12 @@ impl Sums {
 
     pub fn value(&self, kind: AggregateKind) -> Option<f64> {
         use AggregateKind as K;
-        let Sums { count, x, xx, y, yy, xy } = *self;
+        let RegressionSums { count, x, xx, y, yy, xy } = *self;
         if count < 1.0 || kind == K::CovarSamp && count < 2.0 {
             return None;
         }
-        // A line needs different places.
-        let on_line = |value: f64| (xx != 0.0).then_some(value);
+        // The regression line is undefined if all X values are equal.
+        let if_defined = |value: f64| (xx != 0.0).then_some(value);
         match kind {
             K::RegrSxx => Some(xx),
             K::RegrSyy => Some(yy),
@@ -119,10 +121,10 @@ impl Sums {
             K::CovarPop => Some(xy / count),
             K::CovarSamp => Some(xy / (count - 1.0)),
             K::Corr => (xx != 0.0 && yy != 0.0).then(|| xy / (xx * yy).sqrt()),
-            K::RegrR2 => on_line(if yy == 0.0 { 1.0 } else { xy * xy / (xx * yy) }),
-            K::RegrSlope => on_line(xy / xx),
-            K::RegrIntercept => on_line((y - x * xy / xx) / count),
-            _ => unreachable!("it is no aggregate of pairs"),
+            K::RegrR2 => if_defined(if yy == 0.0 { 1.0 } else { xy * xy / (xx * yy) }),
+            K::RegrSlope => if_defined(xy / xx),
+            K::RegrIntercept => if_defined((y - x * xy / xx) / count),
+            _ => unreachable!("not a regression aggregate"),
         }
     }
 }
@@ -135,7 +137,7 @@ impl Regression {
 
 impl Accumulator for Regression {
     fn resize(&mut self, groups: usize) {
-        self.states.resize(groups.max(self.states.len()), Sums::default());
+        self.states.resize(groups.max(self.states.len()), RegressionSums::default());
     }
 
     fn update(&mut self, _: &EvalContext, args: &[&Column], groups: &[u32]) -> Result<()> {
@@ -147,14 +149,14 @@ impl Accumulator for Regression {
         Ok(())
     }
 
-    fn partial(&self, group: usize) -> Datum {
+    fn partial_state(&self, group: usize) -> Datum {
         pack(<[f64; 6]>::from(self.states[group]).into_iter().map(Datum::Float8).collect())
     }
 
     fn merge(&mut self, group: usize, partial: &Datum) -> Result<()> {
         let mut values = [0.0; 6];
         for (value, datum) in values.iter_mut().zip(unpack::<6>(partial)?) {
-            let Datum::Float8(number) = datum else { return Err(malformed()) };
+            let Datum::Float8(number) = datum else { return Err(malformed_state()) };
             *value = *number;
         }
         self.states[group].merge(values.into());
@@ -170,6 +172,6 @@ impl Accumulator for Regression {
     }
 
     fn memory(&self) -> usize {
-        self.states.len() * size_of::<Sums>()
+        self.states.len() * size_of::<RegressionSums>()
     }
 }

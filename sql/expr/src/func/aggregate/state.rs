@@ -1,10 +1,11 @@
-//! The states of aggregates.
+//! Accumulators of the general-purpose aggregates (`count`, `sum`, `avg`, `min`, `max`, boolean,
+//! bitwise, string and array aggregates, variance), and the encoding of partial states.
 
 use std::ops::Range;
 use std::sync::Arc;
 
 use super::Accumulator;
-use crate::batch::{Column, Values};
+use crate::batch::{Column, ColumnValues};
 use crate::expr::EvalContext;
 use crate::func::math::{add_f64, checked_f64, out_of_range};
 use crate::interrupt;
@@ -12,25 +13,25 @@ use crate::types::numeric::Numeric;
 use crate::types::{Array, Datum, Interval, TypeKind, compare};
 use crate::{Result, SqlError, SqlState};
 
-/// A partial state from another place that does not have the form it must have.
-pub fn malformed() -> SqlError {
+/// Returns the error for a partial state that cannot be decoded.
+pub fn malformed_state() -> SqlError {
     SqlError::new(SqlState::INTERNAL, "malformed partial state of an aggregate")
 }
 
-pub(super) fn int_partial(d: &Datum) -> Result<i64> {
-    d.as_i64().ok_or_else(malformed)
+pub(super) fn decode_int_state(d: &Datum) -> Result<i64> {
+    d.as_i64().ok_or_else(malformed_state)
 }
 
-/// The items of a partial state made by [`pack`].
+/// Returns the fields of a partial state built by [`pack`].
 pub(super) fn unpack<const N: usize>(partial: &Datum) -> Result<&[Datum; N]> {
     match partial {
-        Datum::Array(a) => a.items.as_slice().try_into().map_err(|_| malformed()),
-        _ => Err(malformed()),
+        Datum::Array(a) => a.items.as_slice().try_into().map_err(|_| malformed_state()),
+        _ => Err(malformed_state()),
     }
 }
 
 pub(super) fn pack(items: Vec<Datum>) -> Datum {
-    // The element type is not looked at: a partial state is read by its own accumulator only.
+    // The element type is irrelevant: only an accumulator of the same kind reads a partial state.
     Datum::array(TypeKind::Text, items)
 }
 
@@ -55,29 +56,29 @@ impl Accumulator for Count {
         Ok(())
     }
 
-    fn update_one(&mut self, _: &EvalContext, args: &[&Column], rows: usize, group: u32) -> Result<()> {
+    fn update_group(&mut self, _: &EvalContext, args: &[&Column], rows: usize, group: u32) -> Result<()> {
         let nulls = args.first().and_then(|c| c.nulls());
         let nulls = nulls.map_or(0, |n| (0..rows).filter(|i| n.get(*i)).count());
         self.0[group as usize] += (rows - nulls) as i64;
         Ok(())
     }
 
-    fn enter(&mut self, _: &EvalContext, args: &[&Column], rows: Range<usize>) -> Result<()> {
-        self.0[0] += present(args, rows);
+    fn add_rows(&mut self, _: &EvalContext, args: &[&Column], rows: Range<usize>) -> Result<()> {
+        self.0[0] += count_non_null(args, rows);
         Ok(())
     }
 
-    fn leave(&mut self, args: &[&Column], rows: Range<usize>) -> Result<bool> {
-        self.0[0] -= present(args, rows);
+    fn remove_rows(&mut self, args: &[&Column], rows: Range<usize>) -> Result<bool> {
+        self.0[0] -= count_non_null(args, rows);
         Ok(true)
     }
 
-    fn partial(&self, group: usize) -> Datum {
+    fn partial_state(&self, group: usize) -> Datum {
         Datum::Int8(self.0[group])
     }
 
     fn merge(&mut self, group: usize, partial: &Datum) -> Result<()> {
-        self.0[group] += int_partial(partial)?;
+        self.0[group] += decode_int_state(partial)?;
         Ok(())
     }
 
@@ -90,15 +91,15 @@ impl Accumulator for Count {
     }
 }
 
-/// How many rows have the first argument, if there is one.
-fn present(args: &[&Column], rows: Range<usize>) -> i64 {
+/// Counts the rows whose first argument is not NULL, or all rows if there are no arguments.
+fn count_non_null(args: &[&Column], rows: Range<usize>) -> i64 {
     match args.first().filter(|column| column.nulls().is_some()) {
         None => rows.len() as i64,
         Some(column) => rows.filter(|i| !column.is_null(*i)).count() as i64,
     }
 }
 
-/// Sum and mean of integers: exact in 128 bits.
+/// `sum` and `avg` over integers, computed exactly in 128 bits.
 pub(super) struct IntSum {
     avg: bool,
     result: TypeKind,
@@ -110,18 +111,18 @@ impl IntSum {
         IntSum { avg, result, states: Vec::new() }
     }
 
-    /// Sum and number of the values in some rows.
+    /// Returns the sum and the count of the non-NULL values in `rows`.
     fn sum(column: &Column, rows: Range<usize>) -> (i128, i64) {
         let (mut sum, mut count) = (0, 0);
         let mut add = |value: i64| {
             sum += i128::from(value);
             count += 1;
         };
-        let present = rows.filter(|i| !column.is_null(*i));
+        let non_null = rows.filter(|i| !column.is_null(*i));
         match column.values() {
-            Values::I16(v) => present.for_each(|i| add(v[i].into())),
-            Values::I32(v) => present.for_each(|i| add(v[i].into())),
-            Values::I64(v) => present.for_each(|i| add(v[i])),
+            ColumnValues::I16(v) => non_null.for_each(|i| add(v[i].into())),
+            ColumnValues::I32(v) => non_null.for_each(|i| add(v[i].into())),
+            ColumnValues::I64(v) => non_null.for_each(|i| add(v[i])),
             _ => unreachable!("the aggregate is declared over integers"),
         }
         (sum, count)
@@ -140,26 +141,32 @@ impl Accumulator for IntSum {
             state.0 += i128::from(v);
             state.1 += 1;
         };
-        let present = (0..groups.len()).filter(|i| !column.is_null(*i));
+        let non_null = (0..groups.len()).filter(|i| !column.is_null(*i));
         match column.values() {
-            Values::I16(v) => present.for_each(|i| add(i, v[i].into())),
-            Values::I32(v) => present.for_each(|i| add(i, v[i].into())),
-            Values::I64(v) => present.for_each(|i| add(i, v[i])),
+            ColumnValues::I16(v) => non_null.for_each(|i| add(i, v[i].into())),
+            ColumnValues::I32(v) => non_null.for_each(|i| add(i, v[i].into())),
+            ColumnValues::I64(v) => non_null.for_each(|i| add(i, v[i])),
             _ => unreachable!("the aggregate is declared over integers"),
         }
         Ok(())
     }
 
-    fn update_one(&mut self, context: &EvalContext, args: &[&Column], rows: usize, group: u32) -> Result<()> {
+    fn update_group(
+        &mut self,
+        context: &EvalContext,
+        args: &[&Column],
+        rows: usize,
+        group: u32,
+    ) -> Result<()> {
         let column = args[0];
         if column.nulls().is_some() {
             return self.update(context, args, &vec![group; rows]);
         }
         let sum: i128 = match column.values() {
-            Values::I16(v) => v.iter().map(|x| i64::from(*x)).sum::<i64>().into(),
-            // A batch is far below 2^31 rows: 64 bits hold the sum of 32-bit values.
-            Values::I32(v) => v.iter().map(|x| i64::from(*x)).sum::<i64>().into(),
-            Values::I64(v) => v.iter().map(|x| i128::from(*x)).sum(),
+            ColumnValues::I16(v) => v.iter().map(|x| i64::from(*x)).sum::<i64>().into(),
+            // A batch has far fewer than 2^31 rows, so a sum of 32-bit values fits in 64 bits.
+            ColumnValues::I32(v) => v.iter().map(|x| i64::from(*x)).sum::<i64>().into(),
+            ColumnValues::I64(v) => v.iter().map(|x| i128::from(*x)).sum(),
             _ => unreachable!("the aggregate is declared over integers"),
         };
         let state = &mut self.states[group as usize];
@@ -168,31 +175,31 @@ impl Accumulator for IntSum {
         Ok(())
     }
 
-    fn enter(&mut self, _: &EvalContext, args: &[&Column], rows: Range<usize>) -> Result<()> {
+    fn add_rows(&mut self, _: &EvalContext, args: &[&Column], rows: Range<usize>) -> Result<()> {
         let (sum, count) = IntSum::sum(args[0], rows);
         self.states[0].0 += sum;
         self.states[0].1 += count;
         Ok(())
     }
 
-    fn leave(&mut self, args: &[&Column], rows: Range<usize>) -> Result<bool> {
+    fn remove_rows(&mut self, args: &[&Column], rows: Range<usize>) -> Result<bool> {
         let (sum, count) = IntSum::sum(args[0], rows);
         self.states[0].0 -= sum;
         self.states[0].1 -= count;
         Ok(true)
     }
 
-    fn partial(&self, group: usize) -> Datum {
+    fn partial_state(&self, group: usize) -> Datum {
         let (sum, count) = self.states[group];
         pack(vec![Datum::numeric(Numeric::from(sum)), Datum::Int8(count)])
     }
 
     fn merge(&mut self, group: usize, partial: &Datum) -> Result<()> {
-        let [Datum::Numeric(sum), count] = unpack(partial)? else { return Err(malformed()) };
-        let Numeric::Finite(sum) = &**sum else { return Err(malformed()) };
-        let sum = i128::try_from(sum.as_bigint_and_scale().0.into_owned()).map_err(|_| malformed())?;
+        let [Datum::Numeric(sum), count] = unpack(partial)? else { return Err(malformed_state()) };
+        let Numeric::Finite(sum) = &**sum else { return Err(malformed_state()) };
+        let sum = i128::try_from(sum.as_bigint_and_scale().0.into_owned()).map_err(|_| malformed_state())?;
         self.states[group].0 += sum;
-        self.states[group].1 += int_partial(count)?;
+        self.states[group].1 += decode_int_state(count)?;
         Ok(())
     }
 
@@ -215,7 +222,7 @@ impl Accumulator for IntSum {
     }
 }
 
-/// Sum and mean of floats.
+/// `sum` and `avg` over `float4` and `float8`.
 pub(super) struct FloatSum {
     avg: bool,
     result: TypeKind,
@@ -241,11 +248,11 @@ impl FloatSum {
     }
 }
 
-/// A float that is not NULL.
+/// Returns row `i` of a float column as `f64`. The row must not be NULL.
 pub(super) fn float_at(column: &Column, i: usize) -> f64 {
     match column.values() {
-        Values::F32(v) => v[i].into(),
-        Values::F64(v) => v[i],
+        ColumnValues::F32(v) => v[i].into(),
+        ColumnValues::F64(v) => v[i],
         _ => unreachable!("the aggregate is declared over floats"),
     }
 }
@@ -262,18 +269,18 @@ impl Accumulator for FloatSum {
         Ok(())
     }
 
-    fn enter(&mut self, _: &EvalContext, args: &[&Column], mut rows: Range<usize>) -> Result<()> {
+    fn add_rows(&mut self, _: &EvalContext, args: &[&Column], mut rows: Range<usize>) -> Result<()> {
         rows.try_for_each(|i| if args[0].is_null(i) { Ok(()) } else { self.add(0, float_at(args[0], i)) })
     }
 
-    fn partial(&self, group: usize) -> Datum {
+    fn partial_state(&self, group: usize) -> Datum {
         let (sum, count) = self.states[group];
         pack(vec![Datum::Float8(sum), Datum::Int8(count)])
     }
 
     fn merge(&mut self, group: usize, partial: &Datum) -> Result<()> {
-        let [Datum::Float8(sum), count] = unpack(partial)? else { return Err(malformed()) };
-        let count = int_partial(count)?;
+        let [Datum::Float8(sum), count] = unpack(partial)? else { return Err(malformed_state()) };
+        let count = decode_int_state(count)?;
         self.add(group, *sum)?;
         self.states[group].1 += count - 1;
         Ok(())
@@ -297,7 +304,7 @@ impl Accumulator for FloatSum {
     }
 }
 
-/// Sum and mean of intervals.
+/// `sum` and `avg` over `interval`.
 pub(super) struct IntervalSum {
     avg: bool,
     states: Vec<(Interval, i64)>,
@@ -325,7 +332,7 @@ impl Accumulator for IntervalSum {
         Ok(())
     }
 
-    fn leave(&mut self, args: &[&Column], rows: Range<usize>) -> Result<bool> {
+    fn remove_rows(&mut self, args: &[&Column], rows: Range<usize>) -> Result<bool> {
         for i in rows {
             if let Datum::Interval(value) = args[0].get(i) {
                 let state = &mut self.states[0];
@@ -336,16 +343,16 @@ impl Accumulator for IntervalSum {
         Ok(true)
     }
 
-    fn partial(&self, group: usize) -> Datum {
+    fn partial_state(&self, group: usize) -> Datum {
         let (sum, count) = self.states[group];
         pack(vec![Datum::Interval(sum), Datum::Int8(count)])
     }
 
     fn merge(&mut self, group: usize, partial: &Datum) -> Result<()> {
-        let [Datum::Interval(sum), count] = unpack(partial)? else { return Err(malformed()) };
+        let [Datum::Interval(sum), count] = unpack(partial)? else { return Err(malformed_state()) };
         let state = &mut self.states[group];
         state.0 = state.0.plus(*sum)?;
-        state.1 += int_partial(count)?;
+        state.1 += decode_int_state(count)?;
         Ok(())
     }
 
@@ -363,26 +370,26 @@ impl Accumulator for IntervalSum {
     }
 }
 
-/// Least and greatest value.
-pub(super) struct Extreme {
-    greatest: bool,
+/// `min` and `max`.
+pub(super) struct MinMax {
+    is_max: bool,
     kind: TypeKind,
     states: Vec<Datum>,
 }
 
-impl Extreme {
-    pub(super) fn new(greatest: bool, kind: TypeKind) -> Extreme {
-        Extreme { greatest, kind, states: Vec::new() }
+impl MinMax {
+    pub(super) fn new(is_max: bool, kind: TypeKind) -> MinMax {
+        MinMax { is_max, kind, states: Vec::new() }
     }
 
-    fn offer(&mut self, group: usize, value: Datum) {
+    fn accumulate(&mut self, group: usize, value: Datum) {
         let state = &mut self.states[group];
         if value.is_null() {
             return;
         }
         let better = state.is_null() || {
             let order = compare(&value, state, self.kind);
-            if self.greatest { order.is_gt() } else { order.is_lt() }
+            if self.is_max { order.is_gt() } else { order.is_lt() }
         };
         if better {
             *state = value;
@@ -390,49 +397,49 @@ impl Extreme {
     }
 }
 
-impl Accumulator for Extreme {
+impl Accumulator for MinMax {
     fn resize(&mut self, groups: usize) {
         self.states.resize(groups.max(self.states.len()), Datum::Null);
     }
 
     fn update(&mut self, _: &EvalContext, args: &[&Column], groups: &[u32]) -> Result<()> {
         for (i, group) in groups.iter().enumerate() {
-            self.offer(*group as usize, args[0].get(i));
+            self.accumulate(*group as usize, args[0].get(i));
         }
         Ok(())
     }
 
-    fn update_one(&mut self, _: &EvalContext, args: &[&Column], rows: usize, group: u32) -> Result<()> {
+    fn update_group(&mut self, _: &EvalContext, args: &[&Column], rows: usize, group: u32) -> Result<()> {
         let column = args[0];
-        let present = (0..rows).filter(|i| !column.is_null(*i));
-        // The batch's own extreme first, then one offer.
+        let non_null = (0..rows).filter(|i| !column.is_null(*i));
+        // Find the best row within the batch first, so that only one datum is materialized.
         let pick = |a: usize, b: usize| {
             let order = column.compare_rows(b, column, a);
-            let better = if self.greatest { order.is_gt() } else { order.is_lt() };
+            let better = if self.is_max { order.is_gt() } else { order.is_lt() };
             if better { b } else { a }
         };
-        if let Some(best) = present.reduce(pick) {
-            self.offer(group as usize, column.get(best));
+        if let Some(best) = non_null.reduce(pick) {
+            self.accumulate(group as usize, column.get(best));
         }
         Ok(())
     }
 
-    fn enter(&mut self, _: &EvalContext, args: &[&Column], rows: Range<usize>) -> Result<()> {
-        rows.for_each(|i| self.offer(0, args[0].get(i)));
+    fn add_rows(&mut self, _: &EvalContext, args: &[&Column], rows: Range<usize>) -> Result<()> {
+        rows.for_each(|i| self.accumulate(0, args[0].get(i)));
         Ok(())
     }
 
-    fn leave(&mut self, args: &[&Column], mut rows: Range<usize>) -> Result<bool> {
-        // What is not the extreme goes without a trace.
+    fn remove_rows(&mut self, args: &[&Column], mut rows: Range<usize>) -> Result<bool> {
+        // Removing a value leaves the state valid unless it equals the current minimum or maximum.
         Ok(rows.all(|i| args[0].is_null(i) || compare(&args[0].get(i), &self.states[0], self.kind).is_ne()))
     }
 
-    fn partial(&self, group: usize) -> Datum {
+    fn partial_state(&self, group: usize) -> Datum {
         self.states[group].clone()
     }
 
     fn merge(&mut self, group: usize, partial: &Datum) -> Result<()> {
-        self.offer(group, partial.clone());
+        self.accumulate(group, partial.clone());
         Ok(())
     }
 
@@ -445,15 +452,16 @@ impl Accumulator for Extreme {
     }
 }
 
-/// `bool_and` and `bool_or`: how many values are false and true.
+/// `bool_and` and `bool_or`. The state counts false and true inputs, so that rows can be removed
+/// from a window frame.
 pub(super) struct BoolAgg {
-    all: bool,
+    is_and: bool,
     states: Vec<[i64; 2]>,
 }
 
 impl BoolAgg {
-    pub(super) fn new(all: bool) -> BoolAgg {
-        BoolAgg { all, states: Vec::new() }
+    pub(super) fn new(is_and: bool) -> BoolAgg {
+        BoolAgg { is_and, states: Vec::new() }
     }
 }
 
@@ -471,21 +479,21 @@ impl Accumulator for BoolAgg {
         Ok(())
     }
 
-    fn leave(&mut self, args: &[&Column], rows: Range<usize>) -> Result<bool> {
+    fn remove_rows(&mut self, args: &[&Column], rows: Range<usize>) -> Result<bool> {
         for value in rows.filter_map(|i| args[0].get(i).as_bool()) {
             self.states[0][usize::from(value)] -= 1;
         }
         Ok(true)
     }
 
-    fn partial(&self, group: usize) -> Datum {
+    fn partial_state(&self, group: usize) -> Datum {
         pack(self.states[group].iter().map(|count| Datum::Int8(*count)).collect())
     }
 
     fn merge(&mut self, group: usize, partial: &Datum) -> Result<()> {
         let counts: &[Datum; 2] = unpack(partial)?;
-        for (own, count) in self.states[group].iter_mut().zip(counts) {
-            *own += int_partial(count)?;
+        for (total, count) in self.states[group].iter_mut().zip(counts) {
+            *total += decode_int_state(count)?;
         }
         Ok(())
     }
@@ -493,7 +501,7 @@ impl Accumulator for BoolAgg {
     fn finish(&self, group: usize) -> Result<Datum> {
         Ok(match self.states[group] {
             [0, 0] => Datum::Null,
-            [no, _] if self.all => Datum::Bool(no == 0),
+            [no, _] if self.is_and => Datum::Bool(no == 0),
             [_, yes] => Datum::Bool(yes > 0),
         })
     }
@@ -515,9 +523,9 @@ impl BitAgg {
         BitAgg { combine, kind, states: Vec::new() }
     }
 
-    fn offer(&mut self, group: usize, value: i64) {
+    fn accumulate(&mut self, group: usize, value: i64) {
         let state = &mut self.states[group];
-        *state = Some(state.map_or(value, |so_far| (self.combine)(so_far, value)));
+        *state = Some(state.map_or(value, |current| (self.combine)(current, value)));
     }
 }
 
@@ -529,25 +537,25 @@ impl Accumulator for BitAgg {
     fn update(&mut self, _: &EvalContext, args: &[&Column], groups: &[u32]) -> Result<()> {
         for (i, group) in groups.iter().enumerate() {
             if let Some(value) = args[0].get(i).as_i64() {
-                self.offer(*group as usize, value);
+                self.accumulate(*group as usize, value);
             }
         }
         Ok(())
     }
 
-    fn partial(&self, group: usize) -> Datum {
+    fn partial_state(&self, group: usize) -> Datum {
         self.states[group].map_or(Datum::Null, Datum::Int8)
     }
 
     fn merge(&mut self, group: usize, partial: &Datum) -> Result<()> {
         if let Some(value) = partial.as_i64() {
-            self.offer(group, value);
+            self.accumulate(group, value);
         }
         Ok(())
     }
 
     fn finish(&self, group: usize) -> Result<Datum> {
-        // Bits of sign-extended values fit the type they came from.
+        // Bitwise operations on sign-extended values yield a value that fits in the input type.
         Ok(match (self.states[group], self.kind) {
             (None, _) => Datum::Null,
             (Some(v), TypeKind::Int2) => Datum::Int2(v as i16),
@@ -561,12 +569,13 @@ impl Accumulator for BitAgg {
     }
 }
 
-/// `string_agg`. A state keeps its first delimiter: a merge needs it, the value does not.
+/// `string_agg` over `text`. The state is the first row's delimiter and the joined string. That
+/// delimiter is not part of the result, but `merge` needs it to join two partial states.
 #[derive(Default)]
 pub(super) struct StringAgg(Vec<Option<(String, String)>>);
 
 impl StringAgg {
-    fn offer(&mut self, group: usize, delimiter: &str, value: &str) {
+    fn append(&mut self, group: usize, delimiter: &str, value: &str) {
         match &mut self.0[group] {
             None => self.0[group] = Some((delimiter.to_owned(), value.to_owned())),
             Some((_, joined)) => {
@@ -586,13 +595,13 @@ impl Accumulator for StringAgg {
         for (i, group) in groups.iter().enumerate() {
             let (value, delimiter) = (args[0].get(i), args[1].get(i));
             if let Some(value) = value.as_str() {
-                self.offer(*group as usize, delimiter.as_str().unwrap_or(""), value);
+                self.append(*group as usize, delimiter.as_str().unwrap_or(""), value);
             }
         }
         Ok(())
     }
 
-    fn partial(&self, group: usize) -> Datum {
+    fn partial_state(&self, group: usize) -> Datum {
         match &self.0[group] {
             None => Datum::Null,
             Some((delimiter, joined)) => {
@@ -605,8 +614,10 @@ impl Accumulator for StringAgg {
         if partial.is_null() {
             return Ok(());
         }
-        let [Datum::Text(delimiter), Datum::Text(joined)] = unpack(partial)? else { return Err(malformed()) };
-        self.offer(group, delimiter, joined);
+        let [Datum::Text(delimiter), Datum::Text(joined)] = unpack(partial)? else {
+            return Err(malformed_state());
+        };
+        self.append(group, delimiter, joined);
         Ok(())
     }
 
@@ -619,7 +630,8 @@ impl Accumulator for StringAgg {
     }
 }
 
-/// `string_agg` of byte strings, each with the delimiter before it.
+/// `string_agg` over `bytea`. The state is the length of the first delimiter and a buffer in which
+/// every value is preceded by its delimiter.
 #[derive(Default)]
 pub(super) struct BytesAgg(Vec<Option<(usize, Vec<u8>)>>);
 
@@ -636,7 +648,7 @@ impl Accumulator for BytesAgg {
                 Datum::Bytea(delimiter) => delimiter,
                 _ => Arc::from(&[][..]),
             };
-            // The first delimiter is none of the value.
+            // Record the length of the first delimiter, which `finish` strips.
             let (_, joined) =
                 self.0[*group as usize].get_or_insert_with(|| (delimiter.len(), Vec::with_capacity(64)));
             joined.extend_from_slice(&delimiter);
@@ -645,7 +657,7 @@ impl Accumulator for BytesAgg {
         Ok(())
     }
 
-    fn partial(&self, group: usize) -> Datum {
+    fn partial_state(&self, group: usize) -> Datum {
         match &self.0[group] {
             None => Datum::Null,
             Some((skip, joined)) => {
@@ -658,8 +670,8 @@ impl Accumulator for BytesAgg {
         if partial.is_null() {
             return Ok(());
         }
-        let [skip, Datum::Bytea(more)] = unpack(partial)? else { return Err(malformed()) };
-        let skip = int_partial(skip)? as usize;
+        let [skip, Datum::Bytea(more)] = unpack(partial)? else { return Err(malformed_state()) };
+        let skip = decode_int_state(skip)? as usize;
         self.0[group].get_or_insert_with(|| (skip, Vec::new())).1.extend_from_slice(more);
         Ok(())
     }
@@ -700,7 +712,7 @@ impl Accumulator for ArrayAgg {
         Ok(())
     }
 
-    fn partial(&self, group: usize) -> Datum {
+    fn partial_state(&self, group: usize) -> Datum {
         self.states[group].as_ref().map_or(Datum::Null, |items| Datum::array(self.element, items.clone()))
     }
 
@@ -708,14 +720,14 @@ impl Accumulator for ArrayAgg {
         match partial {
             Datum::Null => {}
             Datum::Array(a) => self.states[group].get_or_insert_default().extend_from_slice(&a.items),
-            _ => return Err(malformed()),
+            _ => return Err(malformed_state()),
         }
         Ok(())
     }
 
     fn finish(&self, group: usize) -> Result<Datum> {
         match &self.states[group] {
-            Some(items) => Array::of_all(self.element, items.clone()),
+            Some(items) => Array::accumulate(self.element, items.clone()),
             None => Ok(Datum::Null),
         }
     }
@@ -726,11 +738,11 @@ impl Accumulator for ArrayAgg {
     }
 }
 
-/// Variance and standard deviation: sums of values and squares, exact for integers and numerics;
-/// for floats the Youngs–Cramer recurrence, as PostgreSQL does.
+/// Variance and standard deviation. Integers and numerics use exact sums of the values and their
+/// squares. Floats use the Youngs-Cramer algorithm, as in PostgreSQL.
 pub(super) struct Variance {
     sample: bool,
-    root: bool,
+    is_stddev: bool,
     float: bool,
     states: Vec<VarianceState>,
 }
@@ -742,8 +754,8 @@ enum VarianceState {
 }
 
 impl Variance {
-    pub(super) fn new(sample: bool, root: bool, result: TypeKind) -> Variance {
-        Variance { sample, root, float: result == TypeKind::Float8, states: Vec::new() }
+    pub(super) fn new(sample: bool, is_stddev: bool, result: TypeKind) -> Variance {
+        Variance { sample, is_stddev, float: result == TypeKind::Float8, states: Vec::new() }
     }
 }
 
@@ -796,7 +808,7 @@ impl Accumulator for Variance {
         Ok(())
     }
 
-    fn partial(&self, group: usize) -> Datum {
+    fn partial_state(&self, group: usize) -> Datum {
         pack(match &self.states[group] {
             VarianceState::Exact { count, sum, squares } => {
                 vec![Datum::Int8(*count), Datum::Numeric(sum.clone()), Datum::Numeric(squares.clone())]
@@ -834,7 +846,7 @@ impl Accumulator for Variance {
                 *sum += s;
                 *count = total;
             }
-            _ => return Err(malformed()),
+            _ => return Err(malformed_state()),
         }
         Ok(())
     }
@@ -842,21 +854,22 @@ impl Accumulator for Variance {
     fn finish(&self, group: usize) -> Result<Datum> {
         match &self.states[group] {
             VarianceState::Exact { count, sum, squares } => {
-                let least = if self.sample { 2 } else { 1 };
-                if *count < least {
+                let min_count = if self.sample { 2 } else { 1 };
+                if *count < min_count {
                     return Ok(Datum::Null);
                 }
                 let n = Numeric::from(*count);
-                // n·Σx² − (Σx)², over n² or n·(n−1).
-                let above = n.mul(squares)?.sub(&sum.mul(sum)?)?;
-                if above.signum() <= 0 && !matches!(above, Numeric::NaN) {
+                // variance = (n·Σx² − (Σx)²) / d, where d is n·(n−1) for a sample and n² for a
+                // population.
+                let numerator = n.mul(squares)?.sub(&sum.mul(sum)?)?;
+                if numerator.signum() <= 0 && !matches!(numerator, Numeric::NaN) {
                     return Ok(Datum::numeric(Numeric::zero()));
                 }
-                let below = n.mul(&if self.sample { Numeric::from(*count - 1) } else { n.clone() })?;
-                let variance = above.div(&below)?;
-                // The root is shown with as many digits as the variance.
+                let denominator = n.mul(&if self.sample { Numeric::from(*count - 1) } else { n.clone() })?;
+                let variance = numerator.div(&denominator)?;
+                // The standard deviation has the same display scale as the variance.
                 let scale = variance.scale().unwrap_or(0);
-                Ok(Datum::numeric(if self.root { variance.sqrt_to(scale)? } else { variance }))
+                Ok(Datum::numeric(if self.is_stddev { variance.sqrt_to(scale)? } else { variance }))
             }
             VarianceState::Float { count, deviations, .. } => {
                 let divisor = if self.sample { *count - 1.0 } else { *count };
@@ -864,7 +877,7 @@ impl Accumulator for Variance {
                     return Ok(Datum::Null);
                 }
                 let variance = deviations / divisor;
-                Ok(Datum::Float8(if self.root { variance.sqrt() } else { variance }))
+                Ok(Datum::Float8(if self.is_stddev { variance.sqrt() } else { variance }))
             }
         }
     }

@@ -1,4 +1,5 @@
-//! What pgcrypto has: digests, keyed ones, random bytes, and hashes of passwords.
+//! The supported part of the `pgcrypto` extension: digests, HMAC, random bytes and password
+//! hashing.
 
 mod bcrypt;
 mod password;
@@ -16,30 +17,30 @@ use crate::types::Datum;
 use crate::types::builtin::{Bytea, Int4, Text};
 use crate::{Result, SqlError, SqlState};
 
-/// Most that `gen_random_bytes` gives at once.
-const MOST_BYTES: i32 = 1024;
+/// Maximum length that `gen_random_bytes` accepts.
+const MAX_RANDOM_BYTES: i32 = 1024;
 
 /// A hash algorithm that `digest` and `hmac` accept.
 struct Digest {
-    of: fn(data: &[u8]) -> Vec<u8>,
+    hash: fn(data: &[u8]) -> Vec<u8>,
     hmac: fn(key: &[u8], data: &[u8]) -> Vec<u8>,
 }
 
 impl Digest {
-    fn named(name: &str) -> Result<Digest> {
+    fn from_name(name: &str) -> Result<Digest> {
         Ok(match name.to_ascii_lowercase().as_str() {
-            "md5" => Digest { of: |data| md5(data).to_vec(), hmac: hmac_with::<Md5> },
-            "sha1" | "sha-1" => Digest { of: sha1, hmac: hmac_sha1 },
-            "sha224" | "sha-224" => Digest { of: sha224, hmac: hmac_with::<Sha224> },
-            "sha256" | "sha-256" => Digest { of: sha256, hmac: hmac_with::<Sha256> },
-            "sha384" | "sha-384" => Digest { of: sha384, hmac: hmac_with::<Sha384> },
-            "sha512" | "sha-512" => Digest { of: sha512, hmac: hmac_with::<Sha512> },
-            _ => return Err(invalid(format!("Cannot use \"{name}\": No such hash algorithm"))),
+            "md5" => Digest { hash: |data| md5(data).to_vec(), hmac: hmac_with::<Md5> },
+            "sha1" | "sha-1" => Digest { hash: sha1, hmac: hmac_sha1 },
+            "sha224" | "sha-224" => Digest { hash: sha224, hmac: hmac_with::<Sha224> },
+            "sha256" | "sha-256" => Digest { hash: sha256, hmac: hmac_with::<Sha256> },
+            "sha384" | "sha-384" => Digest { hash: sha384, hmac: hmac_with::<Sha384> },
+            "sha512" | "sha-512" => Digest { hash: sha512, hmac: hmac_with::<Sha512> },
+            _ => return Err(invalid_parameter(format!("Cannot use \"{name}\": No such hash algorithm"))),
         })
     }
 
     /// HMAC (RFC 2104).
-    fn keyed(&self, key: &[u8], data: &[u8]) -> Vec<u8> {
+    fn compute_hmac(&self, key: &[u8], data: &[u8]) -> Vec<u8> {
         (self.hmac)(key, data)
     }
 }
@@ -56,29 +57,29 @@ fn hmac_sha1(key: &[u8], data: &[u8]) -> Vec<u8> {
     context.sign().as_ref().to_vec()
 }
 
-fn invalid(message: impl Into<std::borrow::Cow<'static, str>>) -> SqlError {
+fn invalid_parameter(message: impl Into<std::borrow::Cow<'static, str>>) -> SqlError {
     SqlError::new(SqlState::INVALID_PARAMETER_VALUE, message)
 }
 
 fn digest(data: &[u8], name: &Datum) -> Result<Datum> {
-    Ok(Datum::Bytea((Digest::named(text(name))?.of)(data).into()))
+    Ok(Datum::Bytea((Digest::from_name(text(name))?.hash)(data).into()))
 }
 
 fn hmac(data: &[u8], key: &[u8], name: &Datum) -> Result<Datum> {
-    Ok(Datum::Bytea(Digest::named(text(name))?.keyed(key, data).into()))
+    Ok(Datum::Bytea(Digest::from_name(text(name))?.compute_hmac(key, data).into()))
 }
 
-/// Bytes that nobody can guess.
-fn random(c: &EvalContext, count: usize) -> Vec<u8> {
+/// Returns `count` unpredictable bytes from the node's random number generator.
+fn random_vec(c: &EvalContext, count: usize) -> Vec<u8> {
     let words = (0..count.div_ceil(8)).flat_map(|_| c.session.random().to_le_bytes());
     words.take(count).collect()
 }
 
 fn random_bytes(c: &EvalContext, count: i32) -> Result<Datum> {
-    if !(1..=MOST_BYTES).contains(&count) {
+    if !(1..=MAX_RANDOM_BYTES).contains(&count) {
         return Err(SqlError::new(SqlState(*b"39000"), "Length not in range"));
     }
-    Ok(Datum::Bytea(random(c, count as usize).into()))
+    Ok(Datum::Bytea(random_vec(c, count as usize).into()))
 }
 
 pub(super) static LISTS: &[&[Builtin]] = &[FUNCTIONS];
@@ -100,13 +101,13 @@ static FUNCTIONS: &[Builtin] = &[
     ),
     Builtin::new("gen_random_bytes", &[Int4], Bytea, Body::Context(|c, a| random_bytes(c, int4(&a[0]))))
         .volatile(),
-    Builtin::new("gen_salt", &[Text], Text, Body::Context(|c, a| password::salt(c, text(&a[0]), 0)))
+    Builtin::new("gen_salt", &[Text], Text, Body::Context(|c, a| password::gen_salt(c, text(&a[0]), 0)))
         .volatile(),
     Builtin::new(
         "gen_salt",
         &[Text, Int4],
         Text,
-        Body::Context(|c, a| password::salt(c, text(&a[0]), int4(&a[1]))),
+        Body::Context(|c, a| password::gen_salt(c, text(&a[0]), int4(&a[1]))),
     )
     .volatile(),
     Builtin::new(
@@ -126,15 +127,16 @@ mod tests {
     }
 
     #[test]
-    fn digests_are_those_of_the_standards() {
-        let of = |name: &str| hexadecimal(&(Digest::named(name).unwrap().of)(b"abc"));
+    fn digests_match_test_vectors() {
+        let of = |name: &str| hexadecimal(&(Digest::from_name(name).unwrap().hash)(b"abc"));
         assert_eq!(of("SHA1"), "a9993e364706816aba3e25717850c26c9cd0d89d");
         assert_eq!(of("sha-256"), "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad");
-        let keyed =
-            |name: &str, key: &str| hexadecimal(&Digest::named(name).unwrap().keyed(key.as_bytes(), b"data"));
+        let keyed = |name: &str, key: &str| {
+            hexadecimal(&Digest::from_name(name).unwrap().compute_hmac(key.as_bytes(), b"data"))
+        };
         assert_eq!(keyed("md5", "key"), "9d5c73ef85594d34ec4438b7c97e51d8");
         let long = keyed("sha256", &"k".repeat(200));
         assert_eq!(long, "0163658d479ec73f2b801df07141db1426aaae2c6b5e8e6d9e6789f92f5e2b4f");
-        assert!(Digest::named("crc").is_err());
+        assert!(Digest::from_name("crc").is_err());
     }
 }

@@ -1,14 +1,14 @@
-//! Dates, times and intervals made of their parts; `date_bin`; OVERLAPS.
+//! `make_interval`, `make_timestamptz`, `date_bin` and `OVERLAPS`.
 
 use super::super::args::*;
 use super::super::{Body, Builtin};
-use super::{INTERVAL, is_finite, make_date, make_time, zoned};
+use super::{INTERVAL, is_finite, make_date, make_time, time_zone};
 use crate::types::builtin::{Bool, Float8, Int4, Text, Time, TimeTz, Timestamp, TimestampTz};
 use crate::types::datetime::{
     MICROS_PER_DAY, MICROS_PER_SECOND, check_timestamp, parse_offset, timestamp_out_of_range,
 };
 use crate::types::interval::add_to_timestamp;
-use crate::types::timezone::Named;
+use crate::types::timezone::ZoneSpec;
 use crate::types::{Datum, Interval as Span, compare};
 use crate::{Result, SqlError, SqlState};
 
@@ -16,12 +16,12 @@ fn interval_out_of_range() -> SqlError {
     SqlError::new(SqlState::DATETIME_OVERFLOW, "interval out of range")
 }
 
-/// Years, months, weeks, days, hours, minutes and seconds.
+/// The arguments are years, months, weeks, days, hours, minutes and seconds.
 fn make_interval(a: &[Datum]) -> Result<Datum> {
     let part = |i: usize| int4(&a[i]);
     let seconds = float8(&a[6]);
     let micros = (seconds * 1e6).round_ties_even();
-    // Beyond, there is no interval.
+    // The microseconds must fit in an `i64`.
     if !seconds.is_finite() || micros.abs() >= 9.2e18 {
         return Err(interval_out_of_range());
     }
@@ -36,34 +36,35 @@ fn make_interval(a: &[Datum]) -> Result<Datum> {
     span().map(Datum::Interval).ok_or_else(interval_out_of_range)
 }
 
-/// The local time of a date's and a time's parts.
-fn local(a: &[Datum]) -> Result<i64> {
+/// Builds a local timestamp from year, month, day, hour, minute and second.
+fn make_local_timestamp(a: &[Datum]) -> Result<i64> {
     let days = make_date(int4(&a[0]), int4(&a[1]), int4(&a[2]))?;
     let time = make_time(int4(&a[3]), int4(&a[4]), float8(&a[5]))?;
     check_timestamp(i128::from(days) * i128::from(MICROS_PER_DAY) + i128::from(time))
 }
 
-fn instant(local: i64, zone: &Named) -> Result<Datum> {
+fn to_timestamptz(local: i64, zone: &ZoneSpec) -> Result<Datum> {
     let offset = i128::from(zone.offset_of_local(local)) * i128::from(MICROS_PER_SECOND);
     check_timestamp(i128::from(local) - offset).map(Datum::Timestamp)
 }
 
-/// A zone by its name, or an offset with a sign.
-fn zone(name: &str) -> Result<Named> {
+/// Parses a time zone name or a signed numeric offset.
+fn parse_zone(name: &str) -> Result<ZoneSpec> {
     let fail = |message: String| Err(SqlError::new(SqlState::INVALID_PARAMETER_VALUE, message));
     if name.starts_with(|c: char| c.is_ascii_digit()) {
         let error = fail(format!("invalid input syntax for type numeric time zone: \"{name}\""));
         return error.map_err(|e| e.hint("Numeric time zones must have \"-\" or \"+\" as first character."));
     }
     match parse_offset(name) {
-        Some(Ok(offset)) => Ok(Named::Fixed(offset)),
+        Some(Ok(offset)) => Ok(ZoneSpec::Fixed(offset)),
         Some(Err(_)) => fail(format!("numeric time zone \"{name}\" out of range")),
-        None => zoned::find(name),
+        None => time_zone::find_zone(name),
     }
 }
 
-/// The beginning of the stride of equal ones from `origin` on in which a time lies.
-fn bin(stride: Span, at: i64, origin: i64) -> Result<Datum> {
+/// Returns the start of the bin that contains `at`. Bins have length `stride` and are aligned with
+/// `origin`.
+fn date_bin(stride: Span, at: i64, origin: i64) -> Result<Datum> {
     if !is_finite(at) {
         return Ok(Datum::Timestamp(at));
     }
@@ -96,33 +97,36 @@ pub(super) static FUNCTIONS: &[Builtin] = &[
         "make_timestamptz",
         &[Int4, Int4, Int4, Int4, Int4, Float8],
         TimestampTz,
-        Body::Context(|c, a| instant(local(a)?, &Named::Rules(c.text.time_zone.clone()))),
+        Body::Context(|c, a| {
+            to_timestamptz(make_local_timestamp(a)?, &ZoneSpec::Rules(c.text.time_zone.clone()))
+        }),
     )
     .stable(),
     Builtin::new(
         "make_timestamptz",
         &[Int4, Int4, Int4, Int4, Int4, Float8, Text],
         TimestampTz,
-        Body::Plain(|a| instant(local(a)?, &zone(text(&a[6]))?)),
+        Body::Plain(|a| to_timestamptz(make_local_timestamp(a)?, &parse_zone(text(&a[6]))?)),
     )
     .stable(),
     Builtin::new(
         "date_bin",
         &[INTERVAL, Timestamp, Timestamp],
         Timestamp,
-        Body::Plain(|a| bin(interval(&a[0]), timestamp(&a[1]), timestamp(&a[2]))),
+        Body::Plain(|a| date_bin(interval(&a[0]), timestamp(&a[1]), timestamp(&a[2]))),
     ),
     Builtin::new(
         "date_bin",
         &[INTERVAL, TimestampTz, TimestampTz],
         TimestampTz,
-        Body::Plain(|a| bin(interval(&a[0]), timestamp(&a[1]), timestamp(&a[2]))),
+        Body::Plain(|a| date_bin(interval(&a[0]), timestamp(&a[1]), timestamp(&a[2]))),
     ),
 ];
 
-/// Whether two spans of time have a moment in common, by the standard's rules: an end that is NULL may be anywhere.
+/// Evaluates `(a, b) OVERLAPS (c, d)` by the SQL standard's rules. A NULL endpoint is unknown, so
+/// the result is NULL if it depends on that endpoint.
 fn overlap([a, b]: [&Datum; 2], [c, d]: [&Datum; 2]) -> Datum {
-    // The earlier end of each comes first; one that is there before one that is not.
+    // Order each pair so that the earlier endpoint comes first, and NULL last.
     let ordered = |a, b| if compare(a, b, Time).is_gt() { (b, a) } else { (a, b) };
     let ((a, b), (c, d)) = (ordered(a, b), ordered(c, d));
     if a.is_null() || c.is_null() {
@@ -145,8 +149,8 @@ fn overlap([a, b]: [&Datum; 2], [c, d]: [&Datum; 2]) -> Datum {
     }
 }
 
-/// The end of a span that is given by its length.
-fn behind(start: &Datum, length: &Datum) -> Result<Datum> {
+/// Returns the end of a period given by its start and length.
+fn period_end(start: &Datum, length: &Datum) -> Result<Datum> {
     let Datum::Interval(span) = length else { return Ok(Datum::Null) };
     match start {
         Datum::Timestamp(at) if is_finite(*at) => add_to_timestamp(*at, *span).map(Datum::Timestamp),
@@ -155,22 +159,22 @@ fn behind(start: &Datum, length: &Datum) -> Result<Datum> {
     }
 }
 
-/// OVERLAPS for times with their ends or lengths.
+/// Defines `OVERLAPS` for periods given by two endpoints, or by a start and a length.
 macro_rules! overlaps {
     ($($kind:ident)*) => {
         pub(super) static OVERLAPS: &[Builtin] = &[
             Builtin::new("overlaps", &[TimeTz, TimeTz, TimeTz, TimeTz], Bool,
-                Body::Plain(|a| Ok(overlap([&a[0], &a[1]], [&a[2], &a[3]])))).sees_null(),
+                Body::Plain(|a| Ok(overlap([&a[0], &a[1]], [&a[2], &a[3]])))).non_strict(),
             $(
                 Builtin::new("overlaps", &[$kind, $kind, $kind, $kind], Bool,
-                    Body::Plain(|a| Ok(overlap([&a[0], &a[1]], [&a[2], &a[3]])))).sees_null(),
+                    Body::Plain(|a| Ok(overlap([&a[0], &a[1]], [&a[2], &a[3]])))).non_strict(),
                 Builtin::new("overlaps", &[$kind, INTERVAL, $kind, $kind], Bool,
-                    Body::Plain(|a| Ok(overlap([&a[0], &behind(&a[0], &a[1])?], [&a[2], &a[3]])))).sees_null(),
+                    Body::Plain(|a| Ok(overlap([&a[0], &period_end(&a[0], &a[1])?], [&a[2], &a[3]])))).non_strict(),
                 Builtin::new("overlaps", &[$kind, $kind, $kind, INTERVAL], Bool,
-                    Body::Plain(|a| Ok(overlap([&a[0], &a[1]], [&a[2], &behind(&a[2], &a[3])?])))).sees_null(),
+                    Body::Plain(|a| Ok(overlap([&a[0], &a[1]], [&a[2], &period_end(&a[2], &a[3])?])))).non_strict(),
                 Builtin::new("overlaps", &[$kind, INTERVAL, $kind, INTERVAL], Bool, Body::Plain(|a| {
-                    Ok(overlap([&a[0], &behind(&a[0], &a[1])?], [&a[2], &behind(&a[2], &a[3])?]))
-                })).sees_null(),
+                    Ok(overlap([&a[0], &period_end(&a[0], &a[1])?], [&a[2], &period_end(&a[2], &a[3])?]))
+                })).non_strict(),
             )*
         ];
     };

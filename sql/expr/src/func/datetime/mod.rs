@@ -1,11 +1,15 @@
-//! Functions over dates, times and intervals.
+//! Date/time functions and operators (PostgreSQL manual, "Date/Time Functions and Operators").
+//!
+//! Dates are days, and timestamps microseconds, since 2000-01-01. The minimum and maximum integers
+//! represent `-infinity` and `infinity`. An *instant* is a `timestamptz` value in UTC; a *local
+//! time* is a wall-clock time in some zone.
 
-mod field;
+mod extract;
 mod make;
 pub(super) mod template;
-mod zoned;
+mod time_zone;
 
-pub(super) use zoned::CASTS;
+pub(super) use time_zone::CASTS;
 
 use cairn_txn_types::FOLLOWER_READ_LAG;
 use jiff::tz::TimeZone;
@@ -20,7 +24,7 @@ use crate::types::datetime::{
     timestamp_out_of_range, to_local,
 };
 use crate::types::interval::{add_months_days, add_to_timestamp, age};
-use crate::types::timezone::Named;
+use crate::types::timezone::ZoneSpec;
 use crate::types::{Datum, Interval as Span};
 use crate::{Result, SqlError, SqlState};
 
@@ -30,18 +34,18 @@ fn is_finite(micros: i64) -> bool {
     micros != i64::MAX && micros != i64::MIN
 }
 
-/// A time of day with the clock turned on or back.
-fn turned(time: i64, micros: i64) -> Datum {
+/// Adds microseconds to a time of day, wrapping around midnight.
+fn add_to_time(time: i64, micros: i64) -> Datum {
     Datum::Time((time + micros % MICROS_PER_DAY).rem_euclid(MICROS_PER_DAY))
 }
 
-/// The instant of a local time, infinities kept.
-pub(crate) fn to_instant(local: i64, zone: &TimeZone) -> Result<i64> {
+/// Converts a local time in `zone` to UTC. Infinities are unchanged.
+pub(crate) fn local_to_utc(local: i64, zone: &TimeZone) -> Result<i64> {
     if is_finite(local) { check_timestamp(from_local(local, zone).into()) } else { Ok(local) }
 }
 
-/// The local time of an instant, infinities kept.
-pub(crate) fn to_zone(instant: i64, zone: &TimeZone) -> i64 {
+/// Converts an instant to local time in `zone`. Infinities are unchanged.
+pub(crate) fn utc_to_local(instant: i64, zone: &TimeZone) -> i64 {
     if is_finite(instant) { to_local(instant, zone) } else { instant }
 }
 
@@ -58,15 +62,16 @@ fn add_days(days: i32, n: i64) -> Result<Datum> {
     if range.contains(&sum) { Ok(Datum::Date(sum as i32)) } else { Err(date_out_of_range()) }
 }
 
-fn plus(local: i64, span: Span) -> Result<Datum> {
+fn timestamp_add(local: i64, span: Span) -> Result<Datum> {
     if !is_finite(local) {
         return Ok(Datum::Timestamp(local));
     }
     add_to_timestamp(local, span).map(Datum::Timestamp)
 }
 
-/// Months and days by the zone's calendar, the time part on the instant.
-fn plus_zoned(instant: i64, span: Span, zone: &TimeZone) -> Result<i64> {
+/// Adds an interval to a `timestamptz`. Months and days are added in local time, and the time part
+/// in UTC.
+fn timestamptz_add(instant: i64, span: Span, zone: &TimeZone) -> Result<i64> {
     if !is_finite(instant) {
         return Ok(instant);
     }
@@ -78,12 +83,12 @@ fn plus_zoned(instant: i64, span: Span, zone: &TimeZone) -> Result<i64> {
     check_timestamp(i128::from(shifted) + i128::from(span.micros))
 }
 
-fn difference(a: i64, b: i64) -> Result<Datum> {
+fn timestamp_diff(a: i64, b: i64) -> Result<Datum> {
     if !is_finite(a) || !is_finite(b) {
         return Err(SqlError::new(SqlState::DATETIME_OVERFLOW, "cannot subtract infinite timestamps"));
     }
     let micros = a.checked_sub(b).ok_or_else(timestamp_out_of_range)?;
-    // Whole days are shown as days, as PostgreSQL does for this operator.
+    // Convert multiples of 24 hours to days, as PostgreSQL does for this operator.
     Ok(Datum::Interval(Span { micros, ..Span::default() }.justify(true, false)?))
 }
 
@@ -120,11 +125,11 @@ fn make_time(hour: i32, minute: i32, second: f64) -> Result<i64> {
 
 fn from_epoch(seconds: f64) -> Result<i64> {
     let fail = || {
-        let mut shown = Vec::new();
-        crate::types::float::write_f64(seconds, 1, &mut shown);
+        let mut formatted = Vec::new();
+        crate::types::float::write_f64(seconds, 1, &mut formatted);
         SqlError::new(
             SqlState::DATETIME_OVERFLOW,
-            format!("timestamp out of range: \"{}\"", String::from_utf8_lossy(&shown)),
+            format!("timestamp out of range: \"{}\"", String::from_utf8_lossy(&formatted)),
         )
     };
     if seconds.is_nan() {
@@ -145,18 +150,18 @@ fn today(c: &EvalContext) -> i64 {
     to_local(c.transaction_time(), &c.text.time_zone).div_euclid(MICROS_PER_DAY)
 }
 
-fn negated(span: Span) -> Result<Span> {
+fn negate_interval(span: Span) -> Result<Span> {
     span.negate()
 }
 
-fn divide(span: Span, by: f64) -> Result<Datum> {
+fn divide_interval(span: Span, by: f64) -> Result<Datum> {
     if by == 0.0 {
         return Err(super::math::division_by_zero());
     }
     span.divide(by).map(Datum::Interval)
 }
 
-fn precision(local: i64, digits: i32) -> i64 {
+fn round_to_precision(local: i64, digits: i32) -> i64 {
     let unit = 10i64.pow(6 - digits.clamp(0, 6) as u32);
     local.div_euclid(unit) * unit + if local.rem_euclid(unit) * 2 >= unit { unit } else { 0 }
 }
@@ -173,13 +178,14 @@ static CLOCKS: &[Builtin] = &[
     tz!("current_timestamp", |c| c.transaction_time()),
     tz!("statement_timestamp", |c| c.statement_time),
     tz!("clock_timestamp", |c| c.clock()).volatile(),
-    // For AS OF SYSTEM TIME: as late as every node can read without asking another one, as a rule.
+    // For `AS OF SYSTEM TIME`: a timestamp old enough that any node can normally serve the read
+    // locally.
     tz!("follower_read_timestamp", |c| c.transaction_time() - FOLLOWER_READ_LAG.as_micros() as i64),
     Builtin::new(
         "current_timestamp",
         &[Int4],
         TimestampTz,
-        Body::Context(|c, a| Ok(Datum::Timestamp(precision(c.transaction_time(), int4(&a[0]))))),
+        Body::Context(|c, a| Ok(Datum::Timestamp(round_to_precision(c.transaction_time(), int4(&a[0]))))),
     )
     .stable(),
     Builtin::new(
@@ -188,7 +194,7 @@ static CLOCKS: &[Builtin] = &[
         Timestamp,
         Body::Context(|c, a| {
             let now = to_local(c.transaction_time(), &c.text.time_zone);
-            Ok(Datum::Timestamp(precision(now, int4(&a[0]))))
+            Ok(Datum::Timestamp(round_to_precision(now, int4(&a[0]))))
         }),
     )
     .stable(),
@@ -198,7 +204,7 @@ static CLOCKS: &[Builtin] = &[
         Time,
         Body::Context(|c, a| {
             let now = to_local(c.transaction_time(), &c.text.time_zone).rem_euclid(MICROS_PER_DAY);
-            Ok(Datum::Time(precision(now, int4(&a[0]))))
+            Ok(Datum::Time(round_to_precision(now, int4(&a[0]))))
         }),
     )
     .stable(),
@@ -224,14 +230,14 @@ static CLOCKS: &[Builtin] = &[
         &[],
         Text,
         Body::Context(|c, _| {
-            let now = template::Shown::zoned(c.clock(), &c.text.time_zone);
+            let now = template::DateTimeParts::from_timestamptz(c.clock(), &c.text.time_zone);
             template::to_char(&now, "Dy Mon DD HH24:MI:SS.US YYYY TZ").map(Datum::text)
         }),
     )
     .volatile(),
 ];
 
-/// Whether a function tells the time.
+/// Returns whether the result of `function` depends on the current time.
 pub fn reads_clock(function: &Builtin) -> bool {
     CLOCKS.iter().any(|clock| clock.name == function.name)
         || function.name == "age" && function.args.len() == 1
@@ -271,21 +277,23 @@ static OPERATORS: &[Builtin] = &[
         "date_pl_interval",
         &[Date, INTERVAL],
         Timestamp,
-        Body::Plain(|a| plus(super::cast::date_to_timestamp(date(&a[0]))?, interval(&a[1]))),
+        Body::Plain(|a| timestamp_add(super::cast::date_to_timestamp(date(&a[0]))?, interval(&a[1]))),
     )
     .operator("+"),
     Builtin::new(
         "interval_pl_date",
         &[INTERVAL, Date],
         Timestamp,
-        Body::Plain(|a| plus(super::cast::date_to_timestamp(date(&a[1]))?, interval(&a[0]))),
+        Body::Plain(|a| timestamp_add(super::cast::date_to_timestamp(date(&a[1]))?, interval(&a[0]))),
     )
     .operator("+"),
     Builtin::new(
         "date_mi_interval",
         &[Date, INTERVAL],
         Timestamp,
-        Body::Plain(|a| plus(super::cast::date_to_timestamp(date(&a[0]))?, negated(interval(&a[1]))?)),
+        Body::Plain(|a| {
+            timestamp_add(super::cast::date_to_timestamp(date(&a[0]))?, negate_interval(interval(&a[1]))?)
+        }),
     )
     .operator("-"),
     Builtin::new(
@@ -312,21 +320,21 @@ static OPERATORS: &[Builtin] = &[
         "timestamp_pl_interval",
         &[Timestamp, INTERVAL],
         Timestamp,
-        Body::Plain(|a| plus(timestamp(&a[0]), interval(&a[1]))),
+        Body::Plain(|a| timestamp_add(timestamp(&a[0]), interval(&a[1]))),
     )
     .operator("+"),
     Builtin::new(
         "interval_pl_timestamp",
         &[INTERVAL, Timestamp],
         Timestamp,
-        Body::Plain(|a| plus(timestamp(&a[1]), interval(&a[0]))),
+        Body::Plain(|a| timestamp_add(timestamp(&a[1]), interval(&a[0]))),
     )
     .operator("+"),
     Builtin::new(
         "timestamp_mi_interval",
         &[Timestamp, INTERVAL],
         Timestamp,
-        Body::Plain(|a| plus(timestamp(&a[0]), negated(interval(&a[1]))?)),
+        Body::Plain(|a| timestamp_add(timestamp(&a[0]), negate_interval(interval(&a[1]))?)),
     )
     .operator("-"),
     Builtin::new(
@@ -334,7 +342,7 @@ static OPERATORS: &[Builtin] = &[
         &[TimestampTz, INTERVAL],
         TimestampTz,
         Body::Context(|c, a| {
-            plus_zoned(timestamp(&a[0]), interval(&a[1]), &c.text.time_zone).map(Datum::Timestamp)
+            timestamptz_add(timestamp(&a[0]), interval(&a[1]), &c.text.time_zone).map(Datum::Timestamp)
         }),
     )
     .stable()
@@ -344,7 +352,7 @@ static OPERATORS: &[Builtin] = &[
         &[INTERVAL, TimestampTz],
         TimestampTz,
         Body::Context(|c, a| {
-            plus_zoned(timestamp(&a[1]), interval(&a[0]), &c.text.time_zone).map(Datum::Timestamp)
+            timestamptz_add(timestamp(&a[1]), interval(&a[0]), &c.text.time_zone).map(Datum::Timestamp)
         }),
     )
     .stable()
@@ -354,7 +362,8 @@ static OPERATORS: &[Builtin] = &[
         &[TimestampTz, INTERVAL],
         TimestampTz,
         Body::Context(|c, a| {
-            plus_zoned(timestamp(&a[0]), negated(interval(&a[1]))?, &c.text.time_zone).map(Datum::Timestamp)
+            timestamptz_add(timestamp(&a[0]), negate_interval(interval(&a[1]))?, &c.text.time_zone)
+                .map(Datum::Timestamp)
         }),
     )
     .stable()
@@ -363,14 +372,14 @@ static OPERATORS: &[Builtin] = &[
         "timestamp_mi",
         &[Timestamp, Timestamp],
         INTERVAL,
-        Body::Plain(|a| difference(timestamp(&a[0]), timestamp(&a[1]))),
+        Body::Plain(|a| timestamp_diff(timestamp(&a[0]), timestamp(&a[1]))),
     )
     .operator("-"),
     Builtin::new(
         "timestamptz_mi",
         &[TimestampTz, TimestampTz],
         INTERVAL,
-        Body::Plain(|a| difference(timestamp(&a[0]), timestamp(&a[1]))),
+        Body::Plain(|a| timestamp_diff(timestamp(&a[0]), timestamp(&a[1]))),
     )
     .operator("-"),
     Builtin::new(
@@ -384,14 +393,14 @@ static OPERATORS: &[Builtin] = &[
         "interval_mi",
         &[INTERVAL, INTERVAL],
         INTERVAL,
-        Body::Plain(|a| interval(&a[0]).plus(negated(interval(&a[1]))?).map(Datum::Interval)),
+        Body::Plain(|a| interval(&a[0]).plus(negate_interval(interval(&a[1]))?).map(Datum::Interval)),
     )
     .operator("-"),
     Builtin::new(
         "interval_um",
         &[INTERVAL],
         INTERVAL,
-        Body::Plain(|a| negated(interval(&a[0])).map(Datum::Interval)),
+        Body::Plain(|a| negate_interval(interval(&a[0])).map(Datum::Interval)),
     )
     .operator("-"),
     Builtin::new(
@@ -412,28 +421,28 @@ static OPERATORS: &[Builtin] = &[
         "interval_div",
         &[INTERVAL, Float8],
         INTERVAL,
-        Body::Plain(|a| divide(interval(&a[0]), float8(&a[1]))),
+        Body::Plain(|a| divide_interval(interval(&a[0]), float8(&a[1]))),
     )
     .operator("/"),
     Builtin::new(
         "time_pl_interval",
         &[Time, INTERVAL],
         Time,
-        Body::Plain(|a| Ok(turned(time(&a[0]), interval(&a[1]).micros))),
+        Body::Plain(|a| Ok(add_to_time(time(&a[0]), interval(&a[1]).micros))),
     )
     .operator("+"),
     Builtin::new(
         "interval_pl_time",
         &[INTERVAL, Time],
         Time,
-        Body::Plain(|a| Ok(turned(time(&a[1]), interval(&a[0]).micros))),
+        Body::Plain(|a| Ok(add_to_time(time(&a[1]), interval(&a[0]).micros))),
     )
     .operator("+"),
     Builtin::new(
         "time_mi_interval",
         &[Time, INTERVAL],
         Time,
-        Body::Plain(|a| Ok(turned(time(&a[0]), -(interval(&a[1]).micros % MICROS_PER_DAY)))),
+        Body::Plain(|a| Ok(add_to_time(time(&a[0]), -(interval(&a[1]).micros % MICROS_PER_DAY)))),
     )
     .operator("-"),
     Builtin::new(
@@ -445,7 +454,7 @@ static OPERATORS: &[Builtin] = &[
     .operator("-"),
 ];
 
-/// The age between two times. As in PostgreSQL, the infinite past has none.
+/// Computes `age(a, b)`. As in PostgreSQL, `-infinity` is out of range.
 fn checked_age(a: i64, b: i64) -> Result<Span> {
     if a == i64::MIN || b == i64::MIN {
         return Err(timestamp_out_of_range());
@@ -467,8 +476,8 @@ static FUNCTIONS: &[Builtin] = &[
         Body::Context(|c, a| {
             let zone = &c.text.time_zone;
             Ok(Datum::Interval(checked_age(
-                to_zone(timestamp(&a[0]), zone),
-                to_zone(timestamp(&a[1]), zone),
+                utc_to_local(timestamp(&a[0]), zone),
+                utc_to_local(timestamp(&a[1]), zone),
             )?))
         }),
     )
@@ -487,7 +496,7 @@ static FUNCTIONS: &[Builtin] = &[
         Body::Context(|c, a| {
             Ok(Datum::Interval(checked_age(
                 today(c) * MICROS_PER_DAY,
-                to_zone(timestamp(&a[0]), &c.text.time_zone),
+                utc_to_local(timestamp(&a[0]), &c.text.time_zone),
             )?))
         }),
     )
@@ -563,7 +572,7 @@ static FUNCTIONS: &[Builtin] = &[
         &[Text, Timestamp],
         Timestamp,
         Body::Plain(|a| {
-            field::truncate(text(&a[0]), timestamp(&a[1]), "timestamp without time zone")
+            extract::truncate(text(&a[0]), timestamp(&a[1]), "timestamp without time zone")
                 .map(Datum::Timestamp)
         }),
     ),
@@ -572,8 +581,8 @@ static FUNCTIONS: &[Builtin] = &[
         &[Text, TimestampTz],
         TimestampTz,
         Body::Context(|c, a| {
-            let zone = Named::Rules(c.text.time_zone.clone());
-            field::truncate_zoned(text(&a[0]), timestamp(&a[1]), &zone).map(Datum::Timestamp)
+            let zone = ZoneSpec::Rules(c.text.time_zone.clone());
+            extract::truncate_zoned(text(&a[0]), timestamp(&a[1]), &zone).map(Datum::Timestamp)
         }),
     )
     .stable(),
@@ -582,15 +591,15 @@ static FUNCTIONS: &[Builtin] = &[
         &[Text, TimestampTz, Text],
         TimestampTz,
         Body::Plain(|a| {
-            let zone = zoned::find(text(&a[2]))?;
-            field::truncate_zoned(text(&a[0]), timestamp(&a[1]), &zone).map(Datum::Timestamp)
+            let zone = time_zone::find_zone(text(&a[2]))?;
+            extract::truncate_zoned(text(&a[0]), timestamp(&a[1]), &zone).map(Datum::Timestamp)
         }),
     ),
     Builtin::new(
         "date_trunc",
         &[Text, INTERVAL],
         INTERVAL,
-        Body::Plain(|a| field::truncate_interval(text(&a[0]), interval(&a[1])).map(Datum::Interval)),
+        Body::Plain(|a| extract::truncate_interval(text(&a[0]), interval(&a[1])).map(Datum::Interval)),
     ),
 ];
 
@@ -598,16 +607,16 @@ pub(super) static LISTS: &[&[Builtin]] = &[
     CLOCKS,
     OPERATORS,
     FUNCTIONS,
-    field::FUNCTIONS,
+    extract::FUNCTIONS,
     template::FUNCTIONS,
     make::FUNCTIONS,
     make::OVERLAPS,
-    zoned::FUNCTIONS,
-    zoned::ZONES,
+    time_zone::FUNCTIONS,
+    time_zone::ZONES,
 ];
 
-/// `generate_series` over timestamps; `zone` for instants.
-pub(super) fn series(
+/// `generate_series` over timestamps. `zone` is given for `timestamptz`.
+pub(super) fn timestamp_series(
     start: i64,
     stop: i64,
     step: Span,
@@ -625,7 +634,7 @@ pub(super) fn series(
             return None;
         }
         let following = match &zone {
-            Some(zone) => plus_zoned(at, step, zone),
+            Some(zone) => timestamptz_add(at, step, zone),
             None => add_to_timestamp(at, step),
         };
         match following {

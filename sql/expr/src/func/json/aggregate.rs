@@ -1,42 +1,43 @@
-//! The states of `json_agg`, `json_object_agg` and their like of jsonb.
+//! The accumulator of `json_agg`, `json_object_agg` and their `jsonb` counterparts.
 
-use super::make::{key, put, write};
+use super::build::{append_jsonb, to_object_key, write_json};
 use crate::batch::Column;
 use crate::expr::EvalContext;
-use crate::func::aggregate::{Accumulator, malformed};
+use crate::func::aggregate::{Accumulator, malformed_state};
 use crate::interrupt;
-use crate::types::jsonb::{Builder, Jsonb};
+use crate::types::jsonb::{Jsonb, JsonbBuilder};
 use crate::types::{Datum, Repr, Type, TypeKind};
 use crate::{Result, SqlError, SqlState};
 
-/// Stands before arrays and rows in an array, but for the first element.
-const LINE: &str = "\n ";
+/// Line break that `json_agg` writes before each array or composite element except the first, as
+/// PostgreSQL does.
+const LINE_BREAK: &str = "\n ";
 
-/// Documents of arguments: for each group its parts, one for each row.
+/// Collects the encoded inputs of each group and assembles them in `finish`.
 pub struct JsonAgg {
-    /// The result is an object: parts are keys and values.
+    /// The result is an object, and each state alternates between keys and values.
     is_object: bool,
-    /// The result is jsonb.
-    is_binary: bool,
+    /// The result is `jsonb` instead of `json`.
+    is_jsonb: bool,
     states: Vec<Option<Vec<Datum>>>,
 }
 
 impl JsonAgg {
-    /// States of a call.
     pub fn new(is_object: bool, result: TypeKind) -> JsonAgg {
-        JsonAgg { is_object, is_binary: result == TypeKind::Jsonb, states: Vec::new() }
+        JsonAgg { is_object, is_jsonb: result == TypeKind::Jsonb, states: Vec::new() }
     }
 
-    /// A value as it stands in the result.
-    fn part(&self, value: &Datum, ty: Type, context: &EvalContext) -> Result<Datum> {
-        if self.is_binary {
-            let mut builder = Builder::default();
-            put(value, ty, context, &mut builder)?;
+    /// Encodes one input value as it will appear in the result.
+    fn encode_value(&self, value: &Datum, ty: Type, context: &EvalContext) -> Result<Datum> {
+        if self.is_jsonb {
+            let mut builder = JsonbBuilder::default();
+            append_jsonb(value, ty, context, &mut builder)?;
             return Ok(Datum::Jsonb(builder.finish()));
         }
         let is_structured = !value.is_null() && matches!(ty.kind.repr(), Repr::Array | Repr::Record);
-        let mut out = if is_structured && !self.is_object { LINE.as_bytes().to_vec() } else { Vec::new() };
-        write(value, ty, false, context, &mut out);
+        let mut out =
+            if is_structured && !self.is_object { LINE_BREAK.as_bytes().to_vec() } else { Vec::new() };
+        write_json(value, ty, false, context, &mut out);
         Ok(Datum::text(String::from_utf8(out).expect("JSON is UTF-8")))
     }
 }
@@ -53,20 +54,20 @@ impl Accumulator for JsonAgg {
             let group = *group as usize;
             let mut parts = Vec::with_capacity(2);
             if self.is_object {
-                let Some(key) = key(&args[0].get(i), types[0], context)? else {
+                let Some(key) = to_object_key(&args[0].get(i), types[0], context)? else {
                     let message = "field name must not be null";
                     return Err(SqlError::new(SqlState::INVALID_PARAMETER_VALUE, message));
                 };
                 parts.push(Datum::Text(key));
             }
             let last = args.len() - 1;
-            parts.push(self.part(&args[last].get(i), types[last], context)?);
+            parts.push(self.encode_value(&args[last].get(i), types[last], context)?);
             self.states[group].get_or_insert_default().extend(parts);
         }
         Ok(())
     }
 
-    fn partial(&self, group: usize) -> Datum {
+    fn partial_state(&self, group: usize) -> Datum {
         self.states[group].as_ref().map_or(Datum::Null, |parts| Datum::array(TypeKind::Text, parts.clone()))
     }
 
@@ -74,22 +75,22 @@ impl Accumulator for JsonAgg {
         match partial {
             Datum::Null => {}
             Datum::Array(parts) => self.states[group].get_or_insert_default().extend_from_slice(&parts.items),
-            _ => return Err(malformed()),
+            _ => return Err(malformed_state()),
         }
         Ok(())
     }
 
     fn finish(&self, group: usize) -> Result<Datum> {
         let Some(parts) = &self.states[group] else { return Ok(Datum::Null) };
-        if self.is_binary {
-            return binary(parts, self.is_object).map(Datum::Jsonb);
+        if self.is_jsonb {
+            return build_jsonb(parts, self.is_object).map(Datum::Jsonb);
         }
         let mut out = String::from(if self.is_object { "{ " } else { "[" });
         for (i, part) in parts.iter().enumerate() {
             interrupt::checkpoint();
-            let text = part.as_str().ok_or_else(malformed)?;
+            let text = part.as_str().ok_or_else(malformed_state)?;
             let is_first = i == 0 && !self.is_object;
-            let text = if is_first { text.strip_prefix(LINE).unwrap_or(text) } else { text };
+            let text = if is_first { text.strip_prefix(LINE_BREAK).unwrap_or(text) } else { text };
             let is_key = self.is_object && i % 2 == 0;
             out.push_str(match (i, self.is_object && !is_key) {
                 (0, _) => "",
@@ -114,8 +115,8 @@ impl Accumulator for JsonAgg {
     }
 }
 
-fn binary(parts: &[Datum], is_object: bool) -> Result<Jsonb> {
-    let mut builder = Builder::default();
+fn build_jsonb(parts: &[Datum], is_object: bool) -> Result<Jsonb> {
+    let mut builder = JsonbBuilder::default();
     if is_object {
         builder.begin_object()
     } else {
@@ -126,7 +127,7 @@ fn binary(parts: &[Datum], is_object: bool) -> Result<Jsonb> {
         match part {
             Datum::Text(key) => builder.put_key(key),
             Datum::Jsonb(value) => builder.put_node(value.root()),
-            _ => return Err(malformed()),
+            _ => return Err(malformed_state()),
         }
     }
     builder.close()?;

@@ -1,77 +1,75 @@
-//! Values of json and jsonb, looked at alike: json is read from its text, jsonb from its bytes.
+//! A common read-only view of `json` and `jsonb` values, so that a function is written once for
+//! both. `json` is scanned as text, and `jsonb` is navigated in its binary form.
 
 use std::borrow::Cow;
 
 use crate::Result;
-use crate::types::json::Text;
-use crate::types::jsonb::{Jsonb, Node};
+use crate::types::json::RawJson;
+use crate::types::jsonb::{Jsonb, JsonbRef};
 use crate::types::{Datum, TypeKind};
 
-/// A value of either type, or a part of one.
+/// A borrowed `json` or `jsonb` value, or a value nested in one.
 #[derive(Clone, Copy)]
-pub enum Document<'a> {
-    /// json
-    Text(Text<'a>),
-    /// jsonb
-    Node(Node<'a>),
+pub enum JsonView<'a> {
+    Json(RawJson<'a>),
+    Jsonb(JsonbRef<'a>),
 }
 
-impl<'a> Document<'a> {
-    /// The value of an argument of one of the types.
-    pub fn of(value: &'a Datum) -> Document<'a> {
+impl<'a> JsonView<'a> {
+    /// Wraps a `json` or `jsonb` argument.
+    pub fn from_datum(value: &'a Datum) -> JsonView<'a> {
         match value {
-            Datum::Jsonb(value) => Document::Node(value.root()),
-            Datum::Text(text) => Document::Text(Text::new(text)),
-            other => unreachable!("an argument of json or jsonb is {other:?}"),
+            Datum::Jsonb(value) => JsonView::Jsonb(value.root()),
+            Datum::Text(text) => JsonView::Json(RawJson::new(text)),
+            other => unreachable!("expected a json or jsonb argument, found {other:?}"),
         }
     }
 
-    /// Its type's name.
+    /// Returns the SQL type.
     pub fn kind(self) -> TypeKind {
         match self {
-            Document::Text(_) => TypeKind::Json,
-            Document::Node(_) => TypeKind::Jsonb,
+            JsonView::Json(_) => TypeKind::Json,
+            JsonView::Jsonb(_) => TypeKind::Jsonb,
         }
     }
 
-    /// The value by itself.
+    /// Copies the value into a datum of the same SQL type.
     pub fn to_datum(self) -> Datum {
         match self {
-            Document::Text(text) => Datum::text(text.as_str()),
-            Document::Node(node) => Datum::Jsonb(node.to_jsonb()),
+            JsonView::Json(text) => Datum::text(text.as_str()),
+            JsonView::Jsonb(node) => Datum::Jsonb(node.to_jsonb()),
         }
     }
 
-    /// What `->>` gives.
-    pub fn to_plain(self) -> Result<Datum> {
+    /// Returns the value as `->>` does: strings are unquoted, and a JSON null becomes SQL NULL.
+    pub fn to_unquoted(self) -> Result<Datum> {
         let text = match self {
-            Document::Text(text) => text.unquoted()?.map(Cow::into_owned),
-            Document::Node(node) => node.to_plain_text(),
+            JsonView::Json(text) => text.unquoted()?.map(Cow::into_owned),
+            JsonView::Jsonb(node) => node.to_plain_text(),
         };
         Ok(text.map_or(Datum::Null, Datum::text))
     }
 
-    /// As JSON.
+    /// Returns the value as JSON text.
     pub fn to_text(self) -> Cow<'a, str> {
         match self {
-            Document::Text(text) => Cow::Borrowed(text.as_str()),
-            Document::Node(node) => Cow::Owned(node.to_text()),
+            JsonView::Json(text) => Cow::Borrowed(text.as_str()),
+            JsonView::Jsonb(node) => Cow::Owned(node.to_text()),
         }
     }
 
-    /// As jsonb.
     pub fn to_jsonb(self) -> Result<Jsonb> {
         match self {
-            Document::Text(text) => Jsonb::parse(text.as_str()),
-            Document::Node(node) => Ok(node.to_jsonb()),
+            JsonView::Json(text) => Jsonb::parse(text.as_str()),
+            JsonView::Jsonb(node) => Ok(node.to_jsonb()),
         }
     }
 
-    /// `json_typeof`
+    /// Returns the JSON type name, as `json_typeof` does.
     pub fn type_name(self) -> &'static str {
         match self {
-            Document::Text(text) => text.type_name(),
-            Document::Node(node) => node.type_name(),
+            JsonView::Json(text) => text.type_name(),
+            JsonView::Jsonb(node) => node.type_name(),
         }
     }
 
@@ -87,51 +85,50 @@ impl<'a> Document<'a> {
         self.type_name() == "null"
     }
 
-    /// A member of an object.
-    pub fn member(self, key: &str) -> Result<Option<Document<'a>>> {
+    /// Returns the member `key`, or `None` if it is missing or this is not an object.
+    pub fn member(self, key: &str) -> Result<Option<JsonView<'a>>> {
         Ok(match self {
-            Document::Text(text) => text.member(key)?.map(Document::Text),
-            Document::Node(node) => node.as_object().and_then(|object| object.get(key)).map(Document::Node),
+            JsonView::Json(text) => text.member(key)?.map(JsonView::Json),
+            JsonView::Jsonb(node) => node.as_object().and_then(|object| object.get(key)).map(JsonView::Jsonb),
         })
     }
 
-    /// An element of an array.
-    pub fn element(self, at: i64) -> Option<Document<'a>> {
+    /// Returns the element at index `at`, or `None` if it is out of range or this is not an array.
+    pub fn element(self, at: i64) -> Option<JsonView<'a>> {
         match self {
-            Document::Text(text) => text.element(at).map(Document::Text),
-            Document::Node(node) => node.as_array()?.at(at).map(Document::Node),
+            JsonView::Json(text) => text.element(at).map(JsonView::Json),
+            JsonView::Jsonb(node) => node.as_array()?.at(at).map(JsonView::Jsonb),
         }
     }
 
-    /// What a step of a path leads to: a member's key or an element's number.
-    pub fn step(self, step: &str) -> Result<Option<Document<'a>>> {
+    /// Follows one path step: an index for an array, and a key otherwise.
+    pub fn step(self, step: &str) -> Result<Option<JsonView<'a>>> {
         if self.is_array() {
-            return Ok(crate::types::jsonb::index_of(step).and_then(|at| self.element(at)));
+            return Ok(crate::types::jsonb::parse_path_index(step).and_then(|at| self.element(at)));
         }
         self.member(step)
     }
 
-    /// The members of an object; of json all that are written.
-    pub fn members(self) -> Result<Vec<(Cow<'a, str>, Document<'a>)>> {
+    /// Returns the members of an object. For `json`, this includes duplicate keys.
+    pub fn members(self) -> Result<Vec<(Cow<'a, str>, JsonView<'a>)>> {
         match self {
-            Document::Text(text) => {
+            JsonView::Json(text) => {
                 let members = text
                     .members()
-                    .map(|(key, value)| Ok((key.unquoted()?.unwrap_or_default(), Document::Text(value))));
+                    .map(|(key, value)| Ok((key.unquoted()?.unwrap_or_default(), JsonView::Json(value))));
                 members.collect()
             }
-            Document::Node(node) => {
+            JsonView::Jsonb(node) => {
                 let members = node.as_object().into_iter().flat_map(|object| object.iter());
-                Ok(members.map(|(key, value)| (Cow::Borrowed(key), Document::Node(value))).collect())
+                Ok(members.map(|(key, value)| (Cow::Borrowed(key), JsonView::Jsonb(value))).collect())
             }
         }
     }
 
-    /// The elements of an array.
-    pub fn elements(self) -> Vec<Document<'a>> {
+    pub fn elements(self) -> Vec<JsonView<'a>> {
         match self {
-            Document::Text(text) => text.elements().map(Document::Text).collect(),
-            Document::Node(node) => node.parts().map(Document::Node).collect(),
+            JsonView::Json(text) => text.elements().map(JsonView::Json).collect(),
+            JsonView::Jsonb(node) => node.children().map(JsonView::Jsonb).collect(),
         }
     }
 }

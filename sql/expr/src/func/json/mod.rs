@@ -1,34 +1,35 @@
-//! Functions and operators of json and jsonb (PostgreSQL's documentation, 9.16).
+//! Functions and operators for `json` and `jsonb` (PostgreSQL manual, "JSON Functions and
+//! Operators").
 
 mod access;
 mod aggregate;
-mod change;
+mod build;
+mod casts;
+mod datetime;
 mod document;
-mod make;
-mod moment;
+mod modify;
 mod path;
 mod query;
 mod record;
-mod scalar;
-mod sets;
+mod set_returning;
 
 use super::{Body, Builtin};
 
-pub use access::SUBSCRIPT;
+pub use access::JSONB_SUBSCRIPT;
 pub use aggregate::JsonAgg;
-pub use change::ASSIGN;
-pub(super) use document::Document;
-pub(super) use make::names as field_names;
-pub use record::{FIELD_OF, FIELD_OR, OBJECTS};
-pub(super) use scalar::CASTS;
-pub(super) use sets::SETS;
+pub(super) use build::record_field_names as field_names;
+pub(super) use casts::CASTS;
+pub(super) use document::JsonView;
+pub use modify::ASSIGN_JSONB_PATH;
+pub use record::{JSON_FIELD, JSON_FIELD_OR, JSON_RECORD_FUNCTIONS};
+pub(super) use set_returning::SETS;
 
 pub(super) static LISTS: &[&[Builtin]] = &[
-    make::FUNCTIONS,
-    &access::OF_JSON,
-    &access::OF_JSONB,
+    build::FUNCTIONS,
+    &access::JSON_ACCESSORS,
+    &access::JSONB_ACCESSORS,
     access::OPERATORS,
-    change::FUNCTIONS,
+    modify::FUNCTIONS,
     query::FUNCTIONS,
     record::FUNCTIONS,
 ];

@@ -1,17 +1,18 @@
-//! What a `jsonpath` finds in a document.
+//! The SQL/JSON path evaluator (PostgreSQL's `jsonpath_exec.c`).
 //!
-//! In lax mode arrays are taken apart, and what is not an array is taken for one of a single element, where a step needs
-//! that; and what is not there is not looked for. A fault within a condition makes it unknown.
+//! In lax mode, arrays are unwrapped and non-arrays are wrapped as a step requires, and structural
+//! errors such as a missing key yield no items. An error inside a predicate makes the predicate
+//! unknown.
 
 use std::cell::OnceCell;
 use std::cmp::Ordering;
 use std::ops::ControlFlow;
 
-use super::moment::Moment;
+use super::datetime::JsonDateTime;
 use crate::expr::EvalContext;
 use crate::func::string::matches_regex;
-use crate::types::jsonb::{Builder, Jsonb, Node, Value, compare_scalars};
-use crate::types::jsonpath::{Expression, Head, Method, Operator, Step, known};
+use crate::types::jsonb::{Jsonb, JsonbBuilder, JsonbRef, JsonbValue, compare_scalars};
+use crate::types::jsonpath::{PathExpr, PathHead, PathMethod, PathOperator, PathStep, parse_cached};
 use crate::types::numeric::Numeric;
 use crate::types::text::check_length;
 use crate::types::{TextContext, float};
@@ -25,48 +26,51 @@ const NON_NUMERIC: SqlState = SqlState(*b"22036");
 const SINGLETON_REQUIRED: SqlState = SqlState(*b"22038");
 const NUMBER_NOT_FOUND: SqlState = SqlState(*b"2203B");
 
-/// Steps between looks whether the statement goes on: `.**` behind `.**` takes more than a life.
-const LOOK: u64 = 1 << 14;
-/// Values that it may find.
-const MOST_VALUES: usize = 20_000_000;
+/// Number of steps between checks for cancellation. The running time of a path with several `.**`
+/// steps is practically unbounded.
+const CANCEL_CHECK_INTERVAL: u64 = 1 << 14;
+/// Maximum number of items in a result sequence.
+const MAX_RESULT_ITEMS: usize = 20_000_000;
 
-fn too_much(what: &str) -> Fault {
-    let message = format!("jsonpath {what} in this document");
-    Fault::Error(SqlError::new(SqlState::STATEMENT_TOO_COMPLEX, message))
+fn too_complex(problem: &str) -> PathError {
+    let message = format!("jsonpath {problem} in this document");
+    PathError::Error(SqlError::new(SqlState::STATEMENT_TOO_COMPLEX, message))
 }
 
-/// How a path is asked.
-pub struct Question<'a> {
-    /// The path's text.
+/// A path and the options for evaluating it.
+pub struct PathQuery<'a> {
+    /// The path in text form.
     pub path: &'a str,
-    /// Values of its variables.
+    /// The `vars` argument: an object with the values of the path's variables.
     pub variables: Option<&'a Jsonb>,
-    /// An operator asks, which has no variables to give: they are null.
+    /// The caller is `@?` or `@@`. Operators take no variables, so every variable evaluates to
+    /// null.
     pub is_operator: bool,
-    /// Faults that the mode allows for give nothing.
+    /// The `silent` argument: suppresses structural, numeric and date/time errors.
     pub is_silent: bool,
-    /// The session's zone may matter.
-    pub is_zoned: bool,
+    /// Comparisons may use the session's time zone (the `_tz` functions).
+    pub use_tz: bool,
 }
 
-impl Question<'_> {
-    /// Everything that is found.
-    pub fn all(&self, context: &EvalContext, document: &Jsonb) -> Result<Vec<Jsonb>> {
-        self.ask(context, document, false).map(|(found, _)| found)
+impl PathQuery<'_> {
+    /// Returns all items that the path selects.
+    pub fn items(&self, context: &EvalContext, document: &Jsonb) -> Result<Vec<Jsonb>> {
+        self.execute(context, document, false).map(|(results, _)| results)
     }
 
-    /// Whether anything is found; nothing after a fault.
-    pub fn any(&self, context: &EvalContext, document: &Jsonb) -> Result<Option<bool>> {
-        let (found, is_whole) = self.ask(context, document, true)?;
-        Ok(is_whole.then_some(!found.is_empty()))
+    /// Returns whether the path selects any item, or `None` if an error was suppressed.
+    pub fn exists(&self, context: &EvalContext, document: &Jsonb) -> Result<Option<bool>> {
+        let (results, is_complete) = self.execute(context, document, true)?;
+        Ok(is_complete.then_some(!results.is_empty()))
     }
 
-    /// The single truth that is found.
-    pub fn truth(&self, context: &EvalContext, document: &Jsonb) -> Result<Option<bool>> {
-        if let [found] = self.all(context, document)?.as_slice() {
-            match found.root().value() {
-                Value::Bool(value) => return Ok(Some(value)),
-                Value::Null => return Ok(None),
+    /// Returns the result of a predicate path, which must be a single boolean. `None` means
+    /// unknown.
+    pub fn matches(&self, context: &EvalContext, document: &Jsonb) -> Result<Option<bool>> {
+        if let [results] = self.items(context, document)?.as_slice() {
+            match results.root().value() {
+                JsonbValue::Bool(value) => return Ok(Some(value)),
+                JsonbValue::Null => return Ok(None),
                 _ => {}
             }
         }
@@ -76,9 +80,15 @@ impl Question<'_> {
         Err(SqlError::new(SINGLETON_REQUIRED, "single boolean result is expected"))
     }
 
-    /// What is found, and whether there was no fault.
-    fn ask(&self, context: &EvalContext, document: &Jsonb, first_only: bool) -> Result<(Vec<Jsonb>, bool)> {
-        let path = known(self.path)?;
+    /// Evaluates the path. Returns the items, and `false` if a suppressed error ended the
+    /// evaluation.
+    fn execute(
+        &self,
+        context: &EvalContext,
+        document: &Jsonb,
+        first_only: bool,
+    ) -> Result<(Vec<Jsonb>, bool)> {
+        let path = parse_cached(self.path)?;
         let variables = self.variables.map(Jsonb::root);
         if variables.is_some_and(|variables| variables.as_object().is_none()) {
             return Err(SqlError::new(
@@ -87,57 +97,57 @@ impl Question<'_> {
             )
             .detail("Jsonpath parameters should be encoded as key-value pairs of \"vars\" object."));
         }
-        let made = Made::default();
+        let arena = ValueArena::default();
         let root = document.root();
-        let mut search = Search {
+        let mut evaluator = PathEvaluator {
             is_lax: !path.is_strict,
-            ignores: !path.is_strict,
+            ignore_structural: !path.is_strict,
             root,
             variables,
             is_operator: self.is_operator,
-            current: Item::Json(root),
+            current: PathItem::Json(root),
             base: (root, 0),
-            objects: 1 + i64::from(variables.is_some()),
+            next_document_id: 1 + i64::from(variables.is_some()),
             array_size: 0,
-            is_quiet: self.is_silent,
-            zone: self.is_zoned.then_some(&*context.text),
-            end: &made.0,
-            steps: 0,
+            suppress_errors: self.is_silent,
+            zone: self.use_tz.then_some(&*context.text),
+            arena_tail: &arena.0,
+            step_count: 0,
             context,
         };
-        let mut found = Found { items: Vec::new(), first_only: first_only && search.is_lax };
-        let is_whole = match search.evaluate(&path.root, Item::Json(root), &mut found) {
+        let mut results = ResultSequence { items: Vec::new(), first_only: first_only && evaluator.is_lax };
+        let is_complete = match evaluator.evaluate(&path.root, PathItem::Json(root), &mut results) {
             Ok(_) => true,
-            Err(Fault::Quiet) => false,
-            Err(Fault::Error(error)) => return Err(error),
+            Err(PathError::Suppressed) => false,
+            Err(PathError::Error(error)) => return Err(error),
         };
-        // Each becomes a document of its own, with all that is within.
-        check_length(found.items.iter().filter_map(|item| item.node()).map(Node::size).sum())?;
-        Ok((found.items.iter().map(|item| item.to_jsonb()).collect(), is_whole))
+        // Each item is copied with all its descendants, so check the total size first.
+        check_length(results.items.iter().filter_map(|item| item.node()).map(JsonbRef::size).sum())?;
+        Ok((results.items.iter().map(|item| item.to_jsonb()).collect(), is_complete))
     }
 }
 
-/// A value on the way.
+/// An item of an SQL/JSON sequence.
 #[derive(Clone, Copy)]
-enum Item<'a> {
-    Json(Node<'a>),
-    Moment(Moment),
+enum PathItem<'a> {
+    Json(JsonbRef<'a>),
+    DateTime(JsonDateTime),
 }
 
-impl<'a> Item<'a> {
-    fn node(self) -> Option<Node<'a>> {
+impl<'a> PathItem<'a> {
+    fn node(self) -> Option<JsonbRef<'a>> {
         match self {
-            Item::Json(node) => Some(node),
-            Item::Moment(_) => None,
+            PathItem::Json(node) => Some(node),
+            PathItem::DateTime(_) => None,
         }
     }
 
     fn to_jsonb(self) -> Jsonb {
         match self {
-            Item::Json(node) => node.to_jsonb(),
-            Item::Moment(moment) => {
-                let mut builder = Builder::default();
-                builder.put_string(&moment.to_string());
+            PathItem::Json(node) => node.to_jsonb(),
+            PathItem::DateTime(datetime) => {
+                let mut builder = JsonbBuilder::default();
+                builder.put_string(&datetime.to_string());
                 builder.finish()
             }
         }
@@ -145,7 +155,7 @@ impl<'a> Item<'a> {
 
     fn number(self) -> Option<Numeric> {
         match self.node()?.value() {
-            Value::Number(number) => Some(number.to_numeric()),
+            JsonbValue::Number(number) => Some(number.to_numeric()),
             _ => None,
         }
     }
@@ -155,41 +165,42 @@ impl<'a> Item<'a> {
     }
 }
 
-/// What was found so far.
-struct Found<'a> {
-    items: Vec<Item<'a>>,
-    /// The first is enough.
+/// The result sequence being collected.
+struct ResultSequence<'a> {
+    items: Vec<PathItem<'a>>,
+    /// Stop after the first item.
     first_only: bool,
 }
 
-/// Whether to go on.
+/// `Break` stops the evaluation early.
 type Flow = ControlFlow<()>;
 
-const GO_ON: Flow = ControlFlow::Continue(());
+const CONTINUE: Flow = ControlFlow::Continue(());
 
-enum Fault {
-    /// One that nobody is told.
-    Quiet,
+enum PathError {
+    /// An error that is suppressed, in silent mode or inside a predicate.
+    Suppressed,
     Error(SqlError),
 }
 
-impl From<SqlError> for Fault {
-    fn from(error: SqlError) -> Fault {
-        Fault::Error(error)
+impl From<SqlError> for PathError {
+    fn from(error: SqlError) -> PathError {
+        PathError::Error(error)
     }
 }
 
-/// Values made on the way, which stay until the search is over.
+/// Owns the values computed during an evaluation. It is an append-only linked list, so references
+/// to them remain valid until the evaluation ends.
 #[derive(Default)]
-struct Made(OnceCell<Box<Link>>);
+struct ValueArena(OnceCell<Box<ArenaNode>>);
 
-struct Link {
+struct ArenaNode {
     value: Jsonb,
-    next: OnceCell<Box<Link>>,
+    next: OnceCell<Box<ArenaNode>>,
 }
 
-impl Drop for Made {
-    /// One by one: a long chain would overflow the stack.
+impl Drop for ValueArena {
+    /// Drops the list iteratively, because recursion could overflow the stack.
     fn drop(&mut self) {
         let mut next = self.0.take();
         while let Some(mut link) = next {
@@ -198,274 +209,292 @@ impl Drop for Made {
     }
 }
 
-struct Search<'a> {
+/// State of one path evaluation.
+struct PathEvaluator<'a> {
     is_lax: bool,
-    /// What is not there is no fault.
-    ignores: bool,
-    root: Node<'a>,
-    variables: Option<Node<'a>>,
+    /// Structural errors yield no items. Set in lax mode and after `.**`.
+    ignore_structural: bool,
+    root: JsonbRef<'a>,
+    variables: Option<JsonbRef<'a>>,
     is_operator: bool,
-    /// `@`
-    current: Item<'a>,
-    /// The document that the present value is in, and its number: the numbers of `keyvalue()` tell objects apart.
-    base: (Node<'a>, i64),
-    /// Number of the next document that is made.
-    objects: i64,
-    /// Of the array whose elements are chosen: `last` is one less.
+    /// The value of `@`.
+    current: PathItem<'a>,
+    /// The document that contains the current item, and its ID. `.keyvalue()` derives unique object
+    /// IDs from them.
+    base: (JsonbRef<'a>, i64),
+    /// ID for the next document that `.keyvalue()` generates.
+    next_document_id: i64,
+    /// Length of the innermost array being subscripted. `last` evaluates to one less.
     array_size: usize,
-    is_quiet: bool,
-    /// The session's zone, where it may matter.
+    suppress_errors: bool,
+    /// The session's time zone settings, for the `_tz` functions.
     zone: Option<&'a TextContext>,
-    end: &'a OnceCell<Box<Link>>,
-    steps: u64,
+    arena_tail: &'a OnceCell<Box<ArenaNode>>,
+    step_count: u64,
     context: &'a EvalContext,
 }
 
-impl<'a> Search<'a> {
-    fn keep(&mut self, value: Jsonb) -> Node<'a> {
-        let link = self.end.get_or_init(|| Box::new(Link { value, next: OnceCell::new() }));
-        self.end = &link.next;
+impl<'a> PathEvaluator<'a> {
+    fn allocate(&mut self, value: Jsonb) -> JsonbRef<'a> {
+        let link = self.arena_tail.get_or_init(|| Box::new(ArenaNode { value, next: OnceCell::new() }));
+        self.arena_tail = &link.next;
         link.value.root()
     }
 
-    fn made(&mut self, put: impl FnOnce(&mut Builder)) -> Item<'a> {
-        let mut builder = Builder::default();
+    fn build_item(&mut self, put: impl FnOnce(&mut JsonbBuilder)) -> PathItem<'a> {
+        let mut builder = JsonbBuilder::default();
         put(&mut builder);
-        Item::Json(self.keep(builder.finish()))
+        PathItem::Json(self.allocate(builder.finish()))
     }
 
-    fn number(&mut self, value: &Numeric) -> Item<'a> {
-        self.made(|builder| builder.put_number(value))
+    fn number(&mut self, value: &Numeric) -> PathItem<'a> {
+        self.build_item(|builder| builder.put_number(value))
     }
 
     #[cold]
-    fn fault(&self, state: SqlState, message: impl FnOnce() -> String) -> Fault {
-        if self.is_quiet { Fault::Quiet } else { Fault::Error(SqlError::new(state, message())) }
+    fn path_error(&self, state: SqlState, message: impl FnOnce() -> String) -> PathError {
+        if self.suppress_errors {
+            PathError::Suppressed
+        } else {
+            PathError::Error(SqlError::new(state, message()))
+        }
     }
 
-    /// An error of a computation, which is one of the search's faults.
-    fn computed<T>(&self, result: Result<T>) -> Result<T, Fault> {
-        result.map_err(|error| if self.is_quiet { Fault::Quiet } else { Fault::Error(error) })
+    /// Converts the error of a numeric or date/time operation into a suppressible one.
+    fn suppressible<T>(&self, result: Result<T>) -> Result<T, PathError> {
+        result.map_err(
+            |error| if self.suppress_errors { PathError::Suppressed } else { PathError::Error(error) },
+        )
     }
 
     fn evaluate(
         &mut self,
-        expr: &'a Expression,
-        item: Item<'a>,
-        found: &mut Found<'a>,
-    ) -> Result<Flow, Fault> {
+        expr: &'a PathExpr,
+        item: PathItem<'a>,
+        results: &mut ResultSequence<'a>,
+    ) -> Result<Flow, PathError> {
         let base = self.base;
         let begin = match &expr.head {
-            Head::Root => {
+            PathHead::Root => {
                 self.base = (self.root, 0);
-                Item::Json(self.root)
+                PathItem::Json(self.root)
             }
-            Head::Current => self.current,
-            Head::Last => self.number(&Numeric::from(self.array_size as i64 - 1)),
-            Head::Literal(value) => Item::Json(value.root()),
-            Head::Variable(_) if self.is_operator => self.made(Builder::put_null),
-            Head::Variable(name) => {
-                let known = self.variables.and_then(|variables| variables.as_object()?.get(name));
-                let Some(value) = known else {
+            PathHead::Current => self.current,
+            PathHead::Last => self.number(&Numeric::from(self.array_size as i64 - 1)),
+            PathHead::Literal(value) => PathItem::Json(value.root()),
+            PathHead::Variable(_) if self.is_operator => self.build_item(JsonbBuilder::put_null),
+            PathHead::Variable(name) => {
+                let variable = self.variables.and_then(|variables| variables.as_object()?.get(name));
+                let Some(value) = variable else {
                     let message = format!("could not find jsonpath variable \"{name}\"");
                     return Err(SqlError::new(SqlState::UNDEFINED_OBJECT, message).into());
                 };
-                self.base = (self.variables.expect("the value is from there"), 1);
-                Item::Json(value)
+                self.base = (self.variables.expect("the variable was found in `vars`"), 1);
+                PathItem::Json(value)
             }
-            Head::Binary(operator, left, right) if operator.is_arithmetic() => {
-                self.arithmetic(*operator, left, right, item)?
+            PathHead::Binary(operator, left, right) if operator.is_arithmetic() => {
+                self.eval_arithmetic(*operator, left, right, item)?
             }
-            Head::Signed(is_negative, operand) => {
-                return self.signed(*is_negative, operand, &expr.steps, item, found);
+            PathHead::Signed(is_negative, operand) => {
+                return self.eval_unary(*is_negative, operand, &expr.steps, item, results);
             }
             _ => {
-                let truth = self.condition(expr, item)?;
-                self.made(|builder| match truth {
+                let truth = self.eval_predicate(expr, item)?;
+                self.build_item(|builder| match truth {
                     Some(truth) => builder.put_bool(truth),
                     None => builder.put_null(),
                 })
             }
         };
-        let flow = self.steps(&expr.steps, begin, self.is_lax, found);
+        let flow = self.apply_steps(&expr.steps, begin, self.is_lax, results);
         self.base = base;
         flow
     }
 
-    /// Goes on from a value. `unwraps`: an array is taken apart where the step is for other values.
-    fn steps(
+    /// Applies `steps` to `item`. With `unwrap_arrays`, a step that does not operate on arrays is
+    /// applied to each element of an array.
+    fn apply_steps(
         &mut self,
-        steps: &'a [Step],
-        item: Item<'a>,
-        unwraps: bool,
-        found: &mut Found<'a>,
-    ) -> Result<Flow, Fault> {
-        self.steps += 1;
-        if self.steps.is_multiple_of(LOOK) {
+        steps: &'a [PathStep],
+        item: PathItem<'a>,
+        unwrap_arrays: bool,
+        results: &mut ResultSequence<'a>,
+    ) -> Result<Flow, PathError> {
+        self.step_count += 1;
+        if self.step_count.is_multiple_of(CANCEL_CHECK_INTERVAL) {
             self.context.check_cancel()?;
         }
         let Some((step, rest)) = steps.split_first() else {
-            if found.items.len() == MOST_VALUES {
-                return Err(too_much("finds too many values"));
+            if results.items.len() == MAX_RESULT_ITEMS {
+                return Err(too_complex("selects too many items"));
             }
-            found.items.push(item);
-            return Ok(if found.first_only { ControlFlow::Break(()) } else { GO_ON });
+            results.items.push(item);
+            return Ok(if results.first_only { ControlFlow::Break(()) } else { CONTINUE });
         };
         let is_for_arrays = match step {
-            Step::AnyElement | Step::Elements(_) | Step::Any { .. } => true,
-            Step::Method(method) => matches!(method, Method::Type | Method::Size),
+            PathStep::AnyElement | PathStep::Elements(_) | PathStep::Any { .. } => true,
+            PathStep::Method(method) => matches!(method, PathMethod::Type | PathMethod::Size),
             _ => false,
         };
-        if unwraps && !is_for_arrays && item.is_array() {
-            return self.each(item, |search, element| search.steps(steps, element, false, found));
+        if unwrap_arrays && !is_for_arrays && item.is_array() {
+            return self.for_each_child(item, |evaluator, element| {
+                evaluator.apply_steps(steps, element, false, results)
+            });
         }
         let next = match step {
-            Step::Key(key) => {
-                let Some(object) = item.node().and_then(Node::as_object) else {
-                    return self.missing(
+            PathStep::Key(key) => {
+                let Some(object) = item.node().and_then(JsonbRef::as_object) else {
+                    return self.structural_error(
                         MEMBER_NOT_FOUND,
                         "jsonpath member accessor can only be applied to an object",
                     );
                 };
                 match object.get(key) {
-                    Some(value) => Item::Json(value),
-                    None if self.ignores => return Ok(GO_ON),
+                    Some(value) => PathItem::Json(value),
+                    None if self.ignore_structural => return Ok(CONTINUE),
                     None => {
                         let message = || format!("JSON object does not contain key \"{key}\"");
-                        return Err(self.fault(MEMBER_NOT_FOUND, message));
+                        return Err(self.path_error(MEMBER_NOT_FOUND, message));
                     }
                 }
             }
-            Step::AnyKey => {
-                if item.node().and_then(Node::as_object).is_none() {
+            PathStep::AnyKey => {
+                if item.node().and_then(JsonbRef::as_object).is_none() {
                     let message = "jsonpath wildcard member accessor can only be applied to an object";
-                    return self.missing(OBJECT_NOT_FOUND, message);
+                    return self.structural_error(OBJECT_NOT_FOUND, message);
                 }
-                return self.each(item, |search, value| search.steps(rest, value, search.is_lax, found));
+                return self.for_each_child(item, |evaluator, value| {
+                    evaluator.apply_steps(rest, value, evaluator.is_lax, results)
+                });
             }
-            Step::AnyElement => {
+            PathStep::AnyElement => {
                 if item.is_array() {
-                    return self
-                        .each(item, |search, element| search.steps(rest, element, search.is_lax, found));
+                    return self.for_each_child(item, |evaluator, element| {
+                        evaluator.apply_steps(rest, element, evaluator.is_lax, results)
+                    });
                 }
                 if !self.is_lax {
                     let message = "jsonpath wildcard array accessor can only be applied to an array";
-                    return self.missing(ARRAY_NOT_FOUND, message);
+                    return self.structural_error(ARRAY_NOT_FOUND, message);
                 }
                 item
             }
-            Step::Elements(elements) => return self.elements(elements, rest, item, found),
-            Step::Any { first, last } => return self.levels(*first, *last, rest, item, found),
-            Step::Filter(condition) => {
+            PathStep::Elements(elements) => return self.apply_subscripts(elements, rest, item, results),
+            PathStep::Any { first, last } => return self.apply_recursive(*first, *last, rest, item, results),
+            PathStep::Filter(condition) => {
                 let current = std::mem::replace(&mut self.current, item);
-                let truth = self.condition(condition, item);
+                let truth = self.eval_predicate(condition, item);
                 self.current = current;
                 if truth? != Some(true) {
-                    return Ok(GO_ON);
+                    return Ok(CONTINUE);
                 }
                 item
             }
-            Step::Method(Method::KeyValue) => return self.key_value(rest, item, found),
-            Step::Method(method) => self.method(*method, item)?,
-            Step::DateTime(template) => {
-                let Some(text) = item.node().and_then(Node::as_str) else {
+            PathStep::Method(PathMethod::KeyValue) => return self.key_value(rest, item, results),
+            PathStep::Method(method) => self.apply_method(*method, item)?,
+            PathStep::DateTime(template) => {
+                let Some(text) = item.node().and_then(JsonbRef::as_str) else {
                     let message = "jsonpath item method .datetime() can only be applied to a string";
-                    return Err(self.fault(super::moment::INVALID, || message.into()));
+                    return Err(self.path_error(super::datetime::INVALID_DATETIME_ARG, || message.into()));
                 };
-                Item::Moment(self.computed(Moment::parse(text, template.as_deref()))?)
+                PathItem::DateTime(self.suppressible(JsonDateTime::parse(text, template.as_deref()))?)
             }
         };
-        self.steps(rest, next, self.is_lax, found)
+        self.apply_steps(rest, next, self.is_lax, results)
     }
 
-    /// What a step finds in a value that it is not for.
-    fn missing(&self, state: SqlState, message: &str) -> Result<Flow, Fault> {
-        if self.ignores { Ok(GO_ON) } else { Err(self.fault(state, || message.to_owned())) }
+    /// Handles a step applied to the wrong kind of item: yields nothing, or an error unless
+    /// structural errors are ignored.
+    fn structural_error(&self, state: SqlState, message: &str) -> Result<Flow, PathError> {
+        if self.ignore_structural { Ok(CONTINUE) } else { Err(self.path_error(state, || message.to_owned())) }
     }
 
-    /// Goes on from each part of a container.
-    fn each(
+    /// Calls `visit` for each element or member value of a container.
+    fn for_each_child(
         &mut self,
-        item: Item<'a>,
-        mut go_on: impl FnMut(&mut Self, Item<'a>) -> Result<Flow, Fault>,
-    ) -> Result<Flow, Fault> {
-        for part in item.node().into_iter().flat_map(Node::parts) {
-            if go_on(self, Item::Json(part))?.is_break() {
+        item: PathItem<'a>,
+        mut visit: impl FnMut(&mut Self, PathItem<'a>) -> Result<Flow, PathError>,
+    ) -> Result<Flow, PathError> {
+        for part in item.node().into_iter().flat_map(JsonbRef::children) {
+            if visit(self, PathItem::Json(part))?.is_break() {
                 return Ok(ControlFlow::Break(()));
             }
         }
-        Ok(GO_ON)
+        Ok(CONTINUE)
     }
 
-    fn elements(
+    fn apply_subscripts(
         &mut self,
-        elements: &'a [(Expression, Option<Expression>)],
-        rest: &'a [Step],
-        item: Item<'a>,
-        found: &mut Found<'a>,
-    ) -> Result<Flow, Fault> {
-        let array = item.node().and_then(Node::as_array);
+        elements: &'a [(PathExpr, Option<PathExpr>)],
+        rest: &'a [PathStep],
+        item: PathItem<'a>,
+        results: &mut ResultSequence<'a>,
+    ) -> Result<Flow, PathError> {
+        let array = item.node().and_then(JsonbRef::as_array);
         if array.is_none() && !self.is_lax {
-            return self.missing(ARRAY_NOT_FOUND, "jsonpath array accessor can only be applied to an array");
+            return self.structural_error(
+                ARRAY_NOT_FOUND,
+                "jsonpath array accessor can only be applied to an array",
+            );
         }
         let size = array.map_or(1, |array| array.len());
-        let around = std::mem::replace(&mut self.array_size, size);
+        let outer_size = std::mem::replace(&mut self.array_size, size);
         for (from, to) in elements {
-            let first = self.index(from, item)?;
+            let first = self.eval_subscript(from, item)?;
             let last = match to {
-                Some(to) => self.index(to, item)?,
+                Some(to) => self.eval_subscript(to, item)?,
                 None => first,
             };
-            if !self.ignores && (first < 0 || first > last || last >= size as i64) {
+            if !self.ignore_structural && (first < 0 || first > last || last >= size as i64) {
                 let message = || "jsonpath array subscript is out of bounds".into();
-                return Err(self.fault(INVALID_SUBSCRIPT, message));
+                return Err(self.path_error(INVALID_SUBSCRIPT, message));
             }
             for at in first.max(0)..=last.min(size as i64 - 1) {
-                let element = array.and_then(|array| array.at(at)).map_or(item, Item::Json);
-                if self.steps(rest, element, self.is_lax, found)?.is_break() {
+                let element = array.and_then(|array| array.at(at)).map_or(item, PathItem::Json);
+                if self.apply_steps(rest, element, self.is_lax, results)?.is_break() {
                     return Ok(ControlFlow::Break(()));
                 }
             }
         }
-        self.array_size = around;
-        Ok(GO_ON)
+        self.array_size = outer_size;
+        Ok(CONTINUE)
     }
 
-    fn index(&mut self, expr: &'a Expression, item: Item<'a>) -> Result<i64, Fault> {
-        let mut found = Found { items: Vec::new(), first_only: false };
-        let _ = self.evaluate(expr, item, &mut found)?;
-        let number = match found.items.as_slice() {
+    fn eval_subscript(&mut self, expr: &'a PathExpr, item: PathItem<'a>) -> Result<i64, PathError> {
+        let mut results = ResultSequence { items: Vec::new(), first_only: false };
+        let _ = self.evaluate(expr, item, &mut results)?;
+        let number = match results.items.as_slice() {
             [one] => one.number(),
             _ => None,
         };
         let Some(number) = number else {
             let message = || "jsonpath array subscript is not a single numeric value".into();
-            return Err(self.fault(INVALID_SUBSCRIPT, message));
+            return Err(self.path_error(INVALID_SUBSCRIPT, message));
         };
         let whole = number.trunc(0).and_then(|whole| whole.to_i64("integer"));
         let index = whole.ok().filter(|index| i32::try_from(*index).is_ok());
         index.ok_or_else(|| {
-            self.fault(INVALID_SUBSCRIPT, || "jsonpath array subscript is out of integer range".into())
+            self.path_error(INVALID_SUBSCRIPT, || "jsonpath array subscript is out of integer range".into())
         })
     }
 
-    /// `**`: what is at some levels below a value, each before what is within it.
-    fn levels(
+    /// `.**{first to last}`: visits the descendants at those depths, in pre-order.
+    fn apply_recursive(
         &mut self,
         first: u32,
         last: u32,
-        rest: &'a [Step],
-        item: Item<'a>,
-        found: &mut Found<'a>,
-    ) -> Result<Flow, Fault> {
-        let ignores = std::mem::replace(&mut self.ignores, true);
-        let mut flow = GO_ON;
+        rest: &'a [PathStep],
+        item: PathItem<'a>,
+        results: &mut ResultSequence<'a>,
+    ) -> Result<Flow, PathError> {
+        let saved_ignore = std::mem::replace(&mut self.ignore_structural, true);
+        let mut flow = CONTINUE;
         if first == 0 {
-            flow = self.steps(rest, item, self.is_lax, found)?;
+            flow = self.apply_steps(rest, item, self.is_lax, results)?;
         }
-        let mut open: Vec<Box<dyn Iterator<Item = Node<'a>> + 'a>> = Vec::new();
+        let mut open: Vec<Box<dyn Iterator<Item = JsonbRef<'a>> + 'a>> = Vec::new();
         if let Some(node) = item.node().filter(|_| last > 0) {
-            open.push(Box::new(node.parts()));
+            open.push(Box::new(node.children()));
         }
         while flow.is_continue()
             && let Some(parts) = open.last_mut()
@@ -475,50 +504,50 @@ impl<'a> Search<'a> {
                 continue;
             };
             let level = open.len() as u32;
-            let is_leaf_wanted = first == u32::MAX && last == u32::MAX && part.is_scalar();
-            if level >= first || is_leaf_wanted {
-                flow = self.steps(rest, Item::Json(part), self.is_lax, found)?;
+            let is_selected_leaf = first == u32::MAX && last == u32::MAX && part.is_scalar();
+            if level >= first || is_selected_leaf {
+                flow = self.apply_steps(rest, PathItem::Json(part), self.is_lax, results)?;
             }
             if level < last && !part.is_scalar() {
-                open.push(Box::new(part.parts()));
+                open.push(Box::new(part.children()));
             }
         }
-        self.ignores = ignores;
+        self.ignore_structural = saved_ignore;
         Ok(flow)
     }
 
-    fn method(&mut self, method: Method, item: Item<'a>) -> Result<Item<'a>, Fault> {
+    fn apply_method(&mut self, method: PathMethod, item: PathItem<'a>) -> Result<PathItem<'a>, PathError> {
         let name = method.name();
         match method {
-            Method::Type => {
+            PathMethod::Type => {
                 let name = match item {
-                    Item::Json(node) => node.type_name(),
-                    Item::Moment(moment) => moment.type_name(),
+                    PathItem::Json(node) => node.type_name(),
+                    PathItem::DateTime(datetime) => datetime.type_name(),
                 };
-                return Ok(self.made(|builder| builder.put_string(name)));
+                return Ok(self.build_item(|builder| builder.put_string(name)));
             }
-            Method::Size => {
-                let size = item.node().and_then(Node::as_array).map(|array| array.len());
+            PathMethod::Size => {
+                let size = item.node().and_then(JsonbRef::as_array).map(|array| array.len());
                 if size.is_none() && !self.is_lax {
                     let message = || "jsonpath item method .size() can only be applied to an array".into();
-                    return Err(self.fault(ARRAY_NOT_FOUND, message));
+                    return Err(self.path_error(ARRAY_NOT_FOUND, message));
                 }
                 return Ok(self.number(&Numeric::from(size.unwrap_or(1) as i64)));
             }
-            Method::Double => {
-                return match item.node().map(Node::value) {
-                    Some(Value::Number(number)) if number.to_numeric().to_f64().is_finite() => Ok(item),
-                    Some(Value::Number(_)) => Err(self.fault(NON_NUMERIC, || {
+            PathMethod::Double => {
+                return match item.node().map(JsonbRef::value) {
+                    Some(JsonbValue::Number(number)) if number.to_numeric().to_f64().is_finite() => Ok(item),
+                    Some(JsonbValue::Number(_)) => Err(self.path_error(NON_NUMERIC, || {
                         "numeric argument of jsonpath item method .double() is out of range for type double precision"
                             .into()
                     })),
-                    Some(Value::String(text)) => match float::parse_f64(text) {
+                    Some(JsonbValue::String(text)) => match float::parse_f64(text) {
                         Ok(value) if value.is_finite() => Ok(self.number(&Numeric::from_f64(value))),
-                        _ => Err(self.fault(NON_NUMERIC, || {
+                        _ => Err(self.path_error(NON_NUMERIC, || {
                             "string argument of jsonpath item method .double() is not a valid representation of a double precision number".into()
                         })),
                     },
-                    _ => Err(self.fault(NON_NUMERIC, || {
+                    _ => Err(self.path_error(NON_NUMERIC, || {
                         "jsonpath item method .double() can only be applied to a string or numeric value".into()
                     })),
                 };
@@ -527,25 +556,30 @@ impl<'a> Search<'a> {
         }
         let Some(number) = item.number() else {
             let message = || format!("jsonpath item method .{name}() can only be applied to a numeric value");
-            return Err(self.fault(NON_NUMERIC, message));
+            return Err(self.path_error(NON_NUMERIC, message));
         };
         let value = match method {
-            Method::Ceiling => number.ceil()?,
-            Method::Floor => number.floor()?,
+            PathMethod::Ceiling => number.ceil()?,
+            PathMethod::Floor => number.floor()?,
             _ => number.abs(),
         };
         Ok(self.number(&value))
     }
 
-    /// An object for each member.
-    fn key_value(&mut self, rest: &'a [Step], item: Item<'a>, found: &mut Found<'a>) -> Result<Flow, Fault> {
+    /// `.keyvalue()`: generates a `{key, value, id}` object for each member.
+    fn key_value(
+        &mut self,
+        rest: &'a [PathStep],
+        item: PathItem<'a>,
+        results: &mut ResultSequence<'a>,
+    ) -> Result<Flow, PathError> {
         let Some((node, object)) = item.node().and_then(|node| Some((node, node.as_object()?))) else {
             let message = || "jsonpath item method .keyvalue() can only be applied to an object".into();
-            return Err(self.fault(OBJECT_NOT_FOUND, message));
+            return Err(self.path_error(OBJECT_NOT_FOUND, message));
         };
         let id = Numeric::from(self.base.1 * 10_000_000_000 + node.offset_in(self.base.0) as i64);
         for (key, value) in object.iter() {
-            let mut builder = Builder::default();
+            let mut builder = JsonbBuilder::default();
             builder.begin_object();
             builder.put_key("key");
             builder.put_string(key);
@@ -554,50 +588,51 @@ impl<'a> Search<'a> {
             builder.put_key("id");
             builder.put_number(&id);
             builder.close()?;
-            let member = self.keep(builder.finish());
-            let base = std::mem::replace(&mut self.base, (member, self.objects));
-            self.objects += 1;
-            let flow = self.steps(rest, Item::Json(member), self.is_lax, found)?;
+            let member = self.allocate(builder.finish());
+            let base = std::mem::replace(&mut self.base, (member, self.next_document_id));
+            self.next_document_id += 1;
+            let flow = self.apply_steps(rest, PathItem::Json(member), self.is_lax, results)?;
             self.base = base;
             if flow.is_break() {
                 return Ok(flow);
             }
         }
-        Ok(GO_ON)
+        Ok(CONTINUE)
     }
 
-    /// What an operand stands for; arrays are taken apart where `unwraps`, in lax mode.
-    fn sequence(
+    /// Evaluates an operand to a sequence. In lax mode, `unwrap_arrays` replaces arrays with their
+    /// elements.
+    fn eval_operand(
         &mut self,
-        expr: &'a Expression,
-        item: Item<'a>,
-        unwraps: bool,
-    ) -> Result<Vec<Item<'a>>, Fault> {
-        let mut found = Found { items: Vec::new(), first_only: false };
-        let _ = self.evaluate(expr, item, &mut found)?;
-        if !(unwraps && self.is_lax && found.items.iter().any(|item| item.is_array())) {
-            return Ok(found.items);
+        expr: &'a PathExpr,
+        item: PathItem<'a>,
+        unwrap_arrays: bool,
+    ) -> Result<Vec<PathItem<'a>>, PathError> {
+        let mut results = ResultSequence { items: Vec::new(), first_only: false };
+        let _ = self.evaluate(expr, item, &mut results)?;
+        if !(unwrap_arrays && self.is_lax && results.items.iter().any(|item| item.is_array())) {
+            return Ok(results.items);
         }
         let mut items = Vec::new();
-        for item in found.items {
+        for item in results.items {
             match item.node() {
-                Some(node) if item.is_array() => items.extend(node.parts().map(Item::Json)),
+                Some(node) if item.is_array() => items.extend(node.children().map(PathItem::Json)),
                 _ => items.push(item),
             }
         }
         Ok(items)
     }
 
-    fn arithmetic(
+    fn eval_arithmetic(
         &mut self,
-        operator: Operator,
-        left: &'a Expression,
-        right: &'a Expression,
-        item: Item<'a>,
-    ) -> Result<Item<'a>, Fault> {
-        let left = self.sequence(left, item, true)?;
-        let right = self.sequence(right, item, true)?;
-        let single = |items: &[Item<'a>], side: &str| {
+        operator: PathOperator,
+        left: &'a PathExpr,
+        right: &'a PathExpr,
+        item: PathItem<'a>,
+    ) -> Result<PathItem<'a>, PathError> {
+        let left = self.eval_operand(left, item, true)?;
+        let right = self.eval_operand(right, item, true)?;
+        let single = |items: &[PathItem<'a>], side: &str| {
             match items {
                 [one] => one.number(),
                 _ => None,
@@ -606,113 +641,127 @@ impl<'a> Search<'a> {
                 let symbol = operator.symbol();
                 let message =
                     || format!("{side} operand of jsonpath operator {symbol} is not a single numeric value");
-                self.fault(SINGLETON_REQUIRED, message)
+                self.path_error(SINGLETON_REQUIRED, message)
             })
         };
         let (left, right) = (single(&left, "left")?, single(&right, "right")?);
-        let value = self.computed(match operator {
-            Operator::Add => left.add(&right),
-            Operator::Subtract => left.sub(&right),
-            Operator::Multiply => left.mul(&right),
-            Operator::Divide => left.div(&right),
+        let value = self.suppressible(match operator {
+            PathOperator::Add => left.add(&right),
+            PathOperator::Subtract => left.sub(&right),
+            PathOperator::Multiply => left.mul(&right),
+            PathOperator::Divide => left.div(&right),
             _ => left.rem(&right),
         })?;
         Ok(self.number(&value))
     }
 
-    fn signed(
+    fn eval_unary(
         &mut self,
         is_negative: bool,
-        operand: &'a Expression,
-        rest: &'a [Step],
-        item: Item<'a>,
-        found: &mut Found<'a>,
-    ) -> Result<Flow, Fault> {
-        for value in self.sequence(operand, item, true)? {
+        operand: &'a PathExpr,
+        rest: &'a [PathStep],
+        item: PathItem<'a>,
+        results: &mut ResultSequence<'a>,
+    ) -> Result<Flow, PathError> {
+        for value in self.eval_operand(operand, item, true)? {
             let Some(number) = value.number() else {
-                if found.first_only && rest.is_empty() {
+                if results.first_only && rest.is_empty() {
                     continue;
                 }
                 let sign = if is_negative { '-' } else { '+' };
                 let message = || format!("operand of unary jsonpath operator {sign} is not a numeric value");
-                return Err(self.fault(NUMBER_NOT_FOUND, message));
+                return Err(self.path_error(NUMBER_NOT_FOUND, message));
             };
             let value = if is_negative { self.number(&number.neg()) } else { value };
-            if self.steps(rest, value, self.is_lax, found)?.is_break() {
+            if self.apply_steps(rest, value, self.is_lax, results)?.is_break() {
                 return Ok(ControlFlow::Break(()));
             }
         }
-        Ok(GO_ON)
+        Ok(CONTINUE)
     }
 
-    /// Whether a condition holds; nothing: that is unknown.
-    fn condition(&mut self, expr: &'a Expression, item: Item<'a>) -> Result<Option<bool>, Fault> {
+    /// Evaluates a predicate. `None` means unknown.
+    fn eval_predicate(&mut self, expr: &'a PathExpr, item: PathItem<'a>) -> Result<Option<bool>, PathError> {
         Ok(match &expr.head {
-            Head::Binary(Operator::And, left, right) => match self.condition(left, item)? {
+            PathHead::Binary(PathOperator::And, left, right) => match self.eval_predicate(left, item)? {
                 Some(false) => Some(false),
-                left => match self.condition(right, item)? {
+                left => match self.eval_predicate(right, item)? {
                     Some(true) => left,
                     right => right,
                 },
             },
-            Head::Binary(Operator::Or, left, right) => match self.condition(left, item)? {
+            PathHead::Binary(PathOperator::Or, left, right) => match self.eval_predicate(left, item)? {
                 Some(true) => Some(true),
-                left => match self.condition(right, item)? {
+                left => match self.eval_predicate(right, item)? {
                     Some(false) => left,
                     right => right,
                 },
             },
-            Head::Not(operand) => self.condition(operand, item)?.map(|truth| !truth),
-            Head::IsUnknown(operand) => Some(self.condition(operand, item)?.is_none()),
-            Head::Exists(operand) => {
-                let mut found = Found { items: Vec::new(), first_only: self.is_lax };
-                self.quietly(|search| search.evaluate(operand, item, &mut found))?
-                    .map(|_| !found.items.is_empty())
+            PathHead::Not(operand) => self.eval_predicate(operand, item)?.map(|truth| !truth),
+            PathHead::IsUnknown(operand) => Some(self.eval_predicate(operand, item)?.is_none()),
+            PathHead::Exists(operand) => {
+                let mut results = ResultSequence { items: Vec::new(), first_only: self.is_lax };
+                self.with_errors_suppressed(|evaluator| evaluator.evaluate(operand, item, &mut results))?
+                    .map(|_| !results.items.is_empty())
             }
-            Head::Binary(operator, left, right) => {
-                let unwraps = *operator != Operator::StartsWith;
-                let Some(left) = self.quietly(|search| search.sequence(left, item, true))? else {
+            PathHead::Binary(operator, left, right) => {
+                let unwrap_arrays = *operator != PathOperator::StartsWith;
+                let Some(left) =
+                    self.with_errors_suppressed(|evaluator| evaluator.eval_operand(left, item, true))?
+                else {
                     return Ok(None);
                 };
-                let Some(right) = self.quietly(|search| search.sequence(right, item, unwraps))? else {
+                let Some(right) = self
+                    .with_errors_suppressed(|evaluator| evaluator.eval_operand(right, item, unwrap_arrays))?
+                else {
                     return Ok(None);
                 };
                 let pairs = left.iter().flat_map(|left| right.iter().map(move |right| (*left, *right)));
-                self.any_holds(pairs, |search, (left, right)| search.compare(*operator, left, right))?
+                self.any_holds(pairs, |evaluator, (left, right)| evaluator.compare(*operator, left, right))?
             }
-            Head::LikeRegex(operand, regex) => {
-                let Some(items) = self.quietly(|search| search.sequence(operand, item, true))? else {
+            PathHead::LikeRegex(operand, regex) => {
+                let Some(items) =
+                    self.with_errors_suppressed(|evaluator| evaluator.eval_operand(operand, item, true))?
+                else {
                     return Ok(None);
                 };
                 let options = regex.options();
-                self.any_holds(items.into_iter(), |search, item| match item.node().and_then(Node::as_str) {
-                    Some(text) => matches_regex(search.context, text, &regex.pattern, &options).map(Some),
-                    None => Ok(None),
+                self.any_holds(items.into_iter(), |evaluator, item| {
+                    match item.node().and_then(JsonbRef::as_str) {
+                        Some(text) => {
+                            matches_regex(evaluator.context, text, &regex.pattern, &options).map(Some)
+                        }
+                        None => Ok(None),
+                    }
                 })?
             }
-            _ => unreachable!("the parser has conditions only where they are asked for"),
+            _ => unreachable!("the parser accepts only predicates here"),
         })
     }
 
-    /// What a part of a condition finds; nothing after a fault.
-    fn quietly<T>(&mut self, run: impl FnOnce(&mut Self) -> Result<T, Fault>) -> Result<Option<T>, Fault> {
-        let before = (self.is_quiet, self.ignores, self.array_size, self.current, self.base);
-        self.is_quiet = true;
-        let found = run(self);
-        (self.is_quiet, self.ignores, self.array_size, self.current, self.base) = before;
-        match found {
-            Ok(found) => Ok(Some(found)),
-            Err(Fault::Quiet) => Ok(None),
+    /// Runs an operand of a predicate with errors suppressed. Returns `None` if one occurred.
+    fn with_errors_suppressed<T>(
+        &mut self,
+        run: impl FnOnce(&mut Self) -> Result<T, PathError>,
+    ) -> Result<Option<T>, PathError> {
+        let before = (self.suppress_errors, self.ignore_structural, self.array_size, self.current, self.base);
+        self.suppress_errors = true;
+        let results = run(self);
+        (self.suppress_errors, self.ignore_structural, self.array_size, self.current, self.base) = before;
+        match results {
+            Ok(results) => Ok(Some(results)),
+            Err(PathError::Suppressed) => Ok(None),
             Err(error) => Err(error),
         }
     }
 
-    /// Whether a condition holds for any of several; in strict mode all must be comparable.
+    /// Returns whether the predicate is true for any of the items. In strict mode, one unknown
+    /// result makes the whole result unknown.
     fn any_holds<T>(
         &self,
         items: impl Iterator<Item = T>,
         holds: impl Fn(&Self, T) -> Result<Option<bool>>,
-    ) -> Result<Option<bool>, Fault> {
+    ) -> Result<Option<bool>, PathError> {
         let (mut is_unknown, mut is_true) = (false, false);
         for item in items {
             match holds(self, item)? {
@@ -725,32 +774,37 @@ impl<'a> Search<'a> {
         Ok(if is_true { Some(true) } else { (!is_unknown).then_some(false) })
     }
 
-    fn compare(&self, operator: Operator, left: Item<'a>, right: Item<'a>) -> Result<Option<bool>> {
+    fn compare(
+        &self,
+        operator: PathOperator,
+        left: PathItem<'a>,
+        right: PathItem<'a>,
+    ) -> Result<Option<bool>> {
         let order = match (left, right) {
-            (Item::Moment(left), Item::Moment(right)) => left.compare(right, self.zone)?,
-            (Item::Json(left), Item::Json(right)) => {
-                if operator == Operator::StartsWith {
+            (PathItem::DateTime(left), PathItem::DateTime(right)) => left.compare(right, self.zone)?,
+            (PathItem::Json(left), PathItem::Json(right)) => {
+                if operator == PathOperator::StartsWith {
                     return Ok(left
                         .as_str()
                         .zip(right.as_str())
                         .map(|(left, right)| left.starts_with(right)));
                 }
                 if left.is_null() != right.is_null() {
-                    return Ok(Some(operator == Operator::NotEqual));
+                    return Ok(Some(operator == PathOperator::NotEqual));
                 }
                 compare_scalars(left, right)
             }
-            (Item::Json(null), _) | (_, Item::Json(null)) if null.is_null() => {
-                return Ok(Some(operator == Operator::NotEqual));
+            (PathItem::Json(null), _) | (_, PathItem::Json(null)) if null.is_null() => {
+                return Ok(Some(operator == PathOperator::NotEqual));
             }
             _ => None,
         };
         Ok(order.map(|order| match operator {
-            Operator::Equal => order == Ordering::Equal,
-            Operator::NotEqual => order != Ordering::Equal,
-            Operator::Less => order == Ordering::Less,
-            Operator::Greater => order == Ordering::Greater,
-            Operator::LessOrEqual => order != Ordering::Greater,
+            PathOperator::Equal => order == Ordering::Equal,
+            PathOperator::NotEqual => order != Ordering::Equal,
+            PathOperator::Less => order == Ordering::Less,
+            PathOperator::Greater => order == Ordering::Greater,
+            PathOperator::LessOrEqual => order != Ordering::Greater,
             _ => order != Ordering::Less,
         }))
     }

@@ -1,56 +1,57 @@
-//! Functions and operators that ask a document by a `jsonpath`.
+//! The `jsonb_path_*` functions that return a single value, and the `@?` and `@@` operators.
 
-use super::path::Question;
+use super::path::PathQuery;
 use super::{Body, Builtin};
 use crate::Result;
 use crate::expr::EvalContext;
 use crate::func::args::{boolean, text};
 use crate::types::builtin::{Bool, JsonPath, Jsonb};
-use crate::types::jsonb::Builder;
+use crate::types::jsonb::JsonbBuilder;
 use crate::types::{self, Datum};
 
-fn document(value: &Datum) -> &types::jsonb::Jsonb {
+fn jsonb_arg(value: &Datum) -> &types::jsonb::Jsonb {
     match value {
         Datum::Jsonb(value) => value,
-        other => unreachable!("an argument of jsonb is {other:?}"),
+        other => unreachable!("expected a jsonb argument, found {other:?}"),
     }
 }
 
-/// The question of a function's arguments: document, path, variables, whether faults are silent.
-fn question(args: &[Datum], is_zoned: bool) -> Question<'_> {
-    let variables = args.get(2).map(document);
+/// Builds the query from a function's arguments: `target`, `path`, `vars` and `operator_query`.
+fn function_query(args: &[Datum], use_tz: bool) -> PathQuery<'_> {
+    let variables = args.get(2).map(jsonb_arg);
     let is_silent = args.get(3).is_some_and(boolean);
-    Question { path: text(&args[1]), variables, is_operator: false, is_silent, is_zoned }
+    PathQuery { path: text(&args[1]), variables, is_operator: false, is_silent, use_tz }
 }
 
-fn truth(value: Option<bool>) -> Datum {
+fn bool_or_null(value: Option<bool>) -> Datum {
     value.map_or(Datum::Null, Datum::Bool)
 }
 
-fn exists(context: &EvalContext, args: &[Datum], is_zoned: bool) -> Result<Datum> {
-    question(args, is_zoned).any(context, document(&args[0])).map(truth)
+fn path_exists(context: &EvalContext, args: &[Datum], use_tz: bool) -> Result<Datum> {
+    function_query(args, use_tz).exists(context, jsonb_arg(&args[0])).map(bool_or_null)
 }
 
-fn matches(context: &EvalContext, args: &[Datum], is_zoned: bool) -> Result<Datum> {
-    question(args, is_zoned).truth(context, document(&args[0])).map(truth)
+fn path_match(context: &EvalContext, args: &[Datum], use_tz: bool) -> Result<Datum> {
+    function_query(args, use_tz).matches(context, jsonb_arg(&args[0])).map(bool_or_null)
 }
 
-fn first(context: &EvalContext, args: &[Datum], is_zoned: bool) -> Result<Datum> {
-    let found = question(args, is_zoned).all(context, document(&args[0]))?;
-    Ok(found.into_iter().next().map_or(Datum::Null, Datum::Jsonb))
+fn query_first(context: &EvalContext, args: &[Datum], use_tz: bool) -> Result<Datum> {
+    let items = function_query(args, use_tz).items(context, jsonb_arg(&args[0]))?;
+    Ok(items.into_iter().next().map_or(Datum::Null, Datum::Jsonb))
 }
 
-fn array(context: &EvalContext, args: &[Datum], is_zoned: bool) -> Result<Datum> {
-    let found = question(args, is_zoned).all(context, document(&args[0]))?;
-    let mut builder = Builder::default();
+fn query_array(context: &EvalContext, args: &[Datum], use_tz: bool) -> Result<Datum> {
+    let items = function_query(args, use_tz).items(context, jsonb_arg(&args[0]))?;
+    let mut builder = JsonbBuilder::default();
     builder.begin_array();
-    found.iter().for_each(|value| builder.put_node(value.root()));
+    items.iter().for_each(|value| builder.put_node(value.root()));
     builder.close()?;
     Ok(Datum::Jsonb(builder.finish()))
 }
 
-/// With the last arguments left out, too, which have defaults.
-macro_rules! asked {
+/// Defines each function with and without its optional `vars` and `operator_query` arguments, and
+/// the two operators.
+macro_rules! path_functions {
     ($($name:literal $result:ident $body:ident $is_zoned:literal $($stable:ident)?;)*) => {
         pub(super) static FUNCTIONS: &[Builtin] = &[
             $(
@@ -67,29 +68,29 @@ macro_rules! asked {
                 $(.$stable())?,
             )*
             Builtin::new("jsonb_path_exists_opr", &[Jsonb, JsonPath], Bool, Body::Context(|c, a| {
-                silent(a).any(c, document(&a[0])).map(truth)
+                operator_query(a).exists(c, jsonb_arg(&a[0])).map(bool_or_null)
             }))
             .operator("@?"),
             Builtin::new("jsonb_path_match_opr", &[Jsonb, JsonPath], Bool, Body::Context(|c, a| {
-                silent(a).truth(c, document(&a[0])).map(truth)
+                operator_query(a).matches(c, jsonb_arg(&a[0])).map(bool_or_null)
             }))
             .operator("@@"),
         ];
     };
 }
 
-/// The question of an operator, which has no faults.
-fn silent(args: &[Datum]) -> Question<'_> {
-    Question { path: text(&args[1]), variables: None, is_operator: true, is_silent: true, is_zoned: false }
+/// Builds the query for an operator, which always suppresses errors.
+fn operator_query(args: &[Datum]) -> PathQuery<'_> {
+    PathQuery { path: text(&args[1]), variables: None, is_operator: true, is_silent: true, use_tz: false }
 }
 
-asked! {
-    "jsonb_path_exists" Bool exists false;
-    "jsonb_path_match" Bool matches false;
-    "jsonb_path_query_first" Jsonb first false;
-    "jsonb_path_query_array" Jsonb array false;
-    "jsonb_path_exists_tz" Bool exists true stable;
-    "jsonb_path_match_tz" Bool matches true stable;
-    "jsonb_path_query_first_tz" Jsonb first true stable;
-    "jsonb_path_query_array_tz" Jsonb array true stable;
+path_functions! {
+    "jsonb_path_exists" Bool path_exists false;
+    "jsonb_path_match" Bool path_match false;
+    "jsonb_path_query_first" Jsonb query_first false;
+    "jsonb_path_query_array" Jsonb query_array false;
+    "jsonb_path_exists_tz" Bool path_exists true stable;
+    "jsonb_path_match_tz" Bool path_match true stable;
+    "jsonb_path_query_first_tz" Jsonb query_first true stable;
+    "jsonb_path_query_array_tz" Jsonb query_array true stable;
 }

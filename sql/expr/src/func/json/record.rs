@@ -1,9 +1,10 @@
-//! Documents as rows: each member becomes a value of its column's type.
+//! Converts JSON objects to rows: `json[b]_populate_record[set]` and `json[b]_to_record[set]`. Each
+//! member is converted to the type of the column with the same name.
 
 use std::sync::Arc;
 
-use super::access::refused;
-use super::document::Document;
+use super::access::invalid_parameter;
+use super::document::JsonView;
 use super::{Body, Builtin};
 use crate::expr::EvalContext;
 use crate::func::args::text;
@@ -14,8 +15,8 @@ use crate::types::builtin::{Any, AnyElement, Json, Jsonb, Text};
 use crate::types::{self, Array, Datum, Field, Repr, TextContext, Type, TypeKind, parse_text};
 use crate::{Result, SqlError, SqlState};
 
-/// A value of a type, made of a part of a document; `key` names the part.
-fn convert(document: Document<'_>, ty: Type, key: &str, context: &TextContext) -> Result<Datum> {
+/// Converts a JSON value to the SQL type `ty`. `key` is used in error messages.
+fn convert(document: JsonView<'_>, ty: Type, key: &str, context: &TextContext) -> Result<Datum> {
     if document.is_null() {
         return Ok(Datum::Null);
     }
@@ -24,46 +25,47 @@ fn convert(document: Document<'_>, ty: Type, key: &str, context: &TextContext) -
         Repr::Json => return Ok(Datum::text(&*document.to_text())),
         Repr::Jsonb => return document.to_jsonb().map(Datum::Jsonb),
         Repr::Array if !is_string => {
-            let kind = ty.kind.element().expect("an array type has one");
+            let kind = ty.kind.element().expect("an array type has an element type");
             let element = Type { kind, modifier: ty.modifier };
             let mut items =
-                Items { element, key, context, items: Vec::new(), lengths: Vec::new(), depth: None };
+                ArrayCollector { element, key, context, items: Vec::new(), lengths: Vec::new(), depth: None };
             if !document.is_array() {
                 return Err(items.expected_array());
             }
-            items.level(document, 1)?;
+            items.collect_level(document, 1)?;
             let lengths = items.lengths.iter().map(|length| Dimension::new(length.unwrap_or(0)));
             let shape: Vec<Dimension> = lengths.collect();
-            return Ok(Datum::Array(Arc::new(Array::shaped(kind, items.items, &shape))));
+            return Ok(Datum::Array(Arc::new(Array::with_shape(kind, items.items, &shape))));
         }
-        Repr::Record if !is_string => return record(document, ty.kind, None, context),
+        Repr::Record if !is_string => return populate_composite(document, ty.kind, None, context),
         _ => {}
     }
-    match document.to_plain()? {
+    match document.to_unquoted()? {
         Datum::Text(text) => parse_text(&text, ty, context),
         _ => Ok(Datum::Null),
     }
 }
 
-/// The items of an array, which is one of arrays down to the first item that is none.
-struct Items<'c> {
+/// Collects a SQL array from nested JSON arrays. The depth of the first non-array element
+/// determines the number of dimensions.
+struct ArrayCollector<'c> {
     element: Type,
     key: &'c str,
     context: &'c TextContext,
     items: Vec<Datum>,
-    /// By dimension, as the first part there has it.
+    /// Length of each dimension, taken from the first sub-array at that depth.
     lengths: Vec<Option<usize>>,
-    /// How many dimensions there are, once an item was found.
+    /// Number of dimensions, known once the first non-array element is seen.
     depth: Option<usize>,
 }
 
-impl Items<'_> {
+impl ArrayCollector<'_> {
     fn expected_array(&self) -> SqlError {
         let hint = format!("See the value of key \"{}\".", self.key);
         SqlError::new(SqlState::INVALID_TEXT, "expected JSON array").hint(hint)
     }
 
-    fn level(&mut self, document: Document<'_>, depth: usize) -> Result<()> {
+    fn collect_level(&mut self, document: JsonView<'_>, depth: usize) -> Result<()> {
         check_dimensions(depth)?;
         if self.lengths.len() < depth {
             self.lengths.push(None);
@@ -73,7 +75,7 @@ impl Items<'_> {
         for element in elements {
             interrupt::checkpoint();
             if element.is_array() && self.depth.is_none_or(|items| depth < items) {
-                self.level(element, depth + 1)?;
+                self.collect_level(element, depth + 1)?;
             } else if *self.depth.get_or_insert(depth) == depth {
                 self.items.push(convert(element, self.element, self.key, self.context)?);
             } else {
@@ -88,17 +90,18 @@ impl Items<'_> {
     }
 }
 
-fn check_object(document: Document<'_>) -> Result<()> {
+fn check_object(document: JsonView<'_>) -> Result<()> {
     match document.type_name() {
         "object" => Ok(()),
-        "array" => Err(refused("cannot call populate_composite on an array")),
-        _ => Err(refused("cannot call populate_composite on a scalar")),
+        "array" => Err(invalid_parameter("cannot call populate_composite on an array")),
+        _ => Err(invalid_parameter("cannot call populate_composite on a scalar")),
     }
 }
 
-/// A value of a composite type; fields that the object lacks are those of `base`.
-fn record(
-    document: Document<'_>,
+/// Converts an object to the composite type `kind`. Fields that the object lacks are taken from
+/// `base`.
+fn populate_composite(
+    document: JsonView<'_>,
     kind: TypeKind,
     base: Option<&types::Record>,
     context: &TextContext,
@@ -110,21 +113,21 @@ fn record(
             let kinds = base.fields.iter().enumerate();
             kinds.map(|(i, (kind, _))| Field::new(format!("f{}", i + 1), Type::new(*kind))).collect()
         }
-        (None, None) => return Err(SqlError::unsupported("a record of unknown type made of JSON")),
+        (None, None) => return Err(SqlError::unsupported("populating a record of unknown type from JSON")),
     };
     let mut values = Vec::with_capacity(fields.len());
     for (i, Field { name, ty, domain }) in fields.iter().enumerate() {
         interrupt::checkpoint();
         let base = base.map(|base| &base.fields[i].1);
         let value = match (document.member(name)?, base) {
-            // What is missing there, the base's own field may have.
+            // A nested object takes its missing fields from the corresponding field of `base`.
             (Some(member), Some(Datum::Record(base))) if member.is_object() => {
-                record(member, ty.kind, Some(base), context)?
+                populate_composite(member, ty.kind, Some(base), context)?
             }
             (Some(member), _) => convert(member, *ty, name, context)?,
             (None, base) => base.cloned().unwrap_or(Datum::Null),
         };
-        values.push((ty.kind, context.belonging(value, *domain)?));
+        values.push((ty.kind, context.check_domain(value, *domain)?));
     }
     Ok(Datum::record(values))
 }
@@ -142,25 +145,26 @@ fn populate(context: &EvalContext, types: &[Type], args: &[Datum]) -> Result<Dat
     if args[1].is_null() {
         return Ok(args[0].clone());
     }
-    record(Document::of(&args[1]), types[0].kind, base, &context.text)
+    populate_composite(JsonView::from_datum(&args[1]), types[0].kind, base, &context.text)
 }
 
 pub(super) static FUNCTIONS: &[Builtin] = &[
     Builtin::new("json_populate_record", &[AnyElement, Json], AnyElement, Body::Typed(populate))
         .stable()
-        .sees_null(),
+        .non_strict(),
     Builtin::new("jsonb_populate_record", &[AnyElement, Jsonb], AnyElement, Body::Typed(populate))
         .stable()
-        .sees_null(),
+        .non_strict(),
 ];
 
-/// The column of a document's row: the member of a key, as a value of the result's type.
-pub static FIELD_OF: Builtin = Builtin::new(
+/// Extracts one output column of `json_to_record` and similar functions: the member with the given
+/// key, converted to the call's result type.
+pub static JSON_FIELD: Builtin = Builtin::new(
     "json_field",
     &[Any, Text],
     AnyElement,
     Body::Typed(|context, types, a| {
-        let document = Document::of(&a[0]);
+        let document = JsonView::from_datum(&a[0]);
         check_object(document)?;
         let ty = *types.last().expect("a call has a result");
         let key = text(&a[1]);
@@ -169,13 +173,13 @@ pub static FIELD_OF: Builtin = Builtin::new(
 )
 .stable();
 
-/// The same, or another value where the document has no such member.
-pub static FIELD_OR: Builtin = Builtin::new(
+/// Like [`JSON_FIELD`], but returns its third argument if the member is missing.
+pub static JSON_FIELD_OR: Builtin = Builtin::new(
     "json_field_or",
     &[Any, Text, AnyElement],
     AnyElement,
     Body::Typed(|context, types, a| {
-        let document = Document::of(&a[0]);
+        let document = JsonView::from_datum(&a[0]);
         check_object(document)?;
         let ty = *types.last().expect("a call has a result");
         let key = text(&a[1]);
@@ -183,39 +187,41 @@ pub static FIELD_OR: Builtin = Builtin::new(
     }),
 )
 .stable()
-.sees_null();
+.non_strict();
 
-/// The objects that rows are made of: of a function's document, and whether it has many of them.
-fn objects(document: &Datum, is_many: bool) -> Result<Vec<Datum>> {
-    let document = Document::of(document);
-    if !is_many {
+/// Returns the objects that become rows: the document itself, or its elements if `is_set`.
+fn row_objects(document: &Datum, is_set: bool) -> Result<Vec<Datum>> {
+    let document = JsonView::from_datum(document);
+    if !is_set {
         check_object(document)?;
         return Ok(vec![document.to_datum()]);
     }
     let name = format!("{}_to_recordset", document.kind().name());
     match document.type_name() {
         "array" => {}
-        "object" => return Err(refused(format!("cannot call {name} on an object"))),
-        _ => return Err(refused(format!("cannot call {name} on a scalar"))),
+        "object" => return Err(invalid_parameter(format!("cannot call {name} on an object"))),
+        _ => return Err(invalid_parameter(format!("cannot call {name} on a scalar"))),
     }
     let elements = document.elements();
     if elements.iter().any(|element| !element.is_object()) {
-        return Err(refused(format!("argument of {name} must be an array of objects")));
+        return Err(invalid_parameter(format!("argument of {name} must be an array of objects")));
     }
-    Ok(elements.into_iter().map(Document::to_datum).collect())
+    Ok(elements.into_iter().map(JsonView::to_datum).collect())
 }
 
 macro_rules! objects {
     ($kind:ident $is_many:literal) => {
         TableFunction::new("json_objects", &[$kind], &[("value", $kind)], |_, a| {
-            Ok(Box::new(objects(&a[0], $is_many)?.into_iter().map(|object| Ok(vec![object]))))
+            Ok(Box::new(row_objects(&a[0], $is_many)?.into_iter().map(|object| Ok(vec![object]))))
         })
     };
 }
 
-/// Functions in FROM whose rows have the columns that a column definition list says, or a composite type: name, what
-/// gives the objects, and whether the first argument is a value of the composite type.
-pub static OBJECTS: &[(&str, TableFunction, bool)] = &[
+/// The functions whose output columns come from a column definition list or from a composite type.
+///
+/// Each entry holds the name, the table function that yields the objects, and whether the first
+/// argument is a value of the composite type.
+pub static JSON_RECORD_FUNCTIONS: &[(&str, TableFunction, bool)] = &[
     ("json_to_record", objects!(Json false), false),
     ("jsonb_to_record", objects!(Jsonb false), false),
     ("json_to_recordset", objects!(Json true), false),

@@ -1,7 +1,8 @@
-//! Numbers by a template: `to_char` and `to_number` (PostgreSQL's documentation, 9.8).
+//! Numeric formatting with templates: `to_char` and `to_number` (PostgreSQL manual, "Data Type
+//! Formatting Functions").
 
-mod read;
-mod show;
+mod input;
+mod output;
 mod template;
 
 use super::args::*;
@@ -10,8 +11,8 @@ use crate::types::builtin::{Float4, Float8, Int4, Int8, Text};
 use crate::types::numeric::Numeric as Num;
 use crate::types::{Datum, TypeKind};
 
-use read::to_number;
-use show::{float_to_char, integer_to_char, numeric_to_char};
+use input::to_number;
+use output::{float_to_char, integer_to_char, numeric_to_char};
 
 const NUMERIC: TypeKind = TypeKind::Numeric;
 

@@ -1,83 +1,84 @@
-//! Templates of numbers, cut into patterns.
+//! Parses the numeric templates of `to_char` and `to_number` (PostgreSQL's `NUMDesc`).
 
 use crate::interrupt;
 use crate::{Result, SqlError, SqlState};
 
-/// Patterns, longer ones first. They are written in capitals or in small letters.
-const NAMES: &[&str] = &[
+/// Template patterns, longest first so that the longest match wins. A template may spell them in
+/// upper or lower case.
+const PATTERNS: &[&str] = &[
     "EEEE", "FM", "MI", "PL", "PR", "RN", "SG", "SP", "TH", ",", ".", "0", "9", "B", "C", "D", "G", "L", "S",
     "V",
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Piece {
-    /// A pattern, in capitals, and whether it is written so.
+pub(super) enum NumberToken {
+    /// A pattern in upper case, and whether the template spells it in upper case.
     Pattern(&'static str, bool),
-    /// Anything else.
+    /// A literal character.
     Text(char),
 }
 
-/// Where the sign of `S` goes.
+/// Position of the sign for the pattern `S`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Anchor {
+pub(super) enum SignPosition {
     Before,
-    Behind,
+    After,
 }
 
-/// A template, and what its patterns say together.
+/// The tokens of a template, and a summary of its patterns.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Template {
-    pub pieces: Vec<Piece>,
-    /// Digits before the point.
-    pub whole: usize,
-    /// Digits behind it.
-    pub fraction: usize,
-    /// Digits behind `V`: the number is multiplied by so many tens.
+pub(super) struct NumberTemplate {
+    pub tokens: Vec<NumberToken>,
+    /// Number of digit positions before the decimal point.
+    pub integer_digits: usize,
+    /// Number of digit positions after the decimal point.
+    pub fraction_digits: usize,
+    /// Number of digit positions after `V`. The value is multiplied by 10 to this power.
     pub shift: usize,
-    /// The place of the first `0` before the point, from 1.
+    /// 1-based position of the first `0` before the decimal point.
     pub zero_start: Option<usize>,
-    /// The place of the last `0`.
+    /// 1-based position of the last `0`.
     pub zero_end: usize,
     /// `FM`
-    pub is_bare: bool,
+    pub fill_mode: bool,
     /// `.` or `D`
     pub has_point: bool,
     /// `S`
-    pub anchor: Option<Anchor>,
-    /// Digits before a leading `S`.
-    pub anchored_at: usize,
+    pub sign_position: Option<SignPosition>,
+    /// Number of integer digit positions that precede `S`.
+    pub digits_before_sign: usize,
     /// `MI` or `SG`
     pub has_minus: bool,
     /// `PL` or `SG`
     pub has_plus: bool,
     /// `PR`
-    pub has_angles: bool,
+    pub has_brackets: bool,
     /// `RN`
     pub is_roman: bool,
     /// `EEEE`
     pub is_scientific: bool,
-    /// `B`, which says nothing
+    /// `B`, which has no effect on the output.
     pub has_blank: bool,
 }
 
-fn invalid(message: &str) -> SqlError {
+fn syntax_error(message: &str) -> SqlError {
     SqlError::new(SqlState::SYNTAX_ERROR, message.to_owned())
 }
 
-impl Template {
-    pub(super) fn parse(text: &str) -> Result<Template> {
-        let mut template = Template::default();
+impl NumberTemplate {
+    pub(super) fn parse(text: &str) -> Result<NumberTemplate> {
+        let mut template = NumberTemplate::default();
         let mut rest = text;
         while !rest.is_empty() {
             interrupt::checkpoint();
-            let named = NAMES.iter().find_map(|name| {
-                let given = rest.get(..name.len())?;
-                let is_upper = given == *name;
-                (is_upper || given == name.to_lowercase()).then_some((*name, is_upper))
+            let pattern = PATTERNS.iter().find_map(|name| {
+                let candidate = rest.get(..name.len())?;
+                let is_upper = candidate == *name;
+                (is_upper || candidate == name.to_lowercase()).then_some((*name, is_upper))
             });
-            if let Some((name, is_upper)) = named {
-                template.add(name)?;
-                template.pieces.push(Piece::Pattern(name, is_upper));
+            if let Some((name, is_upper)) = pattern {
+                template.add_pattern(name)?;
+                template.tokens.push(NumberToken::Pattern(name, is_upper));
                 rest = &rest[name.len()..];
                 continue;
             }
@@ -87,99 +88,102 @@ impl Template {
                     while let Some(c) = characters.next().filter(|c| *c != '"') {
                         interrupt::checkpoint();
                         let escaped = if c == '\\' { characters.clone().next() } else { None };
-                        template.pieces.push(Piece::Text(escaped.unwrap_or(c)));
+                        template.tokens.push(NumberToken::Text(escaped.unwrap_or(c)));
                         if escaped.is_some() {
                             characters.next();
                         }
                     }
                 }
-                // Outside of quotes a backslash is one, but before a quote.
+                // Outside quotes, a backslash is literal unless it precedes a double quote.
                 Some('\\') if characters.as_str().starts_with('"') => {
                     characters.next();
-                    template.pieces.push(Piece::Text('"'));
+                    template.tokens.push(NumberToken::Text('"'));
                 }
-                Some(c) => template.pieces.push(Piece::Text(c)),
+                Some(c) => template.tokens.push(NumberToken::Text(c)),
                 None => {}
             }
             rest = characters.as_str();
         }
-        if template.anchor == Some(Anchor::Before) && template.whole == template.anchored_at {
-            template.anchor = Some(Anchor::Behind);
+        if template.sign_position == Some(SignPosition::Before)
+            && template.integer_digits == template.digits_before_sign
+        {
+            template.sign_position = Some(SignPosition::After);
         }
         Ok(template)
     }
 
-    fn add(&mut self, name: &str) -> Result<()> {
+    fn add_pattern(&mut self, name: &str) -> Result<()> {
         if self.is_scientific && name != "EEEE" {
-            return Err(invalid("\"EEEE\" must be the last pattern used"));
+            return Err(syntax_error("\"EEEE\" must be the last pattern used"));
         }
         match name {
-            "9" | "0" if self.has_angles => {
-                return Err(invalid(&format!("\"{name}\" must be ahead of \"PR\"")));
+            "9" | "0" if self.has_brackets => {
+                return Err(syntax_error(&format!("\"{name}\" must be ahead of \"PR\"")));
             }
             "9" if self.has_pattern("V") => self.shift += 1,
-            "9" if self.has_point => self.fraction += 1,
-            "9" => self.whole += 1,
+            "9" if self.has_point => self.fraction_digits += 1,
+            "9" => self.integer_digits += 1,
             "0" => {
                 if self.has_point {
-                    self.fraction += 1;
+                    self.fraction_digits += 1;
                 } else {
-                    self.whole += 1;
-                    self.zero_start.get_or_insert(self.whole);
+                    self.integer_digits += 1;
+                    self.zero_start.get_or_insert(self.integer_digits);
                 }
-                self.zero_end = self.whole + self.fraction;
+                self.zero_end = self.integer_digits + self.fraction_digits;
             }
-            "B" => self.has_blank |= self.whole == 0 && self.fraction == 0,
+            "B" => self.has_blank |= self.integer_digits == 0 && self.fraction_digits == 0,
             "." | "D" => {
                 if self.has_point {
-                    return Err(invalid("multiple decimal points"));
+                    return Err(syntax_error("multiple decimal points"));
                 }
                 if self.has_pattern("V") {
-                    return Err(invalid("cannot use \"V\" and decimal point together"));
+                    return Err(syntax_error("cannot use \"V\" and decimal point together"));
                 }
                 self.has_point = true;
             }
-            "FM" => self.is_bare = true,
+            "FM" => self.fill_mode = true,
             "S" => {
-                if self.anchor.is_some() {
-                    return Err(invalid("cannot use \"S\" twice"));
+                if self.sign_position.is_some() {
+                    return Err(syntax_error("cannot use \"S\" twice"));
                 }
-                if self.has_plus || self.has_minus || self.has_angles {
-                    return Err(invalid("cannot use \"S\" and \"PL\"/\"MI\"/\"SG\"/\"PR\" together"));
+                if self.has_plus || self.has_minus || self.has_brackets {
+                    return Err(syntax_error("cannot use \"S\" and \"PL\"/\"MI\"/\"SG\"/\"PR\" together"));
                 }
-                self.anchor = Some(if self.has_point { Anchor::Behind } else { Anchor::Before });
-                self.anchored_at = self.whole;
+                self.sign_position =
+                    Some(if self.has_point { SignPosition::After } else { SignPosition::Before });
+                self.digits_before_sign = self.integer_digits;
             }
             "MI" | "PL" | "SG" => {
-                if self.anchor.is_some() {
-                    return Err(invalid(&format!("cannot use \"S\" and \"{name}\" together")));
+                if self.sign_position.is_some() {
+                    return Err(syntax_error(&format!("cannot use \"S\" and \"{name}\" together")));
                 }
                 self.has_minus |= name != "PL";
                 self.has_plus |= name != "MI";
             }
             "PR" => {
-                if self.anchor.is_some() || self.has_plus || self.has_minus {
-                    return Err(invalid("cannot use \"PR\" and \"S\"/\"PL\"/\"MI\"/\"SG\" together"));
+                if self.sign_position.is_some() || self.has_plus || self.has_minus {
+                    return Err(syntax_error("cannot use \"PR\" and \"S\"/\"PL\"/\"MI\"/\"SG\" together"));
                 }
-                self.has_angles = true;
+                self.has_brackets = true;
             }
             "RN" => self.is_roman = true,
-            "V" if self.has_point => return Err(invalid("cannot use \"V\" and decimal point together")),
+            "V" if self.has_point => return Err(syntax_error("cannot use \"V\" and decimal point together")),
             "EEEE" => {
                 if self.is_scientific {
-                    return Err(invalid("cannot use \"EEEE\" twice"));
+                    return Err(syntax_error("cannot use \"EEEE\" twice"));
                 }
                 let others = self.has_blank
-                    || self.is_bare
-                    || self.anchor.is_some()
-                    || self.has_angles
+                    || self.fill_mode
+                    || self.sign_position.is_some()
+                    || self.has_brackets
                     || self.has_minus
                     || self.has_plus
                     || self.is_roman
                     || self.has_pattern("V");
                 if others {
                     let detail = "\"EEEE\" may only be used together with digit and decimal point patterns.";
-                    return Err(invalid("\"EEEE\" is incompatible with other formats").detail(detail));
+                    return Err(syntax_error("\"EEEE\" is incompatible with other formats").detail(detail));
                 }
                 self.is_scientific = true;
             }
@@ -189,6 +193,8 @@ impl Template {
     }
 
     fn has_pattern(&self, name: &str) -> bool {
-        self.pieces.iter().any(|piece| matches!(piece, Piece::Pattern(known, _) if *known == name))
+        self.tokens
+            .iter()
+            .any(|token| matches!(token, NumberToken::Pattern(pattern_name, _) if *pattern_name == name))
     }
 }

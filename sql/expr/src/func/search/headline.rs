@@ -1,37 +1,40 @@
-//! The part of a text in which a query's words are, with these marked: chosen as PostgreSQL's default parser does.
+//! `ts_headline`: selects an excerpt of a text and highlights the query's lexemes in it.
+//!
+//! The selection follows PostgreSQL's default parser (`prsd_headline`). It starts from *covers*:
+//! runs of tokens that satisfy the query.
 
 use std::ops::Range;
 
-use super::words::{Kind, Token, tokens};
-use super::{Language, configured, query};
+use super::parser::{Token, TokenType, tokenize};
+use super::{SearchConfig, parse_tsquery, split_config};
 use crate::expr::EvalContext;
 use crate::func::args::*;
-use crate::func::json::Document;
+use crate::func::json::JsonView;
 use crate::interrupt;
 use crate::types::jsonb::Jsonb;
-use crate::types::search::{LAST_PLACE, Lexeme, Place, Query, Vector};
 use crate::types::text::BLANKS;
+use crate::types::text_search::{Lexeme, LexemePosition, MAX_POSITION, TsQueryExpr, TsVectorData};
 use crate::types::{Datum, json};
 use crate::{Result, SqlError, SqlState};
 
-/// Longest text that a headline puts somewhere.
-const MOST_BYTES: usize = 32767;
+/// Maximum length of `StartSel`, `StopSel` and `FragmentDelimiter`.
+const MAX_OPTION_BYTES: usize = 32767;
 
-struct Options {
-    start: String,
-    stop: String,
-    /// Between fragments.
-    between: String,
-    most: usize,
-    least: usize,
-    /// Longest word that is too short for an end.
-    short: usize,
-    /// How many; 0: the headline is one part of the text.
-    fragments: usize,
-    is_whole: bool,
+struct HeadlineOptions {
+    start_sel: String,
+    stop_sel: String,
+    fragment_delimiter: String,
+    max_words: usize,
+    min_words: usize,
+    /// Words of this length or less are avoided at the start and end of a headline.
+    short_word: usize,
+    /// If 0, the headline is a single excerpt.
+    max_fragments: usize,
+    highlight_all: bool,
 }
 
-/// Takes a value from before a list of options: a word, or what is in quotes of either kind. Two of them stand for one.
+/// Splits an option value from the start of `list`. The value is a bare word, or is in single or
+/// double quotes, where a doubled quote or backslash stands for one.
 fn take_value(list: &str) -> Option<(String, &str)> {
     let mut characters = list.chars();
     let Some(quote @ ('\'' | '"')) = characters.next() else {
@@ -51,22 +54,22 @@ fn take_value(list: &str) -> Option<(String, &str)> {
     }
 }
 
-fn options(given: Option<&Datum>) -> Result<Options> {
-    let mut options = Options {
-        start: "<b>".into(),
-        stop: "</b>".into(),
-        between: " ... ".into(),
-        most: 35,
-        least: 15,
-        short: 3,
-        fragments: 0,
-        is_whole: false,
+fn parse_options(input: Option<&Datum>) -> Result<HeadlineOptions> {
+    let mut options = HeadlineOptions {
+        start_sel: "<b>".into(),
+        stop_sel: "</b>".into(),
+        fragment_delimiter: " ... ".into(),
+        max_words: 35,
+        min_words: 15,
+        short_word: 3,
+        max_fragments: 0,
+        highlight_all: false,
     };
-    let given = given.map_or("", text);
+    let input = input.map_or("", text);
     let malformed =
-        || SqlError::new(SqlState::SYNTAX_ERROR, format!("invalid parameter list format: \"{given}\""));
+        || SqlError::new(SqlState::SYNTAX_ERROR, format!("invalid parameter list format: \"{input}\""));
     let invalid = |what: &str| SqlError::new(SqlState::INVALID_PARAMETER_VALUE, what.to_owned());
-    let mut rest = given.trim_matches(BLANKS);
+    let mut rest = input.trim_matches(BLANKS);
     while !rest.is_empty() {
         interrupt::checkpoint();
         let (name, after) = rest.split_once('=').ok_or_else(malformed)?;
@@ -80,49 +83,52 @@ fn options(given: Option<&Datum>) -> Result<Options> {
             value.parse::<usize>().map_err(|_| SqlError::new(SqlState::INVALID_TEXT, message))
         };
         match name.trim_matches(BLANKS).to_ascii_lowercase().as_str() {
-            "startsel" => options.start = value,
-            "stopsel" => options.stop = value,
-            "maxwords" => options.most = number()?,
-            "minwords" => options.least = number()?,
+            "startsel" => options.start_sel = value,
+            "stopsel" => options.stop_sel = value,
+            "maxwords" => options.max_words = number()?,
+            "minwords" => options.min_words = number()?,
             "highlightall" => {
-                options.is_whole =
+                options.highlight_all =
                     matches!(value.to_ascii_lowercase().as_str(), "1" | "on" | "true" | "t" | "y" | "yes");
             }
-            "shortword" => options.short = number()?,
-            "maxfragments" => options.fragments = number()?,
-            "fragmentdelimiter" => options.between = value,
+            "shortword" => options.short_word = number()?,
+            "maxfragments" => options.max_fragments = number()?,
+            "fragmentdelimiter" => options.fragment_delimiter = value,
             other => return Err(invalid(&format!("unrecognized headline parameter: \"{other}\""))),
         }
     }
-    let refused = |message: String| Err(SqlError::new(SqlState::INVALID_PARAMETER_VALUE, message));
-    if !options.is_whole && options.least >= options.most {
-        return refused("MinWords should be less than MaxWords".into());
+    let invalid_option = |message: String| Err(SqlError::new(SqlState::INVALID_PARAMETER_VALUE, message));
+    if !options.highlight_all && options.min_words >= options.max_words {
+        return invalid_option("MinWords should be less than MaxWords".into());
     }
-    if !options.is_whole && options.least == 0 {
-        return refused("MinWords should be positive".into());
+    if !options.highlight_all && options.min_words == 0 {
+        return invalid_option("MinWords should be positive".into());
     }
-    let texts =
-        [("StartSel", &options.start), ("StopSel", &options.stop), ("FragmentDelimiter", &options.between)];
-    if let Some((name, _)) = texts.iter().find(|(_, text)| text.len() > MOST_BYTES) {
-        return refused(format!("value for \"{name}\" is too long"));
+    let texts = [
+        ("StartSel", &options.start_sel),
+        ("StopSel", &options.stop_sel),
+        ("FragmentDelimiter", &options.fragment_delimiter),
+    ];
+    if let Some((name, _)) = texts.iter().find(|(_, text)| text.len() > MAX_OPTION_BYTES) {
+        return invalid_option(format!("value for \"{name}\" is too long"));
     }
     Ok(options)
 }
 
 /// `ts_headline`
 pub fn headline(context: &EvalContext, args: &[Datum]) -> Result<Datum> {
-    let (language, rest) = configured(context, args)?;
-    let (query, options) = (query(&rest[1])?, options(rest.get(2))?);
-    Ok(Datum::text(of_text(language, text(&rest[0]), query.as_ref(), &options)))
+    let (config, rest) = split_config(context, args)?;
+    let (query, options) = (parse_tsquery(&rest[1])?, parse_options(rest.get(2))?);
+    Ok(Datum::text(build_headline(config, text(&rest[0]), query.as_ref(), &options)))
 }
 
-/// The same of all strings in a document.
-pub fn in_document(context: &EvalContext, args: &[Datum]) -> Result<Datum> {
-    let (language, rest) = configured(context, args)?;
-    let (query, options) = (query(&rest[1])?, options(rest.get(2))?);
-    let change = |text: &str| of_text(language, text, query.as_ref(), &options);
+/// `ts_headline` for JSON, which is applied to every string value.
+pub fn json_headline(context: &EvalContext, args: &[Datum]) -> Result<Datum> {
+    let (config, rest) = split_config(context, args)?;
+    let (query, options) = (parse_tsquery(&rest[1])?, parse_options(rest.get(2))?);
+    let change = |text: &str| build_headline(config, text, query.as_ref(), &options);
     let mut out = Vec::new();
-    write(Document::of(&rest[0]), &change, &mut out)?;
+    transform_strings(JsonView::from_datum(&rest[0]), &change, &mut out)?;
     let text = String::from_utf8(out).expect("JSON is UTF-8");
     Ok(match &rest[0] {
         Datum::Jsonb(_) => Datum::Jsonb(Jsonb::parse(&text)?),
@@ -130,129 +136,152 @@ pub fn in_document(context: &EvalContext, args: &[Datum]) -> Result<Datum> {
     })
 }
 
-/// Appends a document of which all strings are changed.
-fn write(document: Document<'_>, change: &dyn Fn(&str) -> String, out: &mut Vec<u8>) -> Result<()> {
+/// Appends `document` as JSON text, with `change` applied to every string value.
+fn transform_strings(
+    document: JsonView<'_>,
+    change: &dyn Fn(&str) -> String,
+    out: &mut Vec<u8>,
+) -> Result<()> {
     if document.is_object() {
         out.push(b'{');
         for (i, (key, value)) in document.members()?.into_iter().enumerate() {
             out.extend_from_slice(if i > 0 { b"," } else { b"" });
             json::write_string(&key, out);
             out.push(b':');
-            write(value, change, out)?;
+            transform_strings(value, change, out)?;
         }
         out.push(b'}');
     } else if document.is_array() {
         out.push(b'[');
         for (i, element) in document.elements().into_iter().enumerate() {
             out.extend_from_slice(if i > 0 { b"," } else { b"" });
-            write(element, change, out)?;
+            transform_strings(element, change, out)?;
         }
         out.push(b']');
     } else if document.type_name() == "string" {
-        json::write_string(&change(text(&document.to_plain()?)), out);
+        json::write_string(&change(text(&document.to_unquoted()?)), out);
     } else {
         out.extend_from_slice(document.to_text().as_bytes());
     }
     Ok(())
 }
 
-/// A text's tokens, and what the query has to do with them.
-struct Words<'a> {
+/// The tokens of a text, and those among them that match a query lexeme.
+struct HeadlineText<'a> {
     tokens: Vec<Token<'a>>,
-    /// Tokens that the query asks for, by their places among the tokens, with their places in the document.
-    asked: Vec<(usize, Lexeme)>,
-    /// Longest word that is too short for an end.
-    short: usize,
+    /// The matching tokens: each one's index in `tokens`, and its lexeme and position.
+    matches: Vec<(usize, Lexeme)>,
+    /// The `ShortWord` option.
+    short_word: usize,
 }
 
-impl<'a> Words<'a> {
-    fn new(language: Language, source: &'a str, query: Option<&Query>, short: usize) -> Words<'a> {
-        let tokens = tokens(source);
+impl<'a> HeadlineText<'a> {
+    fn new(
+        config: SearchConfig,
+        source: &'a str,
+        query: Option<&TsQueryExpr>,
+        short_word: usize,
+    ) -> HeadlineText<'a> {
+        let tokens = tokenize(source);
         let mut words = Vec::new();
         if let Some(query) = query {
             query.visit(&mut |part| {
-                if let Query::Word { word, is_prefix, .. } = part {
+                if let TsQueryExpr::Word { word, is_prefix, .. } = part {
                     words.push((word.as_str(), *is_prefix));
                 }
             });
         }
-        let (mut asked, mut place) = (Vec::new(), 0);
+        let (mut matches, mut position) = (Vec::new(), 0);
         for (n, token) in tokens.iter().enumerate().filter(|(_, token)| !token.kind.is_skipped()) {
             interrupt::checkpoint();
-            place = (place + 1).min(LAST_PLACE);
-            let Some(word) = language.word(token) else { continue };
-            if words.iter().any(|(own, is_prefix)| *own == word || *is_prefix && word.starts_with(own)) {
-                asked.push((n, Lexeme { word, places: vec![Place { at: place, weight: 0 }] }));
+            position = (position + 1).min(MAX_POSITION);
+            let Some(word) = config.lexize(token) else { continue };
+            if words.iter().any(|(query_word, is_prefix)| {
+                *query_word == word || *is_prefix && word.starts_with(query_word)
+            }) {
+                matches.push((n, Lexeme { word, positions: vec![LexemePosition { position, weight: 0 }] }));
             }
         }
-        Words { tokens, asked, short }
+        HeadlineText { tokens, matches, short_word }
     }
 
-    /// The first word from a place on that the query asks for.
-    fn next_asked(&self, from: usize) -> Option<usize> {
-        let next = self.asked.partition_point(|(n, _)| *n < from);
-        self.asked.get(next).map(|(n, _)| *n)
+    /// Returns the index of the first matching token at or after `from`.
+    fn next_match(&self, from: usize) -> Option<usize> {
+        let next = self.matches.partition_point(|(n, _)| *n < from);
+        self.matches.get(next).map(|(n, _)| *n)
     }
 
-    fn is_asked(&self, n: usize) -> bool {
-        self.next_asked(n) == Some(n)
+    fn is_match(&self, n: usize) -> bool {
+        self.next_match(n) == Some(n)
     }
 
-    /// Whether it counts as a word: of compounds the parts do.
-    fn counts(&self, n: usize) -> bool {
-        !matches!(self.tokens[n].kind, Kind::Blank | Kind::Tag) && !self.is_doubled(n)
+    /// Returns whether token `n` counts toward the headline length. For a compound, only its parts
+    /// count.
+    fn is_word(&self, n: usize) -> bool {
+        !matches!(self.tokens[n].kind, TokenType::Blank | TokenType::Tag) && !self.is_compound(n)
     }
 
-    /// Whether its parts follow it.
-    fn is_doubled(&self, n: usize) -> bool {
-        matches!(self.tokens[n].kind, Kind::Url | Kind::NumCompound | Kind::AsciiCompound | Kind::Compound)
+    /// Returns whether token `n` is a URL or hyphenated word, which is followed by tokens for its
+    /// parts.
+    fn is_compound(&self, n: usize) -> bool {
+        matches!(
+            self.tokens[n].kind,
+            TokenType::Url | TokenType::NumCompound | TokenType::AsciiCompound | TokenType::Compound
+        )
     }
 
-    /// Whether a headline had better not end there, whatever the query asks for.
+    /// Returns whether token `n` is a poor start or end of a headline: a non-word, a number or a
+    /// short word.
     fn is_weak(&self, n: usize) -> bool {
-        use Kind as K;
+        use TokenType as K;
         let Token { text, kind, .. } = self.tokens[n];
         let is_number = matches!(kind, K::Exponential | K::Version | K::Decimal | K::Signed | K::Unsigned);
-        !self.counts(n) || is_number || kind.is_skipped() || text.len() <= self.short
+        !self.is_word(n) || is_number || kind.is_skipped() || text.len() <= self.short_word
     }
 
     fn is_bad_end(&self, n: usize) -> bool {
-        self.is_weak(n) && !self.is_asked(n)
+        self.is_weak(n) && !self.is_match(n)
     }
 
-    /// The first part from a place on in which all is that the query wants, as its first and last word.
-    fn cover(&self, query: &Query, most: usize, from: usize) -> Option<(usize, usize)> {
-        let first = self.asked.partition_point(|(n, _)| *n < from);
-        (first..self.asked.len()).find_map(|first| {
-            let start = self.asked[first].0;
-            let ends = (first..self.asked.len()).take_while(|last| {
-                let end = self.asked[*last].0;
-                end == start || end - start < most
+    /// Returns the first and last token of the first cover that starts at or after `from` and spans
+    /// at most `max_len` tokens.
+    fn next_cover(&self, query: &TsQueryExpr, max_len: usize, from: usize) -> Option<(usize, usize)> {
+        let first = self.matches.partition_point(|(n, _)| *n < from);
+        (first..self.matches.len()).find_map(|first| {
+            let start = self.matches[first].0;
+            let ends = (first..self.matches.len()).take_while(|last| {
+                let end = self.matches[*last].0;
+                end == start || end - start < max_len
             });
-            let mut ends = ends.map(|last| (last, self.asked[last].0));
+            let mut ends = ends.map(|last| (last, self.matches[last].0));
             ends.find_map(|(last, end)| {
-                let words = self.asked[first..=last].iter().map(|(_, lexeme)| lexeme.clone());
-                query.matches(&Vector::new(words.collect())).then_some((start, end))
+                let words = self.matches[first..=last].iter().map(|(_, lexeme)| lexeme.clone());
+                query.matches(&TsVectorData::new(words.collect())).then_some((start, end))
             })
         })
     }
 }
 
-fn of_text(language: Language, source: &str, query: Option<&Query>, options: &Options) -> String {
-    let words = Words::new(language, source, query, options.short);
+fn build_headline(
+    config: SearchConfig,
+    source: &str,
+    query: Option<&TsQueryExpr>,
+    options: &HeadlineOptions,
+) -> String {
+    let words = HeadlineText::new(config, source, query, options.short_word);
     if words.tokens.is_empty() {
         return String::new();
     }
-    // A word's weight does not count here.
+    // Weights in the query are ignored for highlighting.
     let query = query.map(without_weights);
-    let most = (options.most * 10).max(100) * options.fragments.max(1);
+    let max_len = (options.max_words * 10).max(100) * options.max_fragments.max(1);
     let all = 0..words.tokens.len();
-    let parts = if options.is_whole && options.fragments == 0 {
+    let parts = if options.highlight_all && options.max_fragments == 0 {
         vec![all]
-    } else if options.fragments == 0 {
-        vec![best_part(&words, query.as_ref(), most, options)]
+    } else if options.max_fragments == 0 {
+        vec![best_excerpt(&words, query.as_ref(), max_len, options)]
     } else {
-        fragments(&words, query.as_ref(), most, options)
+        select_fragments(&words, query.as_ref(), max_len, options)
     };
     let mut out = String::new();
     let mut was_in = false;
@@ -264,14 +293,14 @@ fn of_text(language: Language, source: &str, query: Option<&Query>, options: &Op
             continue;
         }
         if !was_in && !out.is_empty() {
-            out.push_str(&options.between);
+            out.push_str(&options.fragment_delimiter);
         }
         was_in = true;
-        if token.kind == Kind::Tag && !options.is_whole {
+        if token.kind == TokenType::Tag && !options.highlight_all {
             out.push(' ');
-        } else if !words.is_doubled(n) {
-            match words.is_asked(n) {
-                true => out.extend([options.start.as_str(), token.text, options.stop.as_str()]),
+        } else if !words.is_compound(n) {
+            match words.is_match(n) {
+                true => out.extend([options.start_sel.as_str(), token.text, options.stop_sel.as_str()]),
                 false => out.push_str(token.text),
             }
         }
@@ -279,74 +308,81 @@ fn of_text(language: Language, source: &str, query: Option<&Query>, options: &Op
     out
 }
 
-fn without_weights(query: &Query) -> Query {
-    let both = |a: &Query, b: &Query| (Box::new(without_weights(a)), Box::new(without_weights(b)));
+fn without_weights(query: &TsQueryExpr) -> TsQueryExpr {
+    let both =
+        |a: &TsQueryExpr, b: &TsQueryExpr| (Box::new(without_weights(a)), Box::new(without_weights(b)));
     match query {
-        Query::Word { word, is_prefix, .. } => {
-            Query::Word { word: word.clone(), weights: 0, is_prefix: *is_prefix }
+        TsQueryExpr::Word { word, is_prefix, .. } => {
+            TsQueryExpr::Word { word: word.clone(), weights: 0, is_prefix: *is_prefix }
         }
-        Query::Not(inner) => Query::Not(Box::new(without_weights(inner))),
-        Query::And(a, b) => {
+        TsQueryExpr::Not(inner) => TsQueryExpr::Not(Box::new(without_weights(inner))),
+        TsQueryExpr::And(a, b) => {
             let (a, b) = both(a, b);
-            Query::And(a, b)
+            TsQueryExpr::And(a, b)
         }
-        Query::Or(a, b) => {
+        TsQueryExpr::Or(a, b) => {
             let (a, b) = both(a, b);
-            Query::Or(a, b)
+            TsQueryExpr::Or(a, b)
         }
-        Query::Phrase(a, b, distance) => {
+        TsQueryExpr::Phrase(a, b, distance) => {
             let (a, b) = both(a, b);
-            Query::Phrase(a, b, *distance)
+            TsQueryExpr::Phrase(a, b, *distance)
         }
     }
 }
 
-/// So many words from the text's beginning on.
-fn beginning(words: &Words<'_>, count: usize) -> Range<usize> {
-    let mut counted = (0..words.tokens.len()).filter(|n| words.counts(*n));
+/// Returns the tokens of the first `count` words. Used if the query does not match.
+fn leading_words(words: &HeadlineText<'_>, count: usize) -> Range<usize> {
+    let mut counted = (0..words.tokens.len()).filter(|n| words.is_word(*n));
     let end = counted.nth(count - 1).map_or(words.tokens.len(), |last| last + 1);
     0..end
 }
 
-/// The part with most of what is asked for, between the least and the most words long, that ends well.
-fn best_part(words: &Words<'_>, query: Option<&Query>, cover: usize, options: &Options) -> Range<usize> {
-    let (least, most) = (options.least, options.most);
+/// Selects a single excerpt of `MinWords` to `MaxWords` words (PostgreSQL's `mark_hl_words`).
+fn best_excerpt(
+    words: &HeadlineText<'_>,
+    query: Option<&TsQueryExpr>,
+    cover: usize,
+    options: &HeadlineOptions,
+) -> Range<usize> {
+    let (min_len, max_len) = (options.min_words, options.max_words);
     let total = words.tokens.len();
-    // Whether all of the cover is in it, how many words are asked for, whether it ends well.
+    // Candidates are ranked by whether they contain the whole cover, then by the number of matches,
+    // then by whether they end well.
     let mut best: Option<((bool, usize, bool), Range<usize>)> = None;
     let mut from = 0;
-    while let Some((p, q)) = query.and_then(|query| words.cover(query, cover, from)) {
+    while let Some((p, q)) = query.and_then(|query| words.next_cover(query, cover, from)) {
         interrupt::checkpoint();
-        let (mut count, mut asked) = (0, 0);
+        let (mut count, mut matched) = (0, 0);
         let (mut first, mut last) = (p, p);
         let mut at = p;
-        while at <= q && count < most {
-            count += usize::from(words.counts(at));
-            asked += usize::from(words.is_asked(at));
+        while at <= q && count < max_len {
+            count += usize::from(words.is_word(at));
+            matched += usize::from(words.is_match(at));
             last = at;
             at += 1;
         }
-        if count < most {
-            // It goes on to where it may end.
+        if count < max_len {
+            // Extend the excerpt forward to a good end.
             at -= 1;
-            while at < total && count < most {
+            while at < total && count < max_len {
                 if at > q {
-                    count += usize::from(words.counts(at));
-                    asked += usize::from(words.is_asked(at));
+                    count += usize::from(words.is_word(at));
+                    matched += usize::from(words.is_match(at));
                 }
                 last = at;
-                if !words.is_bad_end(at) && count >= least {
+                if !words.is_bad_end(at) && count >= min_len {
                     break;
                 }
                 at += 1;
             }
-            if count < least {
-                // There was not enough behind it.
+            if count < min_len {
+                // The text ended before `MinWords` was reached, so extend backward.
                 first = 0;
                 for at in (0..p).rev() {
-                    count += usize::from(words.counts(at));
-                    asked += usize::from(words.is_asked(at));
-                    if count >= most || !words.is_bad_end(at) && count >= least {
+                    count += usize::from(words.is_word(at));
+                    matched += usize::from(words.is_match(at));
+                    if count >= max_len || !words.is_bad_end(at) && count >= min_len {
                         first = at;
                         break;
                     }
@@ -354,117 +390,126 @@ fn best_part(words: &Words<'_>, query: Option<&Query>, cover: usize, options: &O
             }
         } else {
             let mut at = at.min(q);
-            while count > least && words.is_bad_end(at) {
-                count -= usize::from(words.counts(at));
-                asked -= usize::from(words.is_asked(at));
+            while count > min_len && words.is_bad_end(at) {
+                count -= usize::from(words.is_word(at));
+                matched -= usize::from(words.is_match(at));
                 last = at - 1;
                 at -= 1;
             }
         }
-        let rank = (first <= p && last >= q, asked, !words.is_bad_end(last));
-        if best.as_ref().is_none_or(|(known, _)| rank > *known) {
+        let rank = (first <= p && last >= q, matched, !words.is_bad_end(last));
+        if best.as_ref().is_none_or(|(best_rank, _)| rank > *best_rank) {
             best = Some((rank, first..last + 1));
         }
         from = p + 1;
     }
-    best.map_or_else(|| beginning(words, least), |(_, part)| part)
+    best.map_or_else(|| leading_words(words, min_len), |(_, part)| part)
 }
 
-/// A piece of a cover that may become a fragment.
-struct Piece {
+/// A part of a cover that may become a fragment.
+struct FragmentCandidate {
     range: Range<usize>,
-    count: usize,
-    asked: usize,
+    word_count: usize,
+    match_count: usize,
 }
 
-/// The next piece from `start` to `end`, of no more than `most` words, with a word that is asked for at both ends.
-fn piece(words: &Words<'_>, start: usize, end: usize, most: usize) -> Piece {
-    let start = words.next_asked(start).filter(|next| *next <= end).unwrap_or(end);
-    let (mut count, mut asked, mut last) = (0, 0, end);
+/// Returns the next candidate between `start` and `end`. It has at most `max_len` words, and starts
+/// and ends with a match.
+fn next_candidate(words: &HeadlineText<'_>, start: usize, end: usize, max_len: usize) -> FragmentCandidate {
+    let start = words.next_match(start).filter(|next| *next <= end).unwrap_or(end);
+    let (mut word_count, mut match_count, mut last) = (0, 0, end);
     let mut at = start;
-    while at <= end && count < most {
-        count += usize::from(words.counts(at));
-        asked += usize::from(words.is_asked(at));
+    while at <= end && word_count < max_len {
+        word_count += usize::from(words.is_word(at));
+        match_count += usize::from(words.is_match(at));
         at += 1;
     }
     if end > at {
         last = start;
         for at in (start..=at).rev() {
             last = at;
-            if words.is_asked(at) {
+            if words.is_match(at) {
                 break;
             }
-            count -= usize::from(words.counts(at)).min(count);
+            word_count -= usize::from(words.is_word(at)).min(word_count);
         }
     }
-    Piece { range: start..last + 1, count, asked }
+    FragmentCandidate { range: start..last + 1, word_count, match_count }
 }
 
-fn fragments(words: &Words<'_>, query: Option<&Query>, cover: usize, options: &Options) -> Vec<Range<usize>> {
-    let most = options.most;
-    let mut pieces = Vec::new();
+fn select_fragments(
+    words: &HeadlineText<'_>,
+    query: Option<&TsQueryExpr>,
+    cover: usize,
+    options: &HeadlineOptions,
+) -> Vec<Range<usize>> {
+    let max_len = options.max_words;
+    let mut candidates = Vec::new();
     let mut from = 0;
-    while let Some((p, q)) = query.and_then(|query| words.cover(query, cover, from)) {
+    while let Some((p, q)) = query.and_then(|query| words.next_cover(query, cover, from)) {
         let mut start = p;
         while start <= q {
             interrupt::checkpoint();
-            let piece = piece(words, start, q, most);
-            start = piece.range.end;
-            pieces.push(piece);
+            let candidate = next_candidate(words, start, q, max_len);
+            start = candidate.range.end;
+            candidates.push(candidate);
         }
         from = p + 1;
     }
     let mut chosen: Vec<Range<usize>> = Vec::new();
-    while chosen.len() < options.fragments {
+    while chosen.len() < options.max_fragments {
         interrupt::checkpoint();
-        let rank = |piece: &Piece| (piece.asked, std::cmp::Reverse(piece.count));
-        // Of equal ones the first.
-        let Some(best) = (0..pieces.len()).rev().max_by_key(|n| rank(&pieces[*n])) else { break };
-        let Piece { range, count, asked } = pieces.swap_remove(best);
-        if asked == 0 {
+        let rank =
+            |candidate: &FragmentCandidate| (candidate.match_count, std::cmp::Reverse(candidate.word_count));
+        // Iterate in reverse, so that the first of several equal candidates wins.
+        let Some(best) = (0..candidates.len()).rev().max_by_key(|n| rank(&candidates[*n])) else { break };
+        let FragmentCandidate { range, word_count, match_count } = candidates.swap_remove(best);
+        if match_count == 0 {
             break;
         }
-        let range = stretched(words, range, count, most, &chosen);
-        pieces.retain(|piece| piece.range.end <= range.start || piece.range.start >= range.end);
+        let range = extend_fragment(words, range, word_count, max_len, &chosen);
+        candidates
+            .retain(|candidate| candidate.range.end <= range.start || candidate.range.start >= range.end);
         chosen.push(range);
     }
-    if chosen.is_empty() { vec![beginning(words, options.least)] } else { chosen }
+    if chosen.is_empty() { vec![leading_words(words, options.min_words)] } else { chosen }
 }
 
-/// A fragment with words before and behind it, up to most and to what was chosen before.
-fn stretched(
-    words: &Words<'_>,
+/// Extends a fragment on both sides to at most `max_len` words, without overlapping the fragments
+/// already chosen.
+fn extend_fragment(
+    words: &HeadlineText<'_>,
     range: Range<usize>,
     mut count: usize,
-    most: usize,
+    max_len: usize,
     chosen: &[Range<usize>],
 ) -> Range<usize> {
     let Range { mut start, end } = range;
     let mut last = end - 1;
-    if count >= most {
+    if count >= max_len {
         return start..end;
     }
     let is_free = |n: &usize| !chosen.iter().any(|range| range.contains(n));
-    let (first, room) = (start, (most - count) / 2);
+    let (first, room) = (start, (max_len - count) / 2);
     let mut taken = 0;
     for at in (0..first).rev().take_while(is_free) {
         if taken >= room {
             break;
         }
-        taken += usize::from(words.counts(at));
+        taken += usize::from(words.is_word(at));
         start = at;
     }
     count += taken;
     while start < first && words.is_weak(start) {
-        count -= usize::from(words.counts(start));
+        count -= usize::from(words.is_word(start));
         start += 1;
     }
     let cover = last;
     for at in (cover + 1..words.tokens.len()).take_while(is_free) {
-        if count >= most {
+        if count >= max_len {
             break;
         }
-        count += usize::from(words.counts(at));
+        count += usize::from(words.is_word(at));
         last = at;
     }
     while last > cover && words.is_weak(last) {

@@ -1,18 +1,22 @@
-//! Text search: documents and queries from texts, and what is asked of them.
+//! Full text search functions and operators (PostgreSQL manual, "Full Text Search").
+//!
+//! The parser splits a text into tokens, and a configuration (`simple` or `english`) normalizes
+//! them to lexemes. `tsvector` and `tsquery` values are held in their text form, so each function
+//! parses its arguments and formats its result.
 
-mod document;
+mod from_json;
 mod headline;
 mod order;
+mod parser;
 mod rank;
-mod sets;
+mod set_returning;
 mod stem;
-mod words;
 
 use std::collections::BTreeSet;
 
-pub use order::SEARCH_ORDER;
-pub(super) use sets::SETS;
-use words::tokens;
+pub use order::SEARCH_SORT_KEY;
+use parser::tokenize;
+pub(super) use set_returning::SETS;
 
 use super::args::*;
 use super::{Body, Builtin};
@@ -23,40 +27,43 @@ use crate::types::builtin::{
     TsQuery, TsVector,
 };
 use crate::types::json::too_deep;
-use crate::types::search::{
-    LAST_PLACE, LONGEST_WORD, Lexeme, Place, Pruned, Query, Reader, Vector, in_pairs, phrase, weight,
+use crate::types::text_search::{
+    Lexeme, LexemePosition, MAX_LEXEME_BYTES, MAX_POSITION, PrunedQuery, TsQueryExpr, TsQueryParser,
+    TsVectorData, join_balanced, phrase, weight,
 };
-use crate::types::{Datum, Oid, configuration};
+use crate::types::{Datum, Oid, regconfig};
 use crate::{Result, SqlError, SqlState};
 
-/// Signs before a part of a search engine's query that deny it.
-const MOST_NEGATIONS: usize = 100;
+/// Maximum number of consecutive `-` signs in a `websearch_to_tsquery` input.
+const MAX_NEGATIONS: usize = 100;
 
-/// How words are made comparable.
+/// A text search configuration, which determines how tokens are normalized.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Language {
-    /// As they are, in lower case.
+enum SearchConfig {
+    /// Converts tokens to lower case.
     Simple,
+    /// Also removes English stop words and applies the Snowball stemmer.
     English,
 }
 
-/// The configuration that a first argument or else the session names, and the other arguments.
-fn configured<'a>(context: &EvalContext, args: &'a [Datum]) -> Result<(Language, &'a [Datum])> {
+/// Returns the configuration and the remaining arguments. The configuration is the first argument
+/// if that is a `regconfig`, and otherwise `default_text_search_config`.
+fn split_config<'a>(context: &EvalContext, args: &'a [Datum]) -> Result<(SearchConfig, &'a [Datum])> {
     let (oid, rest) = match args {
         [Datum::Oid(oid), rest @ ..] => (*oid, rest),
         _ => {
             let name = context.session.setting("default_text_search_config").unwrap_or_default();
-            (configuration::oid(&name)?, args)
+            (regconfig::oid(&name)?, args)
         }
     };
-    Ok((Language::of(oid)?, rest))
+    Ok((SearchConfig::from_oid(oid)?, rest))
 }
 
-impl Language {
-    fn of(configuration: Oid) -> Result<Language> {
-        match configuration::name(configuration) {
-            Some("simple") => Ok(Language::Simple),
-            Some(_) => Ok(Language::English),
+impl SearchConfig {
+    fn from_oid(configuration: Oid) -> Result<SearchConfig> {
+        match regconfig::name(configuration) {
+            Some("simple") => Ok(SearchConfig::Simple),
+            Some(_) => Ok(SearchConfig::English),
             None => {
                 let message = format!("cache lookup failed for text search configuration {configuration}");
                 Err(SqlError::new(SqlState::INTERNAL, message))
@@ -64,94 +71,94 @@ impl Language {
         }
     }
 
-    /// What a token is looked for by; nothing: it is left out.
-    fn word(self, token: &words::Token<'_>) -> Option<String> {
+    /// Normalizes a token to a lexeme. Returns `None` for a stop word or an overlong token.
+    fn lexize(self, token: &parser::Token<'_>) -> Option<String> {
         interrupt::checkpoint();
         let word = token.text.to_lowercase();
-        if word.len() > LONGEST_WORD {
+        if word.len() > MAX_LEXEME_BYTES {
             return None;
         }
         match self {
-            Language::English if token.kind.is_language() => {
+            SearchConfig::English if token.kind.is_alphabetic() => {
                 (!stem::is_stop_word(&word)).then(|| stem::stem(&word))
             }
             _ => Some(word),
         }
     }
 
-    /// The words of a text with their places, those left out too.
-    fn words(self, text: &str) -> impl Iterator<Item = Option<String>> {
-        let indexed = tokens(text).into_iter().filter(|token| !token.kind.is_skipped());
-        indexed.map(move |token| self.word(&token))
+    /// Returns one entry per position in the text: its lexeme, or `None` if the token was dropped.
+    fn lexemes(self, text: &str) -> impl Iterator<Item = Option<String>> {
+        let indexed = tokenize(text).into_iter().filter(|token| !token.kind.is_skipped());
+        indexed.map(move |token| self.lexize(&token))
     }
 
-    /// Adds a text's words behind `last`.
-    fn add(self, text: &str, last: &mut u16, lexemes: &mut Vec<Lexeme>) {
-        for word in self.words(text) {
-            *last = (*last + 1).min(LAST_PLACE);
-            let places = vec![Place { at: *last, weight: 0 }];
-            lexemes.extend(word.map(|word| Lexeme { word, places }));
+    /// Appends the lexemes of a text, numbering their positions after `last`.
+    fn append_lexemes(self, text: &str, last: &mut u16, lexemes: &mut Vec<Lexeme>) {
+        for word in self.lexemes(text) {
+            *last = (*last + 1).min(MAX_POSITION);
+            let positions = vec![LexemePosition { position: *last, weight: 0 }];
+            lexemes.extend(word.map(|word| Lexeme { word, positions }));
         }
     }
 
-    /// What a word in a query stands for: the words in it, each behind the one before.
-    fn operand(self, text: &str, weights: u8, is_prefix: bool) -> Result<Pruned> {
+    /// Converts a query operand to a phrase of its lexemes.
+    fn operand(self, text: &str, weights: u8, is_prefix: bool) -> Result<PrunedQuery> {
         let part = |word: Option<String>| match word {
-            Some(word) => Pruned::Query(Query::Word { word, weights, is_prefix }, 0, 0),
-            None => Pruned::Gone(0),
+            Some(word) => PrunedQuery::Query(TsQueryExpr::Word { word, weights, is_prefix }, 0, 0),
+            None => PrunedQuery::Removed(0),
         };
-        Ok(phrase(self.words(text).map(part))?.unwrap_or(Pruned::Gone(0)))
+        Ok(phrase(self.lexemes(text).map(part))?.unwrap_or(PrunedQuery::Removed(0)))
     }
 }
 
-fn vector(value: &Datum) -> Result<Vector> {
-    Vector::parse(text(value))
+fn parse_tsvector(value: &Datum) -> Result<TsVectorData> {
+    TsVectorData::parse(text(value))
 }
 
-fn query(value: &Datum) -> Result<Option<Query>> {
-    Query::parse(text(value))
+fn parse_tsquery(value: &Datum) -> Result<Option<TsQueryExpr>> {
+    TsQueryExpr::parse(text(value))
 }
 
-fn shown(value: impl ToString) -> Result<Datum> {
+fn display_datum(value: impl ToString) -> Result<Datum> {
     Ok(Datum::text(value.to_string()))
 }
 
-fn shown_query(query: Option<Query>) -> Result<Datum> {
-    shown(query.map_or(String::new(), |query| query.to_string()))
+fn tsquery_datum(query: Option<TsQueryExpr>) -> Result<Datum> {
+    display_datum(query.map_or(String::new(), |query| query.to_string()))
 }
 
-fn text_to_vector(context: &EvalContext, args: &[Datum]) -> Result<Datum> {
-    let (language, rest) = configured(context, args)?;
+fn to_tsvector(context: &EvalContext, args: &[Datum]) -> Result<Datum> {
+    let (config, rest) = split_config(context, args)?;
     let (mut last, mut lexemes) = (0, Vec::new());
-    language.add(text(&rest[0]), &mut last, &mut lexemes);
-    shown(Vector::new(lexemes))
+    config.append_lexemes(text(&rest[0]), &mut last, &mut lexemes);
+    display_datum(TsVectorData::new(lexemes))
 }
 
-fn to_query(context: &EvalContext, args: &[Datum]) -> Result<Datum> {
-    let (language, rest) = configured(context, args)?;
-    let mut operand = |word: String, weights, is_prefix| language.operand(&word, weights, is_prefix);
-    shown_query(Reader::new(text(&rest[0]), &mut operand).read()?.and_then(Pruned::query))
+fn to_tsquery(context: &EvalContext, args: &[Datum]) -> Result<Datum> {
+    let (config, rest) = split_config(context, args)?;
+    let mut operand = |word: String, weights, is_prefix| config.operand(&word, weights, is_prefix);
+    tsquery_datum(TsQueryParser::new(text(&rest[0]), &mut operand).parse()?.and_then(PrunedQuery::query))
 }
 
-/// A query for all words of a text.
-fn plain_to_query(context: &EvalContext, args: &[Datum]) -> Result<Datum> {
-    let (language, rest) = configured(context, args)?;
-    let words = language.words(text(&rest[0])).flatten();
-    let words = words.map(|word| Query::Word { word, weights: 0, is_prefix: false });
-    shown_query(in_pairs(words.collect(), Query::and))
+/// Builds a query that requires all lexemes of a text.
+fn plainto_tsquery(context: &EvalContext, args: &[Datum]) -> Result<Datum> {
+    let (config, rest) = split_config(context, args)?;
+    let words = config.lexemes(text(&rest[0])).flatten();
+    let words = words.map(|word| TsQueryExpr::Word { word, weights: 0, is_prefix: false });
+    tsquery_datum(join_balanced(words.collect(), TsQueryExpr::and))
 }
 
-fn phrase_to_query(context: &EvalContext, args: &[Datum]) -> Result<Datum> {
-    let (language, rest) = configured(context, args)?;
-    shown_query(language.operand(text(&rest[0]), 0, false)?.query())
+fn phraseto_tsquery(context: &EvalContext, args: &[Datum]) -> Result<Datum> {
+    let (config, rest) = split_config(context, args)?;
+    tsquery_datum(config.operand(text(&rest[0]), 0, false)?.query())
 }
 
-/// A query as search engines take it: `"a phrase" or -word`.
-fn web_to_query(context: &EvalContext, args: &[Datum]) -> Result<Datum> {
-    let (language, rest) = configured(context, args)?;
+/// Parses web search syntax, such as `"a phrase" or -word`.
+fn websearch_to_tsquery(context: &EvalContext, args: &[Datum]) -> Result<Datum> {
+    let (config, rest) = split_config(context, args)?;
     let mut rest = text(&rest[0]);
-    // Alternatives, each of parts that all must be there.
-    let mut all: Vec<Vec<Query>> = vec![Vec::new()];
+    // A disjunction of conjunctions.
+    let mut disjuncts: Vec<Vec<TsQueryExpr>> = vec![Vec::new()];
     let (mut negations, mut has_part) = (0, false);
     loop {
         interrupt::checkpoint();
@@ -163,7 +170,7 @@ fn web_to_query(context: &EvalContext, args: &[Datum]) -> Result<Datum> {
         let part;
         if let Some(after) = rest.strip_prefix('-') {
             negations += 1;
-            if negations > MOST_NEGATIONS {
+            if negations > MAX_NEGATIONS {
                 return Err(too_deep());
             }
             rest = after;
@@ -172,15 +179,15 @@ fn web_to_query(context: &EvalContext, args: &[Datum]) -> Result<Datum> {
             (part, rest) = after.split_once('"').unwrap_or((after, ""));
         } else {
             let or = rest.get(..2).filter(|word| word.eq_ignore_ascii_case("or")).map(|_| &rest[2..]);
-            let goes_on = |c: char| c.is_alphanumeric() || matches!(c, '-' | '_');
+            let is_word_char = |c: char| c.is_alphanumeric() || matches!(c, '-' | '_');
             if let Some(after) = or
                 && has_part
                 && negations == 0
-                && !after.starts_with(goes_on)
+                && !after.starts_with(is_word_char)
                 && after.contains(char::is_alphanumeric)
             {
                 rest = after;
-                all.push(Vec::new());
+                disjuncts.push(Vec::new());
                 has_part = false;
                 continue;
             }
@@ -188,75 +195,79 @@ fn web_to_query(context: &EvalContext, args: &[Datum]) -> Result<Datum> {
             (part, rest) = rest.split_at(end);
         }
         has_part = true;
-        let mut found = language.operand(part, 0, false)?.query();
+        let mut found = config.operand(part, 0, false)?.query();
         for _ in 0..std::mem::take(&mut negations) {
-            found = found.map(|query| Query::Not(Box::new(query)));
+            found = found.map(|query| TsQueryExpr::Not(Box::new(query)));
         }
-        all.last_mut().expect("there is one at least").extend(found);
+        disjuncts.last_mut().expect("the list starts with one conjunction").extend(found);
     }
-    let all: Vec<Query> = all.into_iter().filter_map(|parts| in_pairs(parts, Query::and)).collect();
-    shown_query(in_pairs(all, Query::or))
+    let disjuncts: Vec<TsQueryExpr> =
+        disjuncts.into_iter().filter_map(|parts| join_balanced(parts, TsQueryExpr::and)).collect();
+    tsquery_datum(join_balanced(disjuncts, TsQueryExpr::or))
 }
 
-fn matches(document: &Vector, query: Option<Query>) -> Result<Datum> {
+fn matches(document: &TsVectorData, query: Option<TsQueryExpr>) -> Result<Datum> {
     Ok(Datum::Bool(query.is_some_and(|query| query.matches(document))))
 }
 
-fn concatenated(mut a: Vector, b: Vector) -> Vector {
-    let last = a.0.iter().flat_map(|lexeme| &lexeme.places).map(|place| place.at).max().unwrap_or(0);
+fn tsvector_concat(mut a: TsVectorData, b: TsVectorData) -> TsVectorData {
+    let last = a.0.iter().flat_map(|lexeme| &lexeme.positions).map(|place| place.position).max().unwrap_or(0);
     a.0.extend(b.0.into_iter().map(|mut lexeme| {
-        lexeme.places.iter_mut().for_each(|place| place.at = (place.at + last).min(LAST_PLACE));
+        lexeme
+            .positions
+            .iter_mut()
+            .for_each(|place| place.position = (place.position + last).min(MAX_POSITION));
         lexeme
     }));
-    Vector::new(a.0)
+    TsVectorData::new(a.0)
 }
 
-fn with_weight(args: &[Datum]) -> Result<Datum> {
+fn setweight(args: &[Datum]) -> Result<Datum> {
     let Datum::Char(letter) = &args[1] else { unreachable!("the binder has checked types") };
     let weight = weight(*letter)?;
     let only = args.get(2).map(|only| &array(only).items);
-    let mut document = vector(&args[0])?;
-    let is_meant = |word: &str| {
+    let mut document = parse_tsvector(&args[0])?;
+    let is_selected = |word: &str| {
         only.is_none_or(|only| only.iter().interruptible().any(|item| item.as_str() == Some(word)))
     };
-    for lexeme in document.0.iter_mut().filter(|lexeme| is_meant(&lexeme.word)) {
-        lexeme.places.iter_mut().for_each(|place| place.weight = weight);
+    for lexeme in document.0.iter_mut().filter(|lexeme| is_selected(&lexeme.word)) {
+        lexeme.positions.iter_mut().for_each(|place| place.weight = weight);
     }
-    shown(document)
+    display_datum(document)
 }
 
-/// A document without some words.
-fn without(value: &Datum, words: &[Datum]) -> Result<Datum> {
-    let mut document = vector(value)?;
+/// Removes the given lexemes from a `tsvector`.
+fn ts_delete(value: &Datum, words: &[Datum]) -> Result<Datum> {
+    let mut document = parse_tsvector(value)?;
     document.0.retain(|lexeme| !words.iter().interruptible().any(|word| word.as_str() == Some(&lexeme.word)));
-    shown(document)
+    display_datum(document)
 }
 
-/// The part of a query that an index can answer.
-fn positive(query: Query) -> Option<Query> {
+/// Returns the part of a query that can be used to search an index, as `querytree` does.
+fn indexable_part(query: TsQueryExpr) -> Option<TsQueryExpr> {
     match query {
-        Query::Word { .. } => Some(query),
-        Query::Not(_) => None,
-        Query::Or(a, b) => Some(positive(*a)?.or(positive(*b)?)),
-        Query::And(a, b) => match (positive(*a), positive(*b)) {
+        TsQueryExpr::Word { .. } => Some(query),
+        TsQueryExpr::Not(_) => None,
+        TsQueryExpr::Or(a, b) => Some(indexable_part(*a)?.or(indexable_part(*b)?)),
+        TsQueryExpr::And(a, b) => match (indexable_part(*a), indexable_part(*b)) {
             (Some(a), Some(b)) => Some(a.and(b)),
             (one, other) => one.or(other),
         },
-        Query::Phrase(a, b, distance) => match (positive(*a), positive(*b)) {
+        TsQueryExpr::Phrase(a, b, distance) => match (indexable_part(*a), indexable_part(*b)) {
             (Some(a), Some(b)) => Some(a.followed_by(b, distance)),
             (one, other) => one.or(other),
         },
     }
 }
 
-/// Whether all words of one query are in another.
-fn has_words(whole: &Datum, part: &Datum) -> Result<Datum> {
-    let (whole, part) = (query(whole)?, query(part)?);
-    let words = |query: &Option<Query>| {
+/// Returns whether the query `whole` contains all lexemes of the query `part`.
+fn tsquery_contains(whole: &Datum, part: &Datum) -> Result<Datum> {
+    let (whole, part) = (parse_tsquery(whole)?, parse_tsquery(part)?);
+    let words = |query: &Option<TsQueryExpr>| {
         let mut words = BTreeSet::new();
         if let Some(query) = query {
             query.visit(&mut |part| {
-                if let Query::Word { word, .. } = part {
+                if let TsQueryExpr::Word { word, .. } = part {
                     words.insert(word.clone());
                 }
             });
@@ -266,8 +277,8 @@ fn has_words(whole: &Datum, part: &Datum) -> Result<Datum> {
     Ok(Datum::Bool(words(&part).is_subset(&words(&whole))))
 }
 
-/// A document with the places of some weights only.
-fn filtered(document: &Datum, letters: &Datum) -> Result<Datum> {
+/// Keeps only the positions that have one of the given weights.
+fn ts_filter(document: &Datum, letters: &Datum) -> Result<Datum> {
     let mut weights = Vec::new();
     for letter in &array(letters).items {
         let Datum::Char(letter) = letter else {
@@ -278,24 +289,24 @@ fn filtered(document: &Datum, letters: &Datum) -> Result<Datum> {
             SqlError::new(SqlState::INVALID_PARAMETER_VALUE, message)
         })?);
     }
-    let mut document = vector(document)?;
+    let mut document = parse_tsvector(document)?;
     document
         .0
         .iter_mut()
         .interruptible()
-        .for_each(|lexeme| lexeme.places.retain(|place| weights.contains(&place.weight)));
-    document.0.retain(|lexeme| !lexeme.places.is_empty());
-    shown(document)
+        .for_each(|lexeme| lexeme.positions.retain(|place| weights.contains(&place.weight)));
+    document.0.retain(|lexeme| !lexeme.positions.is_empty());
+    display_datum(document)
 }
 
-fn joined(args: &[Datum], join: impl Fn(Query, Query) -> Query) -> Result<Datum> {
-    shown_query(match (query(&args[0])?, query(&args[1])?) {
+fn combine_queries(args: &[Datum], join: impl Fn(TsQueryExpr, TsQueryExpr) -> TsQueryExpr) -> Result<Datum> {
+    tsquery_datum(match (parse_tsquery(&args[0])?, parse_tsquery(&args[1])?) {
         (Some(a), Some(b)) => Some(join(a, b)),
         (one, other) => one.or(other),
     })
 }
 
-/// A function with the configuration before its other arguments, and one without.
+/// Defines each function with and without a leading `regconfig` argument.
 macro_rules! configured {
     ($($name:literal $($arg:ident)* => $result:ident $body:expr;)*) => {
         &[$(
@@ -306,19 +317,19 @@ macro_rules! configured {
 }
 
 static CONFIGURED: &[Builtin] = configured! {
-    "to_tsvector" Text => TsVector text_to_vector;
-    "to_tsvector" Json => TsVector document::strings;
-    "to_tsvector" Jsonb => TsVector document::strings;
-    "to_tsquery" Text => TsQuery to_query;
-    "plainto_tsquery" Text => TsQuery plain_to_query;
-    "phraseto_tsquery" Text => TsQuery phrase_to_query;
-    "websearch_to_tsquery" Text => TsQuery web_to_query;
-    "json_to_tsvector" Json Jsonb => TsVector document::parts;
-    "jsonb_to_tsvector" Jsonb Jsonb => TsVector document::parts;
-    "ts_headline" Json TsQuery => Json headline::in_document;
-    "ts_headline" Json TsQuery Text => Json headline::in_document;
-    "ts_headline" Jsonb TsQuery => Jsonb headline::in_document;
-    "ts_headline" Jsonb TsQuery Text => Jsonb headline::in_document;
+    "to_tsvector" Text => TsVector to_tsvector;
+    "to_tsvector" Json => TsVector from_json::strings_to_tsvector;
+    "to_tsvector" Jsonb => TsVector from_json::strings_to_tsvector;
+    "to_tsquery" Text => TsQuery to_tsquery;
+    "plainto_tsquery" Text => TsQuery plainto_tsquery;
+    "phraseto_tsquery" Text => TsQuery phraseto_tsquery;
+    "websearch_to_tsquery" Text => TsQuery websearch_to_tsquery;
+    "json_to_tsvector" Json Jsonb => TsVector from_json::filtered_to_tsvector;
+    "jsonb_to_tsvector" Jsonb Jsonb => TsVector from_json::filtered_to_tsvector;
+    "ts_headline" Json TsQuery => Json headline::json_headline;
+    "ts_headline" Json TsQuery Text => Json headline::json_headline;
+    "ts_headline" Jsonb TsQuery => Jsonb headline::json_headline;
+    "ts_headline" Jsonb TsQuery Text => Jsonb headline::json_headline;
     "ts_headline" Text TsQuery => Text headline::headline;
     "ts_headline" Text TsQuery Text => Text headline::headline;
 };
@@ -328,21 +339,21 @@ static FUNCTIONS: &[Builtin] = &[
         "ts_match_vq",
         &[TsVector, TsQuery],
         Bool,
-        Body::Plain(|a| matches(&vector(&a[0])?, query(&a[1])?)),
+        Body::Plain(|a| matches(&parse_tsvector(&a[0])?, parse_tsquery(&a[1])?)),
     )
     .operator("@@"),
     Builtin::new(
         "ts_match_qv",
         &[TsQuery, TsVector],
         Bool,
-        Body::Plain(|a| matches(&vector(&a[1])?, query(&a[0])?)),
+        Body::Plain(|a| matches(&parse_tsvector(&a[1])?, parse_tsquery(&a[0])?)),
     )
     .operator("@@"),
     Builtin::new(
         "ts_match_tq",
         &[Text, TsQuery],
         Bool,
-        Body::Context(|c, a| matches(&vector(&text_to_vector(c, &a[..1])?)?, query(&a[1])?)),
+        Body::Context(|c, a| matches(&parse_tsvector(&to_tsvector(c, &a[..1])?)?, parse_tsquery(&a[1])?)),
     )
     .stable()
     .operator("@@"),
@@ -351,7 +362,10 @@ static FUNCTIONS: &[Builtin] = &[
         &[Text, Text],
         Bool,
         Body::Context(|c, a| {
-            matches(&vector(&text_to_vector(c, &a[..1])?)?, query(&plain_to_query(c, &a[1..])?)?)
+            matches(
+                &parse_tsvector(&to_tsvector(c, &a[..1])?)?,
+                parse_tsquery(&plainto_tsquery(c, &a[1..])?)?,
+            )
         }),
     )
     .stable()
@@ -360,45 +374,45 @@ static FUNCTIONS: &[Builtin] = &[
         "tsvector_concat",
         &[TsVector, TsVector],
         TsVector,
-        Body::Plain(|a| shown(concatenated(vector(&a[0])?, vector(&a[1])?))),
+        Body::Plain(|a| display_datum(tsvector_concat(parse_tsvector(&a[0])?, parse_tsvector(&a[1])?))),
     )
     .operator("||"),
-    Builtin::new("setweight", &[TsVector, InternalChar], TsVector, Body::Plain(with_weight)),
-    Builtin::new("setweight", &[TsVector, InternalChar, TextArray], TsVector, Body::Plain(with_weight)),
+    Builtin::new("setweight", &[TsVector, InternalChar], TsVector, Body::Plain(setweight)),
+    Builtin::new("setweight", &[TsVector, InternalChar, TextArray], TsVector, Body::Plain(setweight)),
     Builtin::new(
         "strip",
         &[TsVector],
         TsVector,
         Body::Plain(|a| {
-            let mut document = vector(&a[0])?;
-            document.0.iter_mut().for_each(|lexeme| lexeme.places.clear());
-            shown(document)
+            let mut document = parse_tsvector(&a[0])?;
+            document.0.iter_mut().for_each(|lexeme| lexeme.positions.clear());
+            display_datum(document)
         }),
     ),
     Builtin::new(
         "length",
         &[TsVector],
         Int4,
-        Body::Plain(|a| Ok(Datum::Int4(vector(&a[0])?.0.len() as i32))),
+        Body::Plain(|a| Ok(Datum::Int4(parse_tsvector(&a[0])?.0.len() as i32))),
     ),
     Builtin::new(
         "ts_delete",
         &[TsVector, Text],
         TsVector,
-        Body::Plain(|a| without(&a[0], std::slice::from_ref(&a[1]))),
+        Body::Plain(|a| ts_delete(&a[0], std::slice::from_ref(&a[1]))),
     ),
     Builtin::new(
         "ts_delete",
         &[TsVector, TextArray],
         TsVector,
-        Body::Plain(|a| without(&a[0], &array(&a[1]).items)),
+        Body::Plain(|a| ts_delete(&a[0], &array(&a[1]).items)),
     ),
     Builtin::new(
         "tsvector_to_array",
         &[TsVector],
         TextArray,
         Body::Plain(|a| {
-            let words = vector(&a[0])?.0.into_iter().map(|lexeme| Datum::text(lexeme.word));
+            let words = parse_tsvector(&a[0])?.0.into_iter().map(|lexeme| Datum::text(lexeme.word));
             Ok(Datum::array(Text, words.collect()))
         }),
     ),
@@ -413,9 +427,11 @@ static FUNCTIONS: &[Builtin] = &[
                     let message = "lexeme array may not contain empty strings";
                     Err(SqlError::new(SqlState(*b"2200F"), message))
                 }
-                Some(word) => Ok(Lexeme { word: word.to_owned(), places: Vec::new() }),
+                Some(word) => Ok(Lexeme { word: word.to_owned(), positions: Vec::new() }),
             };
-            shown(Vector::new(array(&a[0]).items.iter().interruptible().map(word).collect::<Result<_>>()?))
+            display_datum(TsVectorData::new(
+                array(&a[0]).items.iter().interruptible().map(word).collect::<Result<_>>()?,
+            ))
         }),
     ),
     Builtin::new(
@@ -424,7 +440,7 @@ static FUNCTIONS: &[Builtin] = &[
         Int4,
         Body::Plain(|a| {
             let mut count = 0;
-            if let Some(query) = query(&a[0])? {
+            if let Some(query) = parse_tsquery(&a[0])? {
                 query.visit(&mut |_| count += 1);
             }
             Ok(Datum::Int4(count))
@@ -434,25 +450,40 @@ static FUNCTIONS: &[Builtin] = &[
         "querytree",
         &[TsQuery],
         Text,
-        Body::Plain(|a| match query(&a[0])? {
-            None => shown(""),
-            Some(query) => positive(query).map_or_else(|| shown("T"), shown),
+        Body::Plain(|a| match parse_tsquery(&a[0])? {
+            None => display_datum(""),
+            Some(query) => indexable_part(query).map_or_else(|| display_datum("T"), display_datum),
         }),
     ),
-    Builtin::new("ts_filter", &[TsVector, CharArray], TsVector, Body::Plain(|a| filtered(&a[0], &a[1]))),
-    Builtin::new("tsq_mcontains", &[TsQuery, TsQuery], Bool, Body::Plain(|a| has_words(&a[0], &a[1])))
+    Builtin::new("ts_filter", &[TsVector, CharArray], TsVector, Body::Plain(|a| ts_filter(&a[0], &a[1]))),
+    Builtin::new("tsq_mcontains", &[TsQuery, TsQuery], Bool, Body::Plain(|a| tsquery_contains(&a[0], &a[1])))
         .operator("@>"),
-    Builtin::new("tsq_mcontained", &[TsQuery, TsQuery], Bool, Body::Plain(|a| has_words(&a[1], &a[0])))
-        .operator("<@"),
-    Builtin::new("tsquery_and", &[TsQuery, TsQuery], TsQuery, Body::Plain(|a| joined(a, Query::and)))
-        .operator("&&"),
-    Builtin::new("tsquery_or", &[TsQuery, TsQuery], TsQuery, Body::Plain(|a| joined(a, Query::or)))
-        .operator("||"),
+    Builtin::new(
+        "tsq_mcontained",
+        &[TsQuery, TsQuery],
+        Bool,
+        Body::Plain(|a| tsquery_contains(&a[1], &a[0])),
+    )
+    .operator("<@"),
+    Builtin::new(
+        "tsquery_and",
+        &[TsQuery, TsQuery],
+        TsQuery,
+        Body::Plain(|a| combine_queries(a, TsQueryExpr::and)),
+    )
+    .operator("&&"),
+    Builtin::new(
+        "tsquery_or",
+        &[TsQuery, TsQuery],
+        TsQuery,
+        Body::Plain(|a| combine_queries(a, TsQueryExpr::or)),
+    )
+    .operator("||"),
     Builtin::new(
         "tsquery_phrase",
         &[TsQuery, TsQuery],
         TsQuery,
-        Body::Plain(|a| joined(a, |a, b| a.followed_by(b, 1))),
+        Body::Plain(|a| combine_queries(a, |a, b| a.followed_by(b, 1))),
     )
     .operator("<->"),
     Builtin::new(
@@ -460,22 +491,22 @@ static FUNCTIONS: &[Builtin] = &[
         &[TsQuery, TsQuery, Int4],
         TsQuery,
         Body::Plain(|a| {
-            let distance = u16::try_from(int4(&a[2])).ok().filter(|distance| *distance <= LAST_PLACE + 1);
+            let distance = u16::try_from(int4(&a[2])).ok().filter(|distance| *distance <= MAX_POSITION + 1);
             let distance = distance.ok_or_else(|| {
-                let most = LAST_PLACE + 1;
+                let max_distance = MAX_POSITION + 1;
                 let message = format!(
-                    "distance in phrase operator must be an integer value between zero and {most} inclusive"
+                    "distance in phrase operator must be an integer value between zero and {max_distance} inclusive"
                 );
                 SqlError::new(SqlState::INVALID_PARAMETER_VALUE, message)
             })?;
-            joined(a, |a, b| a.followed_by(b, distance))
+            combine_queries(a, |a, b| a.followed_by(b, distance))
         }),
     ),
     Builtin::new(
         "tsquery_not",
         &[TsQuery],
         TsQuery,
-        Body::Plain(|a| shown_query(query(&a[0])?.map(|query| Query::Not(Box::new(query))))),
+        Body::Plain(|a| tsquery_datum(parse_tsquery(&a[0])?.map(|query| TsQueryExpr::Not(Box::new(query))))),
     )
     .operator("!!"),
     Builtin::new(
@@ -501,47 +532,48 @@ static FUNCTIONS: &[Builtin] = &[
         Regconfig,
         Body::Context(|c, _| {
             let name = c.session.setting("default_text_search_config").unwrap_or_default();
-            Ok(Datum::Oid(configuration::oid(&name)?))
+            Ok(Datum::Oid(regconfig::oid(&name)?))
         }),
     )
     .stable(),
 ];
 
-/// `ts_rank` and its like: with weights, with a method, with both.
+/// Defines the overloads of a ranking function, with and without the weights and the normalization
+/// arguments.
 macro_rules! ranks {
     ($($name:literal $rank:path;)*) => {
         &[$(
-            Builtin::new($name, &[TsVector, TsQuery], Float4, Body::Plain(|a| rank::ranked(None, a, $rank))),
-            Builtin::new($name, &[TsVector, TsQuery, Int4], Float4, Body::Plain(|a| rank::ranked(None, a, $rank))),
+            Builtin::new($name, &[TsVector, TsQuery], Float4, Body::Plain(|a| rank::compute_rank(None, a, $rank))),
+            Builtin::new($name, &[TsVector, TsQuery, Int4], Float4, Body::Plain(|a| rank::compute_rank(None, a, $rank))),
             Builtin::new(
                 $name,
                 &[Float4Array, TsVector, TsQuery],
                 Float4,
-                Body::Plain(|a| rank::ranked(Some(&a[0]), &a[1..], $rank)),
+                Body::Plain(|a| rank::compute_rank(Some(&a[0]), &a[1..], $rank)),
             ),
             Builtin::new(
                 $name,
                 &[Float4Array, TsVector, TsQuery, Int4],
                 Float4,
-                Body::Plain(|a| rank::ranked(Some(&a[0]), &a[1..], $rank)),
+                Body::Plain(|a| rank::compute_rank(Some(&a[0]), &a[1..], $rank)),
             ),
         )*]
     };
 }
 
 static RANKS: &[Builtin] = ranks! {
-    "ts_rank" rank::by_words;
-    "ts_rank_cd" rank::by_covers;
+    "ts_rank" rank::ts_rank;
+    "ts_rank_cd" rank::ts_rank_cd;
 };
 
 pub(super) static LISTS: &[&[Builtin]] = &[CONFIGURED, FUNCTIONS, RANKS, order::OPERATORS];
 
-/// The trigger function that there is without anybody having made it, by name and OID.
-pub const UPDATE_TRIGGER: (&str, Oid) = ("tsvector_update_trigger", 3752);
+/// Name and OID of the built-in trigger function `tsvector_update_trigger`.
+pub const TSVECTOR_UPDATE_TRIGGER: (&str, Oid) = ("tsvector_update_trigger", 3752);
 
-/// What [`UPDATE_TRIGGER`] makes of a row: the first column named has the words of the others. A configuration is named
-/// between them.
-pub fn updated(columns: &[&str], arguments: &[String], row: &Datum) -> Result<Datum> {
+/// Applies [`TSVECTOR_UPDATE_TRIGGER`] to a row and returns the new row. `arguments` names the
+/// `tsvector` column, the configuration, and the text columns to index.
+pub fn tsvector_update_trigger(columns: &[&str], arguments: &[String], row: &Datum) -> Result<Datum> {
     let (Datum::Record(row), [column, configuration, sources @ ..]) = (row, arguments) else {
         let message =
             "tsvector_update_trigger: arguments must be tsvector_field, ts_config, text_field1, ...)";
@@ -552,12 +584,16 @@ pub fn updated(columns: &[&str], arguments: &[String], row: &Datum) -> Result<Da
             SqlError::new(SqlState::UNDEFINED_COLUMN, format!("column \"{name}\" does not exist"))
         })
     };
-    let language = Language::of(configuration::oid(configuration)?)?;
+    let config = SearchConfig::from_oid(regconfig::oid(configuration)?)?;
     let (mut last, mut lexemes) = (0, Vec::new());
     for source in sources {
-        language.add(row.fields[place(source)?].1.as_str().unwrap_or_default(), &mut last, &mut lexemes);
+        config.append_lexemes(
+            row.fields[place(source)?].1.as_str().unwrap_or_default(),
+            &mut last,
+            &mut lexemes,
+        );
     }
     let mut fields = row.fields.clone();
-    fields[place(column)?].1 = shown(Vector::new(lexemes))?;
+    fields[place(column)?].1 = display_datum(TsVectorData::new(lexemes))?;
     Ok(Datum::record(fields))
 }

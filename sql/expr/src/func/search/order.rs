@@ -1,20 +1,21 @@
-//! PostgreSQL's order of documents and of queries, which goes first by the room that they take there.
+//! PostgreSQL's sort order of `tsvector` and `tsquery`, which compares the size of its internal
+//! representation first.
 //!
-//! Values are texts here, and keys have the order of those. So these operators are no comparisons to the optimizer, and what is
-//! sorted is sorted by [`SEARCH_ORDER`].
+//! Cairn stores these values as text, and index keys sort by that text. The optimizer therefore
+//! does not treat these operators as comparisons, and sorts use the key from [`SEARCH_SORT_KEY`].
 
 use crate::Result;
 use crate::func::{Body, Builtin, Comparison};
 use crate::types::builtin::{Any, Bool, Bytea, TsQuery, TsVector};
-use crate::types::search_order::key;
+use crate::types::search_order::sort_key;
 use crate::types::{Datum, TypeKind};
 
-/// Bytes that have the order of a document or a query.
-pub static SEARCH_ORDER: Builtin = Builtin::new(
+/// Returns a byte string whose order is PostgreSQL's order of the `tsvector` or `tsquery` argument.
+pub static SEARCH_SORT_KEY: Builtin = Builtin::new(
     "search_order",
     &[Any],
     Bytea,
-    Body::Typed(|_, types, a| Ok(Datum::Bytea(key(&a[0], types[0].kind)?.into()))),
+    Body::Typed(|_, types, a| Ok(Datum::Bytea(sort_key(&a[0], types[0].kind)?.into()))),
 );
 
 macro_rules! operators {
@@ -38,5 +39,5 @@ operators! {
 }
 
 fn holds(comparison: Comparison, args: &[Datum], kind: TypeKind) -> Result<Datum> {
-    Ok(Datum::Bool(comparison.holds(key(&args[0], kind)?.cmp(&key(&args[1], kind)?))))
+    Ok(Datum::Bool(comparison.holds(sort_key(&args[0], kind)?.cmp(&sort_key(&args[1], kind)?))))
 }

@@ -1,85 +1,91 @@
-//! How well documents fit a query, by PostgreSQL's formulas.
+//! `ts_rank` and `ts_rank_cd`, using the formulas of PostgreSQL's `tsrank.c`.
 
-use super::{query, vector};
+use super::{parse_tsquery, parse_tsvector};
 use crate::func::args::*;
 use crate::interrupt::{self, Interruptible};
 use crate::types::Datum;
-use crate::types::search::{LAST_PLACE, Lexeme, Place, Query, Vector};
+use crate::types::text_search::{Lexeme, LexemePosition, MAX_POSITION, TsQueryExpr, TsVectorData};
 use crate::{Result, SqlError, SqlState};
 
-/// What places count by their weights, from D to A.
+/// The numeric weight of each label, in the order D, C, B, A.
 type Weights = [f32; 4];
 
-const USUAL: Weights = [0.1, 0.2, 0.4, 1.0];
+const DEFAULT_WEIGHTS: Weights = [0.1, 0.2, 0.4, 1.0];
 
-/// How a rank is related to the document's size.
-const BY_LOG_LENGTH: i32 = 1;
-const BY_LENGTH: i32 = 2;
-const BY_DISTANCE: i32 = 4;
-const BY_WORDS: i32 = 8;
-const BY_LOG_WORDS: i32 = 16;
-const BELOW_ONE: i32 = 32;
+/// Bits of the `normalization` argument. Each divides the rank by some measure of the document.
+const NORM_LOG_LENGTH: i32 = 1;
+const NORM_LENGTH: i32 = 2;
+const NORM_COVER_DISTANCE: i32 = 4;
+const NORM_UNIQUE: i32 = 8;
+const NORM_LOG_UNIQUE: i32 = 16;
+const NORM_RANK_PLUS_ONE: i32 = 32;
 
-type Rank = fn(&Weights, &Vector, &Query, i32) -> f32;
+type RankFn = fn(&Weights, &TsVectorData, &TsQueryExpr, i32) -> f32;
 
-/// The rank of a document; `args` are it, the query and perhaps the method.
-pub fn ranked(weights: Option<&Datum>, args: &[Datum], rank: Rank) -> Result<Datum> {
-    let refused = |state, message: &str| Err(SqlError::new(state, message.to_owned()));
-    let mut used = USUAL;
+/// Validates the weights and calls `rank`. `args` holds the document, the query and, optionally,
+/// the normalization.
+pub fn compute_rank(weights: Option<&Datum>, args: &[Datum], rank: RankFn) -> Result<Datum> {
+    let error = |state, message: &str| Err(SqlError::new(state, message.to_owned()));
+    let mut effective = DEFAULT_WEIGHTS;
     if let Some(given) = weights {
         let given = array(given);
         if given.dimensions().len() != 1 {
-            return refused(SqlState::ARRAY_SUBSCRIPT, "array of weight must be one-dimensional");
+            return error(SqlState::ARRAY_SUBSCRIPT, "array of weight must be one-dimensional");
         }
-        if given.items.len() < used.len() {
-            return refused(SqlState::ARRAY_SUBSCRIPT, "array of weight is too short");
+        if given.items.len() < effective.len() {
+            return error(SqlState::ARRAY_SUBSCRIPT, "array of weight is too short");
         }
-        for (used, given) in used.iter_mut().zip(&given.items) {
-            *used = match given {
+        for (effective, given) in effective.iter_mut().zip(&given.items) {
+            *effective = match given {
                 Datum::Null => {
-                    return refused(SqlState::NULL_NOT_ALLOWED, "array of weight must not contain nulls");
+                    return error(SqlState::NULL_NOT_ALLOWED, "array of weight must not contain nulls");
                 }
                 given if float4(given) >= 0.0 => float4(given),
-                _ => *used,
+                _ => *effective,
             };
-            if *used > 1.0 {
-                return refused(SqlState::INVALID_PARAMETER_VALUE, "weight out of range");
+            if *effective > 1.0 {
+                return error(SqlState::INVALID_PARAMETER_VALUE, "weight out of range");
             }
         }
     }
-    let document = vector(&args[0])?;
-    let query = query(&args[1])?.filter(|_| !document.0.is_empty());
-    let method = args.get(2).map_or(0, int4);
-    Ok(Datum::Float4(query.map_or(0.0, |query| rank(&used, &document, &query, method))))
+    let document = parse_tsvector(&args[0])?;
+    let query = parse_tsquery(&args[1])?.filter(|_| !document.0.is_empty());
+    let normalization = args.get(2).map_or(0, int4);
+    Ok(Datum::Float4(query.map_or(0.0, |query| rank(&effective, &document, &query, normalization))))
 }
 
-/// Words of a document, each as often as it is there.
-fn length(document: &Vector) -> usize {
-    document.0.iter().map(|lexeme| lexeme.places.len().max(1)).sum()
+/// Returns the number of lexeme occurrences. A lexeme without positions counts once.
+fn document_length(document: &TsVectorData) -> usize {
+    document.0.iter().map(|lexeme| lexeme.positions.len().max(1)).sum()
 }
 
-/// What a query asks for, each word once, as it is asked for last.
-fn asked(query: &Query) -> Vec<(&str, u8, bool)> {
-    let mut asked: Vec<(&str, u8, bool)> = Vec::new();
+/// Returns the distinct lexemes of a query, each with the weights and prefix flag of its last
+/// occurrence.
+fn query_terms(query: &TsQueryExpr) -> Vec<(&str, u8, bool)> {
+    let mut terms: Vec<(&str, u8, bool)> = Vec::new();
     query.visit(&mut |part| {
-        if let Query::Word { word, weights, is_prefix } = part {
-            asked.push((word, *weights, *is_prefix));
+        if let TsQueryExpr::Word { word, weights, is_prefix } = part {
+            terms.push((word, *weights, *is_prefix));
         }
     });
-    asked.reverse();
-    asked.sort_by_key(|(word, ..)| *word);
-    asked.dedup_by_key(|(word, ..)| *word);
-    asked
+    terms.reverse();
+    terms.sort_by_key(|(word, ..)| *word);
+    terms.dedup_by_key(|(word, ..)| *word);
+    terms
 }
 
-fn found<'a>(document: &'a Vector, word: &'a str, is_prefix: bool) -> impl Iterator<Item = &'a Lexeme> {
+fn matching_lexemes<'a>(
+    document: &'a TsVectorData,
+    word: &'a str,
+    is_prefix: bool,
+) -> impl Iterator<Item = &'a Lexeme> {
     let fits =
         move |lexeme: &&Lexeme| if is_prefix { lexeme.word.starts_with(word) } else { lexeme.word == word };
     document.0.iter().interruptible().filter(fits)
 }
 
-/// What words that are so far apart count together.
-fn nearness(distance: i32) -> f32 {
+/// Returns the weight of a pair of lexemes that are `distance` positions apart.
+fn distance_weight(distance: i32) -> f32 {
     if distance > 100 {
         1e-30
     } else {
@@ -87,32 +93,34 @@ fn nearness(distance: i32) -> f32 {
     }
 }
 
-fn together(weights: &Weights, document: &Vector, asked: &[(&str, u8, bool)]) -> f32 {
-    const NOWHERE: [Place; 1] = [Place { at: LAST_PLACE, weight: 0 }];
-    let mut known: Vec<Option<&[Place]>> = vec![None; asked.len()];
+fn rank_and(weights: &Weights, document: &TsVectorData, terms: &[(&str, u8, bool)]) -> f32 {
+    const NO_POSITION: [LexemePosition; 1] = [LexemePosition { position: MAX_POSITION, weight: 0 }];
+    let mut term_positions: Vec<Option<&[LexemePosition]>> = vec![None; terms.len()];
     let mut rank = -1.0f32;
-    for (i, (word, _, is_prefix)) in asked.iter().enumerate() {
-        for lexeme in found(document, word, *is_prefix) {
-            let own: &[Place] = if lexeme.places.is_empty() { &NOWHERE } else { &lexeme.places };
-            known[i] = Some(own);
-            for other in known[..i].iter().flatten() {
-                for a in own {
+    for (i, (word, _, is_prefix)) in terms.iter().enumerate() {
+        for lexeme in matching_lexemes(document, word, *is_prefix) {
+            let current: &[LexemePosition] =
+                if lexeme.positions.is_empty() { &NO_POSITION } else { &lexeme.positions };
+            term_positions[i] = Some(current);
+            for other in term_positions[..i].iter().flatten() {
+                for a in current {
                     interrupt::checkpoint();
                     for b in *other {
-                        let mut distance = i32::from(a.at).abs_diff(b.at.into()) as i32;
-                        let is_nowhere = lexeme.places.is_empty() || std::ptr::eq(*other, &NOWHERE[..]);
-                        if distance == 0 && !is_nowhere {
+                        let mut distance = i32::from(a.position).abs_diff(b.position.into()) as i32;
+                        let lacks_position =
+                            lexeme.positions.is_empty() || std::ptr::eq(*other, &NO_POSITION[..]);
+                        if distance == 0 && !lacks_position {
                             continue;
                         }
                         if distance == 0 {
-                            distance = i32::from(LAST_PLACE) + 1;
+                            distance = i32::from(MAX_POSITION) + 1;
                         }
                         let both = weights[usize::from(a.weight)] * weights[usize::from(b.weight)];
-                        let each = f64::from(both * nearness(distance)).sqrt() as f32;
+                        let contribution = f64::from(both * distance_weight(distance)).sqrt() as f32;
                         rank = if rank < 0.0 {
-                            each
+                            contribution
                         } else {
-                            (1.0 - (1.0 - f64::from(rank)) * (1.0 - f64::from(each))) as f32
+                            (1.0 - (1.0 - f64::from(rank)) * (1.0 - f64::from(contribution))) as f32
                         };
                     }
                 }
@@ -122,104 +130,115 @@ fn together(weights: &Weights, document: &Vector, asked: &[(&str, u8, bool)]) ->
     rank
 }
 
-fn apart(weights: &Weights, document: &Vector, asked: &[(&str, u8, bool)]) -> f32 {
-    const NOWHERE: [Place; 1] = [Place { at: 0, weight: 0 }];
+fn rank_or(weights: &Weights, document: &TsVectorData, terms: &[(&str, u8, bool)]) -> f32 {
+    const NO_POSITION: [LexemePosition; 1] = [LexemePosition { position: 0, weight: 0 }];
     let mut rank = 0.0f32;
-    for (word, _, is_prefix) in asked {
-        for lexeme in found(document, word, *is_prefix) {
-            let places = if lexeme.places.is_empty() { &NOWHERE[..] } else { &lexeme.places };
-            let (mut sum, mut most, mut at) = (0.0f32, -1.0f32, 0);
-            for (n, place) in places.iter().enumerate() {
-                let weight = weights[usize::from(place.weight)];
+    for (word, _, is_prefix) in terms {
+        for lexeme in matching_lexemes(document, word, *is_prefix) {
+            let positions = if lexeme.positions.is_empty() { &NO_POSITION[..] } else { &lexeme.positions };
+            let (mut sum, mut max_weight, mut at) = (0.0f32, -1.0f32, 0);
+            for (n, position) in positions.iter().enumerate() {
+                let weight = weights[usize::from(position.weight)];
                 sum += weight / ((n + 1) * (n + 1)) as f32;
-                if weight > most {
-                    (most, at) = (weight, n);
+                if weight > max_weight {
+                    (max_weight, at) = (weight, n);
                 }
             }
-            let each = most + sum - most / ((at + 1) * (at + 1)) as f32;
-            // The sum of all 1/n².
-            rank = (f64::from(rank) + f64::from(each) / 1.644_934_066_85) as f32;
+            let contribution = max_weight + sum - max_weight / ((at + 1) * (at + 1)) as f32;
+            // The constant is π²/6, the sum of 1/n² over all n.
+            rank = (f64::from(rank) + f64::from(contribution) / 1.644_934_066_85) as f32;
         }
     }
-    rank / asked.len().max(1) as f32
+    rank / terms.len().max(1) as f32
 }
 
-/// `ts_rank`: by how often and how near to each other its words are.
-pub fn by_words(weights: &Weights, document: &Vector, query: &Query, method: i32) -> f32 {
-    let asked = asked(query);
+/// Ranks by the frequency of the matching lexemes, or by their proximity for an AND or phrase
+/// query.
+pub fn ts_rank(weights: &Weights, document: &TsVectorData, query: &TsQueryExpr, normalization: i32) -> f32 {
+    let terms = query_terms(query);
     let mut rank = match query {
-        Query::And(..) | Query::Phrase(..) if asked.len() > 1 => together(weights, document, &asked),
-        _ => apart(weights, document, &asked),
+        TsQueryExpr::And(..) | TsQueryExpr::Phrase(..) if terms.len() > 1 => {
+            rank_and(weights, document, &terms)
+        }
+        _ => rank_or(weights, document, &terms),
     };
     if rank < 0.0 {
         rank = 1e-20;
     }
     let logarithm = |count: usize| ((count + 1) as f64).ln() / 2f64.ln();
-    let (length, words) = (length(document), document.0.len());
+    let (length, words) = (document_length(document), document.0.len());
     let divided = |rank: f32, by: f64| (f64::from(rank) / by) as f32;
-    if method & BY_LOG_LENGTH != 0 {
+    if normalization & NORM_LOG_LENGTH != 0 {
         rank = divided(rank, logarithm(length));
     }
-    if method & BY_LENGTH != 0 {
+    if normalization & NORM_LENGTH != 0 {
         rank /= length as f32;
     }
-    if method & BY_WORDS != 0 {
+    if normalization & NORM_UNIQUE != 0 {
         rank /= words as f32;
     }
-    if method & BY_LOG_WORDS != 0 {
+    if normalization & NORM_LOG_UNIQUE != 0 {
         rank = divided(rank, logarithm(words));
     }
-    if method & BELOW_ONE != 0 {
+    if normalization & NORM_RANK_PLUS_ONE != 0 {
         rank /= rank + 1.0;
     }
     rank
 }
 
-/// `ts_rank_cd`: by the shortest parts of the document that fulfil the query.
-pub fn by_covers(weights: &Weights, document: &Vector, query: &Query, method: i32) -> f32 {
-    let asked = asked(query);
-    let mut places: Vec<(Place, &str)> = Vec::new();
-    for (word, _, is_prefix) in &asked {
-        for lexeme in found(document, word, *is_prefix) {
-            places.extend(lexeme.places.iter().map(|place| (*place, lexeme.word.as_str())));
+/// Ranks by cover density: the shortest extents of the document that satisfy the query.
+pub fn ts_rank_cd(
+    weights: &Weights,
+    document: &TsVectorData,
+    query: &TsQueryExpr,
+    normalization: i32,
+) -> f32 {
+    let terms = query_terms(query);
+    let mut positions: Vec<(LexemePosition, &str)> = Vec::new();
+    for (word, _, is_prefix) in &terms {
+        for lexeme in matching_lexemes(document, word, *is_prefix) {
+            positions.extend(lexeme.positions.iter().map(|position| (*position, lexeme.word.as_str())));
         }
     }
-    places.sort_by_key(|(place, word)| (place.at, *word));
-    places.dedup();
-    let fulfils = |part: &mut Vector, (place, word): &(Place, &str)| {
+    positions.sort_by_key(|(position, word)| (position.position, *word));
+    positions.dedup();
+    let add_and_test = |part: &mut TsVectorData, (position, word): &(LexemePosition, &str)| {
         let lexeme = match part.0.binary_search_by(|lexeme| lexeme.word.as_str().cmp(word)) {
             Ok(at) => &mut part.0[at],
             Err(at) => {
-                part.0.insert(at, Lexeme { word: (*word).to_owned(), places: Vec::new() });
+                part.0.insert(at, Lexeme { word: (*word).to_owned(), positions: Vec::new() });
                 &mut part.0[at]
             }
         };
-        let at = lexeme.places.partition_point(|other| other.at < place.at);
-        lexeme.places.insert(at, *place);
+        let at = lexeme.positions.partition_point(|other| other.position < position.position);
+        lexeme.positions.insert(at, *position);
         query.matches(part)
     };
     let (mut rank, mut from) = (0.0f64, 0);
     let (mut distances, mut last, mut count) = (0.0, 0.0, 0);
-    while from < places.len() {
-        let mut part = Vector::default();
-        let Some(end) = (from..places.len()).find(|at| fulfils(&mut part, &places[*at])) else { break };
-        let mut part = Vector::default();
-        let Some(begin) = (from..=end).rev().find(|at| fulfils(&mut part, &places[*at])) else {
+    while from < positions.len() {
+        let mut part = TsVectorData::default();
+        let Some(end) = (from..positions.len()).find(|at| add_and_test(&mut part, &positions[*at])) else {
+            break;
+        };
+        let mut part = TsVectorData::default();
+        let Some(begin) = (from..=end).rev().find(|at| add_and_test(&mut part, &positions[*at])) else {
             from += 1;
             continue;
         };
-        let inverse: f64 = places[begin..=end]
+        let inverse: f64 = positions[begin..=end]
             .iter()
-            .map(|(place, _)| 1.0 / f64::from(weights[usize::from(place.weight)]))
+            .map(|(position, _)| 1.0 / f64::from(weights[usize::from(position.weight)]))
             .sum();
-        let (first, behind) = (i32::from(places[begin].0.at), i32::from(places[end].0.at));
+        let (first, end_position) =
+            (i32::from(positions[begin].0.position), i32::from(positions[end].0.position));
         let within = (end - begin) as i32;
-        let noise = match behind - first - within {
+        let noise = match end_position - first - within {
             noise if noise < 0 => within / 2,
             noise => noise,
         };
         rank += f64::from(within + 1) / inverse / f64::from(1 + noise);
-        let middle = f64::from(first + behind) / 2.0;
+        let middle = f64::from(first + end_position) / 2.0;
         if count > 0 && middle > last {
             distances += 1.0 / (middle - last);
         }
@@ -227,23 +246,23 @@ pub fn by_covers(weights: &Weights, document: &Vector, query: &Query, method: i3
         count += 1;
         from = begin + 1;
     }
-    let (length, words) = (length(document), document.0.len());
-    if method & BY_LOG_LENGTH != 0 {
+    let (length, words) = (document_length(document), document.0.len());
+    if normalization & NORM_LOG_LENGTH != 0 {
         rank /= ((length + 1) as f64).ln();
     }
-    if method & BY_LENGTH != 0 {
+    if normalization & NORM_LENGTH != 0 {
         rank /= length as f64;
     }
-    if method & BY_DISTANCE != 0 && count > 0 && distances > 0.0 {
+    if normalization & NORM_COVER_DISTANCE != 0 && count > 0 && distances > 0.0 {
         rank /= f64::from(count) / distances;
     }
-    if method & BY_WORDS != 0 {
+    if normalization & NORM_UNIQUE != 0 {
         rank /= words as f64;
     }
-    if method & BY_LOG_WORDS != 0 {
+    if normalization & NORM_LOG_UNIQUE != 0 {
         rank /= ((words + 1) as f64).ln() / 2f64.ln();
     }
-    if method & BELOW_ONE != 0 {
+    if normalization & NORM_RANK_PLUS_ONE != 0 {
         rank /= rank + 1.0;
     }
     rank as f32

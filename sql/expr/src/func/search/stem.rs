@@ -1,8 +1,9 @@
-//! Stems of English words, by Porter's second algorithm (<https://snowballstem.org/algorithms/english/stemmer.html>).
+//! English stop words, and the Snowball English (Porter2) stemmer
+//! (<https://snowballstem.org/algorithms/english/stemmer.html>).
 
 use crate::interrupt;
 
-/// Words that say too little to be looked for.
+/// Words that are too common to be indexed.
 const STOP_WORDS: &str = "a about above after again against all am an and any are as at be because been before being below \
     between both but by can did do does doing don down during each few for from further had has have having he her here hers \
     herself him himself his how i if in into is it its itself just me more most my myself no nor not now of off on once only \
@@ -10,7 +11,7 @@ const STOP_WORDS: &str = "a about above after again against all am an and any ar
     there these they this those through to too under until up very was we were what when where which while who whom why will \
     with you your yours yourself yourselves";
 
-/// Words whose stem follows no rule.
+/// Exceptional forms, each with its stem.
 const IRREGULAR: [(&str, &str); 18] = [
     ("skis", "ski"),
     ("skies", "sky"),
@@ -32,8 +33,8 @@ const IRREGULAR: [(&str, &str); 18] = [
     ("andes", "andes"),
 ];
 
-/// Words that are whole once they have lost their plural.
-const WHOLE: [&str; 8] =
+/// Words that are left unchanged after step 1a.
+const INVARIANT_AFTER_1A: [&str; 8] =
     ["inning", "outing", "canning", "herring", "earring", "proceed", "exceed", "succeed"];
 
 const STEP_2: [(&str, &str); 24] = [
@@ -80,15 +81,15 @@ const STEP_4: [&str; 18] = [
     "ous", "ive", "ize", "ion",
 ];
 
-/// Whether a word is left out.
 pub fn is_stop_word(word: &str) -> bool {
     STOP_WORDS.split_ascii_whitespace().any(|stop| stop == word)
 }
 
-/// A word without its endings.
-struct Word {
+/// A word that is being stemmed.
+struct Stemmer {
     letters: Vec<char>,
-    /// Where endings may be taken off: behind the first consonant that follows a vowel, and behind the next such place.
+    /// Start offsets of the regions invariants `injected-environment` and `unique-key-lock`, in
+    /// which suffixes may be removed.
     regions: [usize; 2],
 }
 
@@ -96,28 +97,28 @@ fn is_vowel(letter: char) -> bool {
     matches!(letter, 'a' | 'e' | 'i' | 'o' | 'u' | 'y')
 }
 
-impl Word {
-    fn ends(&self, ending: &str) -> bool {
+impl Stemmer {
+    fn ends_with(&self, ending: &str) -> bool {
         let count = ending.len();
         self.letters.len() >= count
             && self.letters[self.letters.len() - count..].iter().copied().eq(ending.chars())
     }
 
-    /// The length without an ending.
-    fn before(&self, ending: &str) -> usize {
+    /// Returns the length of the word without the suffix `ending`.
+    fn len_without(&self, ending: &str) -> usize {
         self.letters.len() - ending.len()
     }
 
-    fn replace(&mut self, ending: &str, by: &str) {
-        self.letters.truncate(self.before(ending));
-        self.letters.extend(by.chars());
+    fn replace(&mut self, ending: &str, replacement: &str) {
+        self.letters.truncate(self.len_without(ending));
+        self.letters.extend(replacement.chars());
     }
 
     fn last(&self, back: usize) -> Option<char> {
         self.letters.len().checked_sub(back).map(|at| self.letters[at])
     }
 
-    /// Whether the letters before `end` are a syllable that is spoken short.
+    /// Returns whether the letters before `end` end in a short syllable.
     fn is_short(&self, end: usize) -> bool {
         match self.letters[..end] {
             [first, second] => is_vowel(first) && !is_vowel(second),
@@ -126,18 +127,18 @@ impl Word {
         }
     }
 
-    /// The longest of some endings that the word has.
-    fn longest<'a>(&self, endings: impl Iterator<Item = &'a str>) -> Option<&'a str> {
-        endings.filter(|ending| self.ends(ending)).max_by_key(|ending| ending.len())
+    /// Returns the longest of `endings` that is a suffix of the word.
+    fn longest_suffix<'a>(&self, endings: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+        endings.filter(|ending| self.ends_with(ending)).max_by_key(|ending| ending.len())
     }
 
-    fn plural(&mut self) {
-        if self.ends("sses") {
+    fn step_1a(&mut self) {
+        if self.ends_with("sses") {
             self.replace("sses", "ss");
-        } else if self.ends("ied") || self.ends("ies") {
+        } else if self.ends_with("ied") || self.ends_with("ies") {
             let stem = if self.letters.len() > 4 { "i" } else { "ie" };
             self.replace("ies", stem);
-        } else if self.ends("s") && !self.ends("us") && !self.ends("ss") {
+        } else if self.ends_with("s") && !self.ends_with("us") && !self.ends_with("ss") {
             let end = self.letters.len().saturating_sub(2);
             if self.letters[..end].iter().copied().any(is_vowel) {
                 self.letters.pop();
@@ -145,10 +146,10 @@ impl Word {
         }
     }
 
-    fn tense(&mut self) {
+    fn step_1b(&mut self) {
         let endings = ["eed", "eedly", "ed", "edly", "ing", "ingly"];
-        let Some(ending) = self.longest(endings.into_iter()) else { return };
-        let before = self.before(ending);
+        let Some(ending) = self.longest_suffix(endings.into_iter()) else { return };
+        let before = self.len_without(ending);
         if ending.starts_with("eed") {
             if before >= self.regions[0] {
                 self.replace(ending, "ee");
@@ -159,7 +160,7 @@ impl Word {
             return;
         }
         self.letters.truncate(before);
-        if ["at", "bl", "iz"].into_iter().any(|ending| self.ends(ending)) {
+        if ["at", "bl", "iz"].into_iter().any(|ending| self.ends_with(ending)) {
             self.letters.push('e');
         } else if self.last(1) == self.last(2)
             && self
@@ -172,9 +173,9 @@ impl Word {
         }
     }
 
-    fn derived(&mut self) {
-        if let Some(ending) = self.longest(STEP_2.iter().map(|(ending, _)| *ending))
-            && self.before(ending) >= self.regions[0]
+    fn steps_2_to_4(&mut self) {
+        if let Some(ending) = self.longest_suffix(STEP_2.iter().map(|(ending, _)| *ending))
+            && self.len_without(ending) >= self.regions[0]
         {
             let before = self.last(ending.len() + 1);
             let fits = match ending {
@@ -183,48 +184,56 @@ impl Word {
                 _ => true,
             };
             if fits {
-                let by = STEP_2.iter().find(|(other, _)| *other == ending).expect("it is one of them").1;
-                self.replace(ending, by);
+                let replacement = STEP_2
+                    .iter()
+                    .find(|(other, _)| *other == ending)
+                    .expect("the suffix comes from this table")
+                    .1;
+                self.replace(ending, replacement);
             }
         }
-        if let Some(ending) = self.longest(STEP_3.iter().map(|(ending, _)| *ending))
-            && self.before(ending) >= self.regions[0]
-            && (ending != "ative" || self.before(ending) >= self.regions[1])
+        if let Some(ending) = self.longest_suffix(STEP_3.iter().map(|(ending, _)| *ending))
+            && self.len_without(ending) >= self.regions[0]
+            && (ending != "ative" || self.len_without(ending) >= self.regions[1])
         {
-            let by = STEP_3.iter().find(|(other, _)| *other == ending).expect("it is one of them").1;
-            self.replace(ending, by);
+            let replacement = STEP_3
+                .iter()
+                .find(|(other, _)| *other == ending)
+                .expect("the suffix comes from this table")
+                .1;
+            self.replace(ending, replacement);
         }
-        if let Some(ending) = self.longest(STEP_4.into_iter())
-            && self.before(ending) >= self.regions[1]
+        if let Some(ending) = self.longest_suffix(STEP_4.into_iter())
+            && self.len_without(ending) >= self.regions[1]
             && (ending != "ion" || matches!(self.last(4), Some('s' | 't')))
         {
             self.replace(ending, "");
         }
     }
 
-    fn last_letter(&mut self) {
+    fn step_5(&mut self) {
         let end = self.letters.len().saturating_sub(1);
         let is_in = |region: usize| end >= self.regions[region];
-        let goes = match self.last(1) {
+        let should_remove = match self.last(1) {
             Some('e') => is_in(1) || is_in(0) && !self.is_short(end),
             Some('l') => is_in(1) && self.last(2) == Some('l'),
             _ => false,
         };
-        if goes {
+        if should_remove {
             self.letters.pop();
         }
     }
 }
 
-/// Where the letters behind the first consonant that follows a vowel begin.
-fn region(letters: &[char], from: usize) -> usize {
+/// Returns the offset after the first non-vowel that follows a vowel, searching from `from`.
+fn region_start(letters: &[char], from: usize) -> usize {
     let found = (from + 1..letters.len()).find(|at| is_vowel(letters[at - 1]) && !is_vowel(letters[*at]));
     found.map_or(letters.len(), |at| at + 1)
 }
 
-/// The stem of a word in lower case.
+/// Returns the stem of a lowercase word.
 pub fn stem(word: &str) -> String {
-    if let Some((_, stem)) = IRREGULAR.iter().find(|(known, _)| *known == word) {
+    if let Some((_, stem)) = IRREGULAR.iter().find(|(special, _)| *special == word) {
         return (*stem).to_owned();
     }
     let mut letters: Vec<char> = word.chars().collect();
@@ -234,31 +243,31 @@ pub fn stem(word: &str) -> String {
     if letters[0] == '\'' {
         letters.remove(0);
     }
-    // As a consonant it is written in upper case.
+    // Mark a `y` that acts as a consonant by writing it as `Y`.
     for at in 0..letters.len() {
         interrupt::checkpoint();
         if letters[at] == 'y' && (at == 0 || is_vowel(letters[at - 1])) {
             letters[at] = 'Y';
         }
     }
-    let known = ["gener", "commun", "arsen"].into_iter().find(|known| word.starts_with(known));
-    let first = known.map_or_else(|| region(&letters, 0), str::len);
-    let regions = [first, region(&letters, first)];
-    let mut word = Word { letters, regions };
-    if let Some(ending) = word.longest(["'", "'s", "'s'"].into_iter()) {
+    let special = ["gener", "commun", "arsen"].into_iter().find(|special| word.starts_with(special));
+    let first = special.map_or_else(|| region_start(&letters, 0), str::len);
+    let regions = [first, region_start(&letters, first)];
+    let mut word = Stemmer { letters, regions };
+    if let Some(ending) = word.longest_suffix(["'", "'s", "'s'"].into_iter()) {
         word.replace(ending, "");
     }
-    word.plural();
-    if !WHOLE.iter().any(|whole| word.letters.len() == whole.len() && word.ends(whole)) {
-        word.tense();
+    word.step_1a();
+    if !INVARIANT_AFTER_1A.iter().any(|whole| word.letters.len() == whole.len() && word.ends_with(whole)) {
+        word.step_1b();
         if matches!(word.last(1), Some('y' | 'Y'))
             && word.letters.len() > 2
             && word.last(2).is_some_and(|letter| !is_vowel(letter))
         {
             word.replace("y", "i");
         }
-        word.derived();
-        word.last_letter();
+        word.steps_2_to_4();
+        word.step_5();
     }
     word.letters.into_iter().map(|letter| if letter == 'Y' { 'y' } else { letter }).collect()
 }

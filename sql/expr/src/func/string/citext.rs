@@ -1,21 +1,23 @@
-//! Functions that look for texts in a `citext`, whose case does not count: those over text would find fewer.
+//! Case-insensitive overloads of the string search functions, for the `citext` extension. Without
+//! them, a call would resolve to the case-sensitive `text` version.
 
 use std::cmp::Ordering;
 
 use super::super::args::*;
 use super::super::table::TableFunction;
 use super::super::{Body, Builtin};
-use super::regexp::{all, first, pieces, replace_by_flags, split_to_array};
+use super::regexp::{regexp_match, regexp_matches, replace_by_flags, split_to_array, split_to_table};
 use super::{position, translate};
 use crate::Result;
 use crate::expr::EvalContext;
 use crate::interrupt;
 use crate::types::builtin::{Citext, Int4, Text, TextArray};
-use crate::types::letters::{to_lower, to_upper};
+use crate::types::case_mapping::{to_lower, to_upper};
 use crate::types::{Datum, compare};
 
-/// The arguments of a function over text, with flags that say that case does not count, unless `c` among them says it does.
-fn folding(args: &[Datum], flags_at: usize) -> Vec<Datum> {
+/// Returns `args` with `i` added to the flags at index `flags_at`, unless the flags contain `c`
+/// (case-sensitive).
+fn with_ignore_case(args: &[Datum], flags_at: usize) -> Vec<Datum> {
     let mut args = args.to_vec();
     let flags = args.get(flags_at).map_or("", text);
     if !flags.contains('c') {
@@ -26,8 +28,8 @@ fn folding(args: &[Datum], flags_at: usize) -> Vec<Datum> {
     args
 }
 
-/// A pattern that matches a text itself.
-fn literal(value: &Datum) -> Datum {
+/// Escapes a string so that, as a regular expression, it matches only itself.
+fn escape_regex(value: &Datum) -> Datum {
     let mut pattern = String::new();
     for c in text(value).chars() {
         interrupt::checkpoint();
@@ -40,68 +42,73 @@ fn literal(value: &Datum) -> Datum {
 }
 
 fn replace(c: &EvalContext, a: &[Datum]) -> Result<Datum> {
-    replace_by_flags(c, &[a[0].clone(), literal(&a[1]), a[2].clone(), Datum::text("gi")])
+    replace_by_flags(c, &[a[0].clone(), escape_regex(&a[1]), a[2].clone(), Datum::text("gi")])
 }
 
 fn split_part(c: &EvalContext, a: &[Datum]) -> Result<Datum> {
-    let parts = split_to_array(c, &[a[0].clone(), literal(&a[1]), Datum::text("i")])?;
+    let parts = split_to_array(c, &[a[0].clone(), escape_regex(&a[1]), Datum::text("i")])?;
     let part = usize::try_from(int4(&a[2])).ok().and_then(|n| array(&parts).items.get(n.checked_sub(1)?));
     Ok(part.cloned().unwrap_or(Datum::Null))
 }
 
-fn order(a: &[Datum]) -> Ordering {
+fn citext_cmp(a: &[Datum]) -> Ordering {
     compare(&a[0], &a[1], Citext)
 }
 
 pub(super) static FUNCTIONS: &[Builtin] = &[
-    Builtin::new("citext_cmp", &[Citext, Citext], Int4, Body::Plain(|a| Ok(Datum::Int4(order(a) as i32)))),
+    Builtin::new(
+        "citext_cmp",
+        &[Citext, Citext],
+        Int4,
+        Body::Plain(|a| Ok(Datum::Int4(citext_cmp(a) as i32))),
+    ),
     Builtin::new(
         "citext_smaller",
         &[Citext, Citext],
         Citext,
-        Body::Plain(|a| Ok(a[usize::from(order(a).is_ge())].clone())),
+        Body::Plain(|a| Ok(a[usize::from(citext_cmp(a).is_ge())].clone())),
     ),
     Builtin::new(
         "citext_larger",
         &[Citext, Citext],
         Citext,
-        Body::Plain(|a| Ok(a[usize::from(order(a).is_le())].clone())),
+        Body::Plain(|a| Ok(a[usize::from(citext_cmp(a).is_le())].clone())),
     ),
     Builtin::new(
         "regexp_match",
         &[Citext, Citext],
         TextArray,
-        Body::Context(|c, a| first(c, &folding(a, 2))),
+        Body::Context(|c, a| regexp_match(c, &with_ignore_case(a, 2))),
     ),
     Builtin::new(
         "regexp_match",
         &[Citext, Citext, Text],
         TextArray,
-        Body::Context(|c, a| first(c, &folding(a, 2))),
+        Body::Context(|c, a| regexp_match(c, &with_ignore_case(a, 2))),
     ),
     Builtin::new(
         "regexp_replace",
         &[Citext, Citext, Text],
         Text,
-        Body::Context(|c, a| replace_by_flags(c, &folding(a, 3))),
+        Body::Context(|c, a| replace_by_flags(c, &with_ignore_case(a, 3))),
     ),
     Builtin::new(
         "regexp_replace",
         &[Citext, Citext, Text, Text],
         Text,
-        Body::Context(|c, a| replace_by_flags(c, &folding(a, 3))),
+        Body::Context(|c, a| replace_by_flags(c, &with_ignore_case(a, 3))),
     ),
     Builtin::new(
         "regexp_split_to_array",
         &[Citext, Citext],
         TextArray,
-        Body::Context(|c, a| split_to_array(c, &folding(a, 2))),
+        Body::Context(|c, a| split_to_array(c, &with_ignore_case(a, 2))),
     ),
     Builtin::new(
         "regexp_split_to_array",
         &[Citext, Citext, Text],
         TextArray,
-        Body::Context(|c, a| split_to_array(c, &folding(a, 2))),
+        Body::Context(|c, a| split_to_array(c, &with_ignore_case(a, 2))),
     ),
     Builtin::new(
         "strpos",
@@ -125,24 +132,24 @@ pub(super) static FUNCTIONS: &[Builtin] = &[
 
 pub(in crate::func) static SETS: &[TableFunction] = &[
     TableFunction::new("regexp_matches", &[Citext, Citext], &[("regexp_matches", TextArray)], |c, a| {
-        all(c, &folding(a, 2))
+        regexp_matches(c, &with_ignore_case(a, 2))
     }),
     TableFunction::new(
         "regexp_matches",
         &[Citext, Citext, Text],
         &[("regexp_matches", TextArray)],
-        |c, a| all(c, &folding(a, 2)),
+        |c, a| regexp_matches(c, &with_ignore_case(a, 2)),
     ),
     TableFunction::new(
         "regexp_split_to_table",
         &[Citext, Citext],
         &[("regexp_split_to_table", Text)],
-        |c, a| pieces(c, &folding(a, 2)),
+        |c, a| split_to_table(c, &with_ignore_case(a, 2)),
     ),
     TableFunction::new(
         "regexp_split_to_table",
         &[Citext, Citext, Text],
         &[("regexp_split_to_table", Text)],
-        |c, a| pieces(c, &folding(a, 2)),
+        |c, a| split_to_table(c, &with_ignore_case(a, 2)),
     ),
 ];

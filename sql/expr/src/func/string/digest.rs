@@ -1,4 +1,5 @@
-//! Digests.
+//! Message digests: the SQL functions `md5` and `sha224` to `sha512`, and the interruptible hash
+//! routines that `pgcrypto` and UUID generation also use.
 
 use md5::Md5;
 use ring::digest::{Context, SHA1_FOR_LEGACY_USE_ONLY};
@@ -10,13 +11,13 @@ use crate::interrupt;
 use crate::types::Datum;
 use crate::types::builtin::{Bytea, Text};
 
-fn hexadecimal(data: &[u8]) -> Datum {
+fn md5_hex(data: &[u8]) -> Datum {
     Datum::text(md5(data).iter().map(|byte| format!("{byte:02x}")).collect::<String>())
 }
 
 pub(super) static FUNCTIONS: &[Builtin] = &[
-    Builtin::new("md5", &[Text], Text, Body::Plain(|a| Ok(hexadecimal(text(&a[0]).as_bytes())))),
-    Builtin::new("md5", &[Bytea], Text, Body::Plain(|a| Ok(hexadecimal(bytea(&a[0]))))),
+    Builtin::new("md5", &[Text], Text, Body::Plain(|a| Ok(md5_hex(text(&a[0]).as_bytes())))),
+    Builtin::new("md5", &[Bytea], Text, Body::Plain(|a| Ok(md5_hex(bytea(&a[0]))))),
     Builtin::new("sha224", &[Bytea], Bytea, Body::Plain(|a| Ok(Datum::Bytea(sha224(bytea(&a[0])).into())))),
     Builtin::new("sha256", &[Bytea], Bytea, Body::Plain(|a| Ok(Datum::Bytea(sha256(bytea(&a[0])).into())))),
     Builtin::new("sha384", &[Bytea], Bytea, Body::Plain(|a| Ok(Datum::Bytea(sha384(bytea(&a[0])).into())))),
@@ -30,22 +31,18 @@ pub fn sha1(data: &[u8]) -> Vec<u8> {
     context.finish().as_ref().to_vec()
 }
 
-/// SHA-224, likewise.
 pub fn sha224(data: &[u8]) -> Vec<u8> {
     hasher_over::<Sha224>(data).finalize().to_vec()
 }
 
-/// SHA-256.
 pub fn sha256(data: &[u8]) -> Vec<u8> {
     hasher_over::<Sha256>(data).finalize().to_vec()
 }
 
-/// SHA-384.
 pub fn sha384(data: &[u8]) -> Vec<u8> {
     hasher_over::<Sha384>(data).finalize().to_vec()
 }
 
-/// SHA-512.
 pub fn sha512(data: &[u8]) -> Vec<u8> {
     hasher_over::<Sha512>(data).finalize().to_vec()
 }

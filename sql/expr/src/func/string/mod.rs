@@ -1,4 +1,6 @@
-//! Functions over text and bytea.
+//! String functions and operators for `text` and `bytea` (PostgreSQL manual, "String Functions and
+//! Operators"), and a few general ones such as `pg_typeof` and `pg_size_pretty`. Pattern matching,
+//! digests and Unicode functions are in submodules.
 
 mod bytes;
 mod citext;
@@ -16,15 +18,16 @@ use crate::expr::EvalContext;
 use crate::interrupt::{self, Interruptible};
 use crate::types::TypeKind;
 use crate::types::builtin::{Any, AnyElement, AnyNonArray, Bool, Bpchar, Bytea, Int4, Int8, Name, Text};
-use crate::types::encoding::{Encoding, Way};
+use crate::types::encoding::{ConversionDirection, Encoding};
 use crate::types::keyword::quote_identifier;
 use crate::types::numeric::{Numeric, write_text};
-use crate::types::regexp::posix;
-use crate::types::text::{MAX_TEXT, check_length, too_large};
-use crate::types::{Datum, TextContext, Type, letters, text_of};
+use crate::types::regexp::regex_engine;
+use crate::types::text::{MAX_TEXT_BYTES, check_length, too_large};
+use crate::types::{Datum, TextContext, Type, case_mapping, text_of};
 use crate::{Result, SqlError, SqlState};
 
-/// Checks the length of a text that is about to be built, and then copied into a datum.
+/// Checks the length of a string that is about to be built, and reserves memory for it and for its
+/// copy in a datum.
 fn reserve_text(bytes: usize) -> Result<()> {
     check_length(bytes)?;
     interrupt::reserve(2 * bytes);
@@ -32,38 +35,38 @@ fn reserve_text(bytes: usize) -> Result<()> {
 }
 
 /// `concat` and `concat_ws`.
-fn concatenated(parts: impl Iterator<Item = Arc<str>>, separator: &str) -> Result<Datum> {
+fn concat_with_separator(parts: impl Iterator<Item = Arc<str>>, separator: &str) -> Result<Datum> {
     let parts: Vec<_> = parts.collect();
     let bytes: usize = parts.iter().map(|part| part.len()).sum();
     reserve_text(bytes + separator.len() * parts.len().saturating_sub(1))?;
-    string(parts.join(separator))
+    text_datum(parts.join(separator))
 }
 
-fn string(value: impl Into<String>) -> Result<Datum> {
+fn text_datum(value: impl Into<String>) -> Result<Datum> {
     Ok(Datum::text(value.into()))
 }
 
-/// `||`: what doubles in a loop must not take all memory.
-fn joined(left: &str, right: &str) -> Result<Datum> {
+/// `||`. The length is checked first, so that a loop that doubles a string cannot exhaust memory.
+fn textcat(left: &str, right: &str) -> Result<Datum> {
     reserve_text(left.len() + right.len())?;
-    string([left, right].concat())
+    text_datum([left, right].concat())
 }
 
-fn count(n: usize) -> Result<Datum> {
+fn count_datum(n: usize) -> Result<Datum> {
     let out_of_range = |_| SqlError::new(SqlState::NUMERIC_OUT_OF_RANGE, "integer out of range");
     i32::try_from(n).map(Datum::Int4).map_err(out_of_range)
 }
 
-/// Byte position of the `n`th character (the end when there are fewer).
-fn byte_of(s: &str, n: usize) -> usize {
+/// Returns the byte offset of the character with index `n`, or the length of `s` if it is shorter.
+fn byte_offset(s: &str, n: usize) -> usize {
     if s.is_ascii() { n.min(s.len()) } else { s.char_indices().nth(n).map_or(s.len(), |(at, _)| at) }
 }
 
-fn characters(s: &str) -> usize {
+fn char_count(s: &str) -> usize {
     if s.is_ascii() { s.len() } else { s.chars().count() }
 }
 
-/// `substring(s from start for length)`; positions before 1 count against the length.
+/// `substring(s from start for length)`. Positions before 1 count toward the length.
 fn substring(s: &str, start: i32, length: Option<i32>) -> Result<&str> {
     let end = match length {
         Some(n) if n < 0 => {
@@ -73,43 +76,43 @@ fn substring(s: &str, start: i32, length: Option<i32>) -> Result<&str> {
         None => None,
     };
     let first = i64::from(start).max(1) - 1;
-    let from = byte_of(s, first as usize);
+    let from = byte_offset(s, first as usize);
     let to = match end {
         None => s.len(),
         Some(end) if end <= first + 1 => from,
-        Some(end) => from + byte_of(&s[from..], (end - 1 - first) as usize),
+        Some(end) => from + byte_offset(&s[from..], (end - 1 - first) as usize),
     };
     Ok(&s[from..to])
 }
 
 fn position(haystack: &str, needle: &str) -> i32 {
-    haystack.find(needle).map_or(0, |at| characters(&haystack[..at]) as i32 + 1)
+    haystack.find(needle).map_or(0, |at| char_count(&haystack[..at]) as i32 + 1)
 }
 
-/// The first `n` characters, or all but the last `-n`.
+/// Returns the first `n` characters, or all but the last `-n` if `n` is negative.
 fn left(s: &str, n: i32) -> &str {
-    let keep = if n >= 0 { n as usize } else { characters(s).saturating_sub(n.unsigned_abs() as usize) };
-    &s[..byte_of(s, keep)]
+    let keep = if n >= 0 { n as usize } else { char_count(s).saturating_sub(n.unsigned_abs() as usize) };
+    &s[..byte_offset(s, keep)]
 }
 
 fn right(s: &str, n: i32) -> &str {
-    let total = characters(s);
+    let total = char_count(s);
     let skip = if n >= 0 { total.saturating_sub(n as usize) } else { n.unsigned_abs() as usize };
-    &s[byte_of(s, skip)..]
+    &s[byte_offset(s, skip)..]
 }
 
-fn pad(s: &str, length: i32, fill: &str, at_left: bool) -> Result<Datum> {
+fn pad(s: &str, length: i32, fill: &str, is_left: bool) -> Result<Datum> {
     let length = length.max(0) as usize;
-    if length > MAX_TEXT / 4 {
+    if length > MAX_TEXT_BYTES / 4 {
         return Err(too_large());
     }
-    let have = characters(s);
-    if have >= length || fill.is_empty() {
-        return string(&s[..byte_of(s, length)]);
+    let current_len = char_count(s);
+    if current_len >= length || fill.is_empty() {
+        return text_datum(&s[..byte_offset(s, length)]);
     }
     reserve_text(length)?;
-    let padding: String = fill.chars().cycle().take(length - have).interruptible().collect();
-    string(if at_left { padding + s } else { [s, &padding].concat() })
+    let padding: String = fill.chars().cycle().take(length - current_len).interruptible().collect();
+    text_datum(if is_left { padding + s } else { [s, &padding].concat() })
 }
 
 fn trim<'a>(s: &'a str, set: &str, left: bool, right: bool) -> &'a str {
@@ -132,7 +135,7 @@ fn split_part(s: &str, separator: &str, n: i32) -> Result<Datum> {
         return Err(SqlError::new(SqlState::INVALID_PARAMETER_VALUE, "field position must not be zero"));
     }
     if separator.is_empty() {
-        return string(if n == 1 || n == -1 { s } else { "" });
+        return text_datum(if n == 1 || n == -1 { s } else { "" });
     }
     let index = n.unsigned_abs() as usize - 1;
     let part = if n > 0 {
@@ -140,7 +143,7 @@ fn split_part(s: &str, separator: &str, n: i32) -> Result<Datum> {
     } else {
         s.rsplit(separator).interruptible().nth(index)
     };
-    string(part.unwrap_or(""))
+    text_datum(part.unwrap_or(""))
 }
 
 fn translate(s: &str, from: &str, to: &str) -> String {
@@ -155,7 +158,7 @@ fn translate(s: &str, from: &str, to: &str) -> String {
         .collect()
 }
 
-/// A string literal.
+/// Quotes `s` as a SQL string literal.
 pub fn quote_literal(s: &str) -> String {
     let quoted = s.replace('\'', "''");
     if s.contains('\\') { format!("E'{}'", quoted.replace('\\', "\\\\")) } else { format!("'{quoted}'") }
@@ -167,7 +170,7 @@ fn chr(code: i32) -> Result<Datum> {
         Ok(0) => fail("null character not permitted".into()),
         Err(_) => Err(SqlError::new(SqlState::INVALID_PARAMETER_VALUE, "character number must be positive")),
         Ok(code) => match char::from_u32(code) {
-            Some(c) => string(c.to_string()),
+            Some(c) => text_datum(c.to_string()),
             None => fail(format!("requested character too large for encoding: {code}")),
         },
     }
@@ -176,11 +179,11 @@ fn chr(code: i32) -> Result<Datum> {
 fn repeat(s: &str, n: i32) -> Result<Datum> {
     let n = n.max(0) as usize;
     reserve_text(s.len().saturating_mul(n))?;
-    string(s.repeat(n))
+    text_datum(s.repeat(n))
 }
 
-/// Arguments of any type as text, NULLs left out.
-fn texts<'a>(
+/// Returns the text form of each non-NULL argument.
+fn non_null_texts<'a>(
     context: &'a crate::expr::EvalContext,
     types: &'a [Type],
     args: &'a [Datum],
@@ -188,7 +191,7 @@ fn texts<'a>(
     args.iter().zip(types).filter_map(|(value, ty)| text_of(value, *ty, &context.text))
 }
 
-/// `format(pattern, …)`: `%s`, `%I`, `%L`, `%%`, with positions and widths.
+/// `format(pattern, ...)`. Supports `%s`, `%I`, `%L` and `%%`, with argument positions and widths.
 fn format(context: &crate::expr::EvalContext, types: &[Type], args: &[Datum]) -> Result<Datum> {
     let invalid = |m: String| SqlError::new(SqlState::INVALID_PARAMETER_VALUE, m);
     let Datum::Text(pattern) = &args[0] else { return Ok(Datum::Null) };
@@ -215,7 +218,7 @@ fn format(context: &crate::expr::EvalContext, types: &[Type], args: &[Datum]) ->
         };
         let mut width = number(&mut rest);
         let mut position = None;
-        let mut at_left = false;
+        let mut is_left = false;
         if let Some(n) = width
             && rest.next_if_eq(&'$').is_some()
         {
@@ -226,24 +229,24 @@ fn format(context: &crate::expr::EvalContext, types: &[Type], args: &[Datum]) ->
             width = None;
         }
         if rest.next_if_eq(&'-').is_some() {
-            at_left = true;
+            is_left = true;
         }
-        // `*` takes the width from the arguments, where a negative one means the left.
+        // `*` takes the width from an argument. A negative width means left-justified.
         if rest.next_if_eq(&'*').is_some() {
-            let given = number(&mut rest);
-            if given.is_some() && rest.next_if_eq(&'$').is_none() {
+            let explicit_index = number(&mut rest);
+            if explicit_index.is_some() && rest.next_if_eq(&'$').is_none() {
                 return Err(invalid("width argument position must be ended by \"$\"".into()));
             }
-            if given == Some(0) {
+            if explicit_index == Some(0) {
                 return Err(invalid("format specifies argument 0, but arguments are numbered from 1".into()));
             }
-            let index = given.unwrap_or(next);
+            let index = explicit_index.unwrap_or(next);
             next = index.saturating_add(1);
             let value = args.get(index).ok_or_else(|| invalid("too few arguments for format()".into()))?;
-            let shown = text_of(value, types[index], &context.text);
-            let length = shown.map_or(Ok(0), |text| text.trim().parse::<i32>());
+            let formatted = text_of(value, types[index], &context.text);
+            let length = formatted.map_or(Ok(0), |text| text.trim().parse::<i32>());
             let length = length.map_err(|_| crate::types::text::invalid_syntax("integer", "width"))?;
-            at_left |= length < 0;
+            is_left |= length < 0;
             width = Some(length.unsigned_abs() as usize);
         }
         if width.is_none() {
@@ -263,9 +266,9 @@ fn format(context: &crate::expr::EvalContext, types: &[Type], args: &[Datum]) ->
         let Some(value) = args.get(index) else {
             return Err(invalid("too few arguments for format()".into()));
         };
-        let shown = text_of(value, types[index], &context.text);
-        let shown = match (kind, shown) {
-            ('s', shown) => shown.map_or(String::new(), |s| s.to_string()),
+        let formatted = text_of(value, types[index], &context.text);
+        let formatted = match (kind, formatted) {
+            ('s', formatted) => formatted.map_or(String::new(), |s| s.to_string()),
             ('L', None) => "NULL".to_owned(),
             ('L', Some(s)) => quote_literal(&s),
             (_, Some(s)) => quote_identifier(&s),
@@ -277,21 +280,21 @@ fn format(context: &crate::expr::EvalContext, types: &[Type], args: &[Datum]) ->
             }
         };
         let width = width.unwrap_or(0);
-        if width > MAX_TEXT / 4 {
+        if width > MAX_TEXT_BYTES / 4 {
             return Err(too_large());
         }
         interrupt::reserve(width);
-        let fill = width.saturating_sub(shown.chars().count());
-        if !at_left {
+        let fill = width.saturating_sub(formatted.chars().count());
+        if !is_left {
             out.extend(std::iter::repeat_n(' ', fill));
         }
-        out.push_str(&shown);
-        if at_left {
+        out.push_str(&formatted);
+        if is_left {
             out.extend(std::iter::repeat_n(' ', fill));
         }
         check_length(out.len())?;
     }
-    string(out)
+    text_datum(out)
 }
 
 fn encode(bytes: &[u8], encoding: &str) -> Result<Datum> {
@@ -338,7 +341,7 @@ fn encode(bytes: &[u8], encoding: &str) -> Result<Datum> {
         }
         _ => return Err(unknown_encoding(encoding)),
     }
-    string(String::from_utf8(out).expect("these encodings are ASCII"))
+    text_datum(String::from_utf8(out).expect("these encodings are ASCII"))
 }
 
 fn unknown_encoding(name: &str) -> SqlError {
@@ -421,24 +424,25 @@ macro_rules! t2 {
     };
 }
 
-/// What `value::text` gives: the output form, but a boolean in full.
+/// Returns the result of `value::text`. This is the output form, except that booleans are spelled
+/// out.
 fn cast_to_text(value: &Datum, ty: Type, context: &TextContext) -> Arc<str> {
     match value {
         Datum::Bool(true) => "true".into(),
         Datum::Bool(false) => "false".into(),
-        _ => text_of(value, ty, context).expect("strict functions get no NULL"),
+        _ => text_of(value, ty, context).expect("strict functions are not called with NULL"),
     }
 }
 
 static TEXTS: &[Builtin] = &[
-    t2!("textcat", Text, |s, t| joined(s, t)).operator("||"),
+    t2!("textcat", Text, |s, t| textcat(s, t)).operator("||"),
     Builtin::new(
         "textanycat",
         &[Text, AnyNonArray],
         Text,
         Body::Typed(|c, types, a| {
             let right = cast_to_text(&a[1], types[1], &c.text);
-            joined(text(&a[0]), &right)
+            textcat(text(&a[0]), &right)
         }),
     )
     .stable()
@@ -449,7 +453,7 @@ static TEXTS: &[Builtin] = &[
         Text,
         Body::Typed(|c, types, a| {
             let left = cast_to_text(&a[0], types[0], &c.text);
-            joined(&left, text(&a[1]))
+            textcat(&left, text(&a[1]))
         }),
     )
     .stable()
@@ -465,60 +469,60 @@ static TEXTS: &[Builtin] = &[
         }),
     )
     .operator("||"),
-    t1!("length", Int4, |s| count(characters(s))),
-    t1!("char_length", Int4, |s| count(characters(s))),
-    t1!("character_length", Int4, |s| count(characters(s))),
+    t1!("length", Int4, |s| count_datum(char_count(s))),
+    t1!("char_length", Int4, |s| count_datum(char_count(s))),
+    t1!("character_length", Int4, |s| count_datum(char_count(s))),
     Builtin::new(
         "length",
         &[Bpchar],
         Int4,
-        Body::Plain(|a| count(characters(crate::types::order::trim_blanks(text(&a[0]))))),
+        Body::Plain(|a| count_datum(char_count(crate::types::order::trim_blanks(text(&a[0]))))),
     ),
     Builtin::new(
         "char_length",
         &[Bpchar],
         Int4,
-        Body::Plain(|a| count(characters(crate::types::order::trim_blanks(text(&a[0]))))),
+        Body::Plain(|a| count_datum(char_count(crate::types::order::trim_blanks(text(&a[0]))))),
     ),
-    Builtin::new("length", &[Bytea], Int4, Body::Plain(|a| count(bytea(&a[0]).len()))),
-    t1!("octet_length", Int4, |s| count(s.len())),
-    Builtin::new("octet_length", &[Bpchar], Int4, Body::Plain(|a| count(text(&a[0]).len()))),
-    Builtin::new("octet_length", &[Bytea], Int4, Body::Plain(|a| count(bytea(&a[0]).len()))),
-    t1!("bit_length", Int4, |s| count(s.len() * 8)),
-    t1!("lower", Text, |s| string(letters::to_lower(s))),
-    t1!("upper", Text, |s| string(letters::to_upper(s))),
-    t1!("initcap", Text, |s| string(letters::capitalized(s))),
-    t1!("reverse", Text, |s| string(s.chars().rev().interruptible().collect::<String>())),
+    Builtin::new("length", &[Bytea], Int4, Body::Plain(|a| count_datum(bytea(&a[0]).len()))),
+    t1!("octet_length", Int4, |s| count_datum(s.len())),
+    Builtin::new("octet_length", &[Bpchar], Int4, Body::Plain(|a| count_datum(text(&a[0]).len()))),
+    Builtin::new("octet_length", &[Bytea], Int4, Body::Plain(|a| count_datum(bytea(&a[0]).len()))),
+    t1!("bit_length", Int4, |s| count_datum(s.len() * 8)),
+    t1!("lower", Text, |s| text_datum(case_mapping::to_lower(s))),
+    t1!("upper", Text, |s| text_datum(case_mapping::to_upper(s))),
+    t1!("initcap", Text, |s| text_datum(case_mapping::initcap(s))),
+    t1!("reverse", Text, |s| text_datum(s.chars().rev().interruptible().collect::<String>())),
     t1!("ascii", Int4, |s| Ok(Datum::Int4(s.chars().next().map_or(0, |c| c as i32)))),
     Builtin::new("chr", &[Int4], Text, Body::Plain(|a| chr(int4(&a[0])))),
     Builtin::new(
         "substring",
         &[Text, Int4],
         Text,
-        Body::Plain(|a| string(substring(text(&a[0]), int4(&a[1]), None)?)),
+        Body::Plain(|a| text_datum(substring(text(&a[0]), int4(&a[1]), None)?)),
     ),
     Builtin::new(
         "substring",
         &[Text, Int4, Int4],
         Text,
-        Body::Plain(|a| string(substring(text(&a[0]), int4(&a[1]), Some(int4(&a[2])))?)),
+        Body::Plain(|a| text_datum(substring(text(&a[0]), int4(&a[1]), Some(int4(&a[2])))?)),
     ),
     Builtin::new(
         "substr",
         &[Text, Int4],
         Text,
-        Body::Plain(|a| string(substring(text(&a[0]), int4(&a[1]), None)?)),
+        Body::Plain(|a| text_datum(substring(text(&a[0]), int4(&a[1]), None)?)),
     ),
     Builtin::new(
         "substr",
         &[Text, Int4, Int4],
         Text,
-        Body::Plain(|a| string(substring(text(&a[0]), int4(&a[1]), Some(int4(&a[2])))?)),
+        Body::Plain(|a| text_datum(substring(text(&a[0]), int4(&a[1]), Some(int4(&a[2])))?)),
     ),
     t2!("position", Int4, |s, t| Ok(Datum::Int4(position(s, t)))),
     t2!("strpos", Int4, |s, t| Ok(Datum::Int4(position(s, t)))),
-    Builtin::new("left", &[Text, Int4], Text, Body::Plain(|a| string(left(text(&a[0]), int4(&a[1]))))),
-    Builtin::new("right", &[Text, Int4], Text, Body::Plain(|a| string(right(text(&a[0]), int4(&a[1]))))),
+    Builtin::new("left", &[Text, Int4], Text, Body::Plain(|a| text_datum(left(text(&a[0]), int4(&a[1]))))),
+    Builtin::new("right", &[Text, Int4], Text, Body::Plain(|a| text_datum(right(text(&a[0]), int4(&a[1]))))),
     Builtin::new("lpad", &[Text, Int4], Text, Body::Plain(|a| pad(text(&a[0]), int4(&a[1]), " ", true))),
     Builtin::new(
         "lpad",
@@ -533,12 +537,12 @@ static TEXTS: &[Builtin] = &[
         Text,
         Body::Plain(|a| pad(text(&a[0]), int4(&a[1]), text(&a[2]), false)),
     ),
-    t1!("btrim", Text, |s| string(trim(s, " ", true, true))),
-    t1!("ltrim", Text, |s| string(trim(s, " ", true, false))),
-    t1!("rtrim", Text, |s| string(trim(s, " ", false, true))),
-    t2!("btrim", Text, |s, t| string(trim(s, t, true, true))),
-    t2!("ltrim", Text, |s, t| string(trim(s, t, true, false))),
-    t2!("rtrim", Text, |s, t| string(trim(s, t, false, true))),
+    t1!("btrim", Text, |s| text_datum(trim(s, " ", true, true))),
+    t1!("ltrim", Text, |s| text_datum(trim(s, " ", true, false))),
+    t1!("rtrim", Text, |s| text_datum(trim(s, " ", false, true))),
+    t2!("btrim", Text, |s, t| text_datum(trim(s, t, true, true))),
+    t2!("ltrim", Text, |s, t| text_datum(trim(s, t, true, false))),
+    t2!("rtrim", Text, |s, t| text_datum(trim(s, t, false, true))),
     Builtin::new(
         "replace",
         &[Text, Text, Text],
@@ -546,7 +550,7 @@ static TEXTS: &[Builtin] = &[
         Body::Plain(|a| {
             let (s, from, to) = (text(&a[0]), text(&a[1]), text(&a[2]));
             if from.is_empty() {
-                return string(s);
+                return text_datum(s);
             }
             if to.len() > from.len() {
                 let grown = s.matches(from).interruptible().count().saturating_mul(to.len() - from.len());
@@ -557,14 +561,14 @@ static TEXTS: &[Builtin] = &[
                 out.extend([&s[copied..at], to]);
                 copied = at + from.len();
             }
-            string(out + &s[copied..])
+            text_datum(out + &s[copied..])
         }),
     ),
     Builtin::new(
         "translate",
         &[Text, Text, Text],
         Text,
-        Body::Plain(|a| string(translate(text(&a[0]), text(&a[1]), text(&a[2])))),
+        Body::Plain(|a| text_datum(translate(text(&a[0]), text(&a[1]), text(&a[2])))),
     ),
     Builtin::new(
         "overlay",
@@ -576,7 +580,7 @@ static TEXTS: &[Builtin] = &[
         "overlay",
         &[Text, Text, Int4],
         Text,
-        Body::Plain(|a| overlay(text(&a[0]), text(&a[1]), int4(&a[2]), characters(text(&a[1])) as i32)),
+        Body::Plain(|a| overlay(text(&a[0]), text(&a[1]), int4(&a[2]), char_count(text(&a[1])) as i32)),
     ),
     Builtin::new("repeat", &[Text, Int4], Text, Body::Plain(|a| repeat(text(&a[0]), int4(&a[1])))),
     Builtin::new(
@@ -586,31 +590,36 @@ static TEXTS: &[Builtin] = &[
         Body::Plain(|a| split_part(text(&a[0]), text(&a[1]), int4(&a[2]))),
     ),
     t2!("starts_with", Bool, |s, t| Ok(Datum::Bool(s.starts_with(t)))).operator("^@"),
-    Builtin::new("concat", &[Any], Text, Body::Typed(|c, types, a| concatenated(texts(c, types, a), "")))
-        .stable()
-        .sees_null()
-        .variadic(),
+    Builtin::new(
+        "concat",
+        &[Any],
+        Text,
+        Body::Typed(|c, types, a| concat_with_separator(non_null_texts(c, types, a), "")),
+    )
+    .stable()
+    .non_strict()
+    .variadic(),
     Builtin::new(
         "concat_ws",
         &[Text, Any],
         Text,
         Body::Typed(|c, types, a| {
             let Datum::Text(separator) = &a[0] else { return Ok(Datum::Null) };
-            concatenated(texts(c, &types[1..], &a[1..]), separator)
+            concat_with_separator(non_null_texts(c, &types[1..], &a[1..]), separator)
         }),
     )
     .stable()
-    .sees_null()
+    .non_strict()
     .variadic(),
-    Builtin::new("format", &[Text], Text, Body::Typed(format)).stable().sees_null(),
-    Builtin::new("format", &[Text, Any], Text, Body::Typed(format)).stable().sees_null().variadic(),
-    t1!("quote_ident", Text, |s| string(quote_identifier(s))),
-    t1!("quote_literal", Text, |s| string(quote_literal(s))),
+    Builtin::new("format", &[Text], Text, Body::Typed(format)).stable().non_strict(),
+    Builtin::new("format", &[Text, Any], Text, Body::Typed(format)).stable().non_strict().variadic(),
+    t1!("quote_ident", Text, |s| text_datum(quote_identifier(s))),
+    t1!("quote_literal", Text, |s| text_datum(quote_literal(s))),
     Builtin::new(
         "quote_literal",
         &[AnyElement],
         Text,
-        Body::Typed(|c, types, a| string(quote_literal(&cast_to_text(&a[0], types[0], &c.text)))),
+        Body::Typed(|c, types, a| text_datum(quote_literal(&cast_to_text(&a[0], types[0], &c.text)))),
     )
     .stable(),
     Builtin::new(
@@ -618,50 +627,60 @@ static TEXTS: &[Builtin] = &[
         &[Text],
         Text,
         Body::Plain(|a| match &a[0] {
-            Datum::Text(s) => string(quote_literal(s)),
-            _ => string("NULL"),
+            Datum::Text(s) => text_datum(quote_literal(s)),
+            _ => text_datum("NULL"),
         }),
     )
-    .sees_null(),
+    .non_strict(),
     Builtin::new(
         "quote_nullable",
         &[AnyElement],
         Text,
         Body::Typed(|c, types, a| match &a[0] {
-            Datum::Null => string("NULL"),
-            value => string(quote_literal(&cast_to_text(value, types[0], &c.text))),
+            Datum::Null => text_datum("NULL"),
+            value => text_datum(quote_literal(&cast_to_text(value, types[0], &c.text))),
         }),
     )
     .stable()
-    .sees_null(),
+    .non_strict(),
     Builtin::new("encode", &[Bytea, Text], Text, Body::Plain(|a| encode(bytea(&a[0]), text(&a[1])))),
     Builtin::new("decode", &[Text, Text], Bytea, Body::Plain(|a| decode(text(&a[0]), text(&a[1])))),
     Builtin::new(
         "convert_from",
         &[Bytea, Name],
         Text,
-        Body::Plain(|a| string(crate::types::binary::utf8(&charset(&a[1])?.text(bytea(&a[0]), Way::In)?)?)),
+        Body::Plain(|a| {
+            text_datum(crate::types::binary::validate_utf8(
+                &lookup_encoding(&a[1])?.convert_text(bytea(&a[0]), ConversionDirection::FromClient)?,
+            )?)
+        }),
     ),
     Builtin::new(
         "convert_to",
         &[Text, Name],
         Bytea,
-        Body::Plain(|a| Ok(Datum::Bytea(charset(&a[1])?.text(text(&a[0]).as_bytes(), Way::Out)?.into()))),
+        Body::Plain(|a| {
+            Ok(Datum::Bytea(
+                lookup_encoding(&a[1])?
+                    .convert_text(text(&a[0]).as_bytes(), ConversionDirection::ToClient)?
+                    .into(),
+            ))
+        }),
     ),
 ];
 
-fn charset(name: &Datum) -> Result<Encoding> {
+fn lookup_encoding(name: &Datum) -> Result<Encoding> {
     let name = text(name);
-    Encoding::named(name).ok_or_else(|| SqlError::unsupported(format!("encoding \"{name}\"")))
+    Encoding::from_name(name).ok_or_else(|| SqlError::unsupported(format!("encoding \"{name}\"")))
 }
 
-fn overlay(s: &str, with: &str, start: i32, length: i32) -> Result<Datum> {
+fn overlay(s: &str, replacement: &str, start: i32, length: i32) -> Result<Datum> {
     if start <= 0 {
         return Err(SqlError::new(SqlState::SUBSTRING_ERROR, "negative substring length not allowed"));
     }
     let head = substring(s, 1, Some(start - 1))?;
     let tail = substring(s, start.saturating_add(length), None)?;
-    string([head, with, tail].concat())
+    text_datum([head, replacement, tail].concat())
 }
 
 static OTHERS: &[Builtin] = &[
@@ -671,7 +690,7 @@ static OTHERS: &[Builtin] = &[
         TypeKind::Regtype,
         Body::Typed(|_, types, _| Ok(Datum::Oid(types[0].oid()))),
     )
-    .sees_null(),
+    .non_strict(),
     Builtin::new(
         "pg_column_size",
         &[Any],
@@ -679,26 +698,36 @@ static OTHERS: &[Builtin] = &[
         Body::Typed(|c, types, a| {
             let mut out = Vec::new();
             crate::types::write_binary(&a[0], types[0], &c.text, &mut out);
-            count(out.len() + if types[0].kind.info().length < 0 { 4 } else { 0 })
+            count_datum(out.len() + if types[0].kind.info().length < 0 { 4 } else { 0 })
         }),
     ),
-    Builtin::new("num_nulls", &[Any], Int4, Body::Plain(|a| count(a.iter().filter(|d| d.is_null()).count())))
-        .sees_null()
-        .variadic(),
+    Builtin::new(
+        "num_nulls",
+        &[Any],
+        Int4,
+        Body::Plain(|a| count_datum(a.iter().filter(|d| d.is_null()).count())),
+    )
+    .non_strict()
+    .variadic(),
     Builtin::new(
         "num_nonnulls",
         &[Any],
         Int4,
-        Body::Plain(|a| count(a.iter().filter(|d| !d.is_null()).count())),
+        Body::Plain(|a| count_datum(a.iter().filter(|d| !d.is_null()).count())),
     )
-    .sees_null()
+    .non_strict()
     .variadic(),
-    Builtin::new("pg_size_pretty", &[Int8], Text, Body::Plain(|a| string(size_pretty(int8(&a[0]))))),
-    Builtin::new("pg_size_pretty", &[TypeKind::Numeric], Text, Body::Plain(|a| size_of_any(numeric(&a[0])))),
+    Builtin::new("pg_size_pretty", &[Int8], Text, Body::Plain(|a| text_datum(size_pretty(int8(&a[0]))))),
+    Builtin::new(
+        "pg_size_pretty",
+        &[TypeKind::Numeric],
+        Text,
+        Body::Plain(|a| size_pretty_numeric(numeric(&a[0]))),
+    ),
     Builtin::new("pg_size_bytes", &[Text], Int8, Body::Plain(|a| size_bytes(text(&a[0])))),
 ];
 
-/// The bytes that a size such as `1.5 GB` has.
+/// `pg_size_bytes`: converts a size such as `1.5 GB` to bytes.
 fn size_bytes(size: &str) -> Result<Datum> {
     const UNITS: [&str; 6] = ["bytes", "kB", "MB", "GB", "TB", "PB"];
     let invalid = || SqlError::new(SqlState::INVALID_PARAMETER_VALUE, format!("invalid size: \"{size}\""));
@@ -707,7 +736,7 @@ fn size_bytes(size: &str) -> Result<Datum> {
     let (number, unit) = trimmed.split_at(trimmed.find(|c| !is_number(c)).unwrap_or(trimmed.len()));
     let unit = unit.trim_start();
     let number = crate::types::numeric::parse(number).ok().flatten().ok_or_else(invalid)?;
-    let power = match UNITS.iter().position(|known| known.eq_ignore_ascii_case(unit)) {
+    let power = match UNITS.iter().position(|candidate| candidate.eq_ignore_ascii_case(unit)) {
         _ if unit.is_empty() => 0,
         Some(power) => power,
         None => {
@@ -720,18 +749,18 @@ fn size_bytes(size: &str) -> Result<Datum> {
     Ok(Datum::Int8(bytes.round(0)?.to_i64("bigint")?))
 }
 
-/// A size that need not be whole, which only bytes tell.
-fn size_of_any(size: &Numeric) -> Result<Datum> {
+/// `pg_size_pretty(numeric)`. A fractional part is shown only if the unit is bytes.
+fn size_pretty_numeric(size: &Numeric) -> Result<Datum> {
     let whole = size.trunc(0)?.to_i64("bigint")?;
     if whole.unsigned_abs() >= 10 * 1024 {
-        return string(size_pretty(whole));
+        return text_datum(size_pretty(whole));
     }
     let mut text = Vec::new();
     write_text(size, &mut text);
-    string(format!("{} bytes", String::from_utf8_lossy(&text)))
+    text_datum(format!("{} bytes", String::from_utf8_lossy(&text)))
 }
 
-/// A size in the largest unit in which it is at least 10,240 of the next smaller one's steps.
+/// `pg_size_pretty`: formats a size in the smallest unit in which it is below 10,240.
 fn size_pretty(size: i64) -> String {
     let mut value = size;
     let mut last = "bytes";
@@ -741,7 +770,7 @@ fn size_pretty(size: i64) -> String {
         if value.unsigned_abs() < limit as u64 || unit == "PB" {
             break;
         }
-        // Half-units are kept so that the last step can round.
+        // Keep one extra bit of precision for the final rounding.
         value = if i == 0 { value / 512 } else { value / 1024 };
     }
     if last != "bytes" {
@@ -775,5 +804,5 @@ pub use pattern::like_prefix;
 
 /// Whether a text has a match of a regular expression.
 pub(super) fn matches_regex(context: &EvalContext, text: &str, pattern: &str, flags: &str) -> Result<bool> {
-    posix::pattern(context, pattern, flags)?.is_match(text)
+    regex_engine::prepare_search(context, pattern, flags)?.is_match(text)
 }

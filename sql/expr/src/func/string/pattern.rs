@@ -1,72 +1,75 @@
-//! LIKE, SIMILAR TO and the operators of regular expressions.
+//! Pattern matching operators: `LIKE`, `ILIKE`, `SIMILAR TO`, the POSIX operators (`~`, `~*`) and
+//! the pattern forms of `substring`.
 
 use super::super::args::*;
 use super::super::{Body, Builtin};
 use crate::expr::EvalContext;
 use crate::interrupt::{self, Interruptible};
 use crate::types::builtin::{Bool, Bpchar, Bytea, Citext, Name, Text};
-use crate::types::regexp::posix::pattern;
-use crate::types::{Datum, letters};
+use crate::types::regexp::regex_engine::prepare_search;
+use crate::types::{Datum, case_mapping};
 use crate::{Result, SqlError, SqlState};
 
-enum Step {
+enum LikeToken {
     /// `%`
     Any,
     /// `_`
     One,
     Literal(char),
-    /// An escape character with nothing behind it: an error when a character meets it.
-    Dangling,
+    /// An escape character at the end of the pattern. It is an error only if matching reaches it
+    /// with text left.
+    TrailingEscape,
 }
 
-/// A LIKE pattern cut into steps.
-fn steps(pattern: &str, escape: Option<char>) -> Vec<Step> {
-    interrupt::reserve(pattern.len() * size_of::<Step>());
+/// Splits a `LIKE` pattern into tokens.
+fn tokenize_like(pattern: &str, escape: Option<char>) -> Vec<LikeToken> {
+    interrupt::reserve(pattern.len() * size_of::<LikeToken>());
     let mut out = Vec::with_capacity(pattern.len());
     let mut characters = pattern.chars();
     while let Some(c) = characters.next() {
         interrupt::checkpoint();
         out.push(if Some(c) == escape {
-            characters.next().map_or(Step::Dangling, Step::Literal)
+            characters.next().map_or(LikeToken::TrailingEscape, LikeToken::Literal)
         } else {
             match c {
-                '%' => Step::Any,
-                '_' => Step::One,
-                c => Step::Literal(c),
+                '%' => LikeToken::Any,
+                '_' => LikeToken::One,
+                c => LikeToken::Literal(c),
             }
         });
     }
     out
 }
 
-/// Whether a text matches a LIKE pattern: greedy with one point of return, linear in practice.
-fn matches(text: &str, steps: &[Step], fold: bool) -> Result<bool> {
-    let same = |a: char, b: char| a == b || (fold && letters::lower(a) == letters::lower(b));
+/// Matches a text against a `LIKE` pattern. Only the most recent `%` is a backtracking point, so
+/// the running time is linear in typical cases.
+fn match_like(text: &str, tokens: &[LikeToken], ignore_case: bool) -> Result<bool> {
+    let same = |a: char, b: char| a == b || (ignore_case && case_mapping::lower(a) == case_mapping::lower(b));
     let mut rest = text.chars();
     let mut at = 0;
-    // Where the last % stands, and the text it has not swallowed yet.
+    // The token after the last `%`, and the text that this `%` has not consumed.
     let mut retry: Option<(usize, std::str::Chars<'_>)> = None;
     loop {
         interrupt::checkpoint();
-        match steps.get(at) {
-            Some(Step::Any) => {
+        match tokens.get(at) {
+            Some(LikeToken::Any) => {
                 at += 1;
                 retry = Some((at, rest.clone()));
                 continue;
             }
-            Some(step) => {
+            Some(token) => {
                 let mut peek = rest.clone();
-                let matched = match (peek.next(), step) {
+                let matched = match (peek.next(), token) {
                     (None, _) => return Ok(false),
-                    (Some(_), Step::Dangling) => {
+                    (Some(_), LikeToken::TrailingEscape) => {
                         return Err(SqlError::new(
                             SqlState::INVALID_ESCAPE,
                             "LIKE pattern must not end with escape character",
                         ));
                     }
-                    (Some(_), Step::One) => true,
-                    (Some(c), Step::Literal(l)) => same(c, *l),
-                    (Some(_), Step::Any) => unreachable!("handled above"),
+                    (Some(_), LikeToken::One) => true,
+                    (Some(c), LikeToken::Literal(l)) => same(c, *l),
+                    (Some(_), LikeToken::Any) => unreachable!("handled above"),
                 };
                 if matched {
                     rest = peek;
@@ -77,7 +80,7 @@ fn matches(text: &str, steps: &[Step], fold: bool) -> Result<bool> {
             None if rest.as_str().is_empty() => return Ok(true),
             None => {}
         }
-        // Let the last % swallow one character more.
+        // Backtrack: let the last `%` consume one more character.
         let Some((after, from)) = &mut retry else { return Ok(false) };
         if from.next().is_none() {
             return Ok(false);
@@ -87,9 +90,9 @@ fn matches(text: &str, steps: &[Step], fold: bool) -> Result<bool> {
     }
 }
 
-fn like(text: &str, pattern: &str, escape: Option<char>, fold: bool) -> Result<bool> {
-    // The common patterns without a general match.
-    if !fold && !pattern.contains(['_', '\\']) && escape == Some('\\') {
+fn like(text: &str, pattern: &str, escape: Option<char>, ignore_case: bool) -> Result<bool> {
+    // Fast paths for exact, prefix, suffix and substring patterns.
+    if !ignore_case && !pattern.contains(['_', '\\']) && escape == Some('\\') {
         let inner = pattern.trim_matches('%');
         if !inner.contains('%') {
             let (open_start, open_end) = (pattern.starts_with('%'), pattern.ends_with('%'));
@@ -102,7 +105,7 @@ fn like(text: &str, pattern: &str, escape: Option<char>, fold: bool) -> Result<b
             });
         }
     }
-    matches(text, &steps(pattern, escape), fold)
+    match_like(text, &tokenize_like(pattern, escape), ignore_case)
 }
 
 fn bytes_like(value: &[u8], pattern: &[u8]) -> Result<bool> {
@@ -110,13 +113,13 @@ fn bytes_like(value: &[u8], pattern: &[u8]) -> Result<bool> {
     like(&latin(value), &latin(pattern), Some('\\'), false)
 }
 
-/// The text that everything matching a LIKE pattern begins with: what an index range can use.
+/// Returns the fixed prefix of a `LIKE` pattern, from which the planner can derive an index range.
 pub fn like_prefix(pattern: &str) -> String {
-    let literal = |step: &Step| match step {
-        Step::Literal(c) => Some(*c),
+    let literal = |token: &LikeToken| match token {
+        LikeToken::Literal(c) => Some(*c),
         _ => None,
     };
-    steps(pattern, Some('\\')).iter().map_while(literal).collect()
+    tokenize_like(pattern, Some('\\')).iter().map_while(literal).collect()
 }
 
 fn escape_character(escape: &str) -> Result<Option<char>> {
@@ -128,9 +131,11 @@ fn escape_character(escape: &str) -> Result<Option<char>> {
     }
 }
 
-/// A pattern of SIMILAR TO as a regular expression for the whole text. Separators (an escaped `"`) part it in three, of which
-/// the middle one is the group: the first takes as little as it can, the others as much.
-fn similar(pattern: &str, escape: Option<char>) -> Result<String> {
+/// Translates a `SIMILAR TO` pattern to an anchored regular expression.
+///
+/// Two separators (the escape character followed by `"`) divide it into three parts. The middle
+/// part becomes the capturing group. The first part is non-greedy, and the others are greedy.
+fn similar_to_regex(pattern: &str, escape: Option<char>) -> Result<String> {
     let mut out = String::from("^(?:");
     let mut in_class = false;
     let mut separators = 0;
@@ -184,18 +189,20 @@ fn similar(pattern: &str, escape: Option<char>) -> Result<String> {
         })
 }
 
-/// First group of the first match, or the match.
-fn regexp_substring(c: &EvalContext, source: &str, of: &str) -> Result<Datum> {
-    let Some(groups) = pattern(c, of, "")?.groups(source, 0)? else { return Ok(Datum::Null) };
-    Ok(item(source, &groups[usize::from(groups.len() > 1)]))
+/// Returns the first group of the first match, or the whole match if the pattern has no groups.
+fn regexp_substring(c: &EvalContext, source: &str, regex_text: &str) -> Result<Datum> {
+    let Some(groups) = prepare_search(c, regex_text, "")?.captures(source, 0)? else {
+        return Ok(Datum::Null);
+    };
+    Ok(group_datum(source, &groups[usize::from(groups.len() > 1)]))
 }
 
-fn item(source: &str, place: &Option<std::ops::Range<usize>>) -> Datum {
-    place.clone().map_or(Datum::Null, |place| Datum::text(&source[place]))
+fn group_datum(source: &str, span: &Option<std::ops::Range<usize>>) -> Datum {
+    span.clone().map_or(Datum::Null, |span| Datum::text(&source[span]))
 }
 
 fn is_match(c: &EvalContext, args: &[Datum], flags: &str) -> Result<bool> {
-    pattern(c, text(&args[1]), flags)?.is_match(text(&args[0]))
+    prepare_search(c, text(&args[1]), flags)?.is_match(text(&args[0]))
 }
 
 macro_rules! patterns {
@@ -238,7 +245,7 @@ patterns! {
 }
 
 static OTHERS: &[Builtin] = &[
-    // The pattern with another escape character, rewritten for the operators: LIKE … ESCAPE.
+    // `LIKE ... ESCAPE`: rewrites the pattern to use a backslash as its escape character.
     Builtin::new(
         "like_escape",
         &[Text, Text],
@@ -265,13 +272,13 @@ static OTHERS: &[Builtin] = &[
         "similar_to_escape",
         &[Text],
         Text,
-        Body::Plain(|a| similar(text(&a[0]), Some('\\')).map(Datum::text)),
+        Body::Plain(|a| similar_to_regex(text(&a[0]), Some('\\')).map(Datum::text)),
     ),
     Builtin::new(
         "similar_to_escape",
         &[Text, Text],
         Text,
-        Body::Plain(|a| similar(text(&a[0]), escape_character(text(&a[1]))?).map(Datum::text)),
+        Body::Plain(|a| similar_to_regex(text(&a[0]), escape_character(text(&a[1]))?).map(Datum::text)),
     ),
     Builtin::new(
         "bytealike",
@@ -298,8 +305,8 @@ static OTHERS: &[Builtin] = &[
         &[Text, Text, Text],
         Text,
         Body::Context(|c, a| {
-            let of = similar(text(&a[1]), escape_character(text(&a[2]))?)?;
-            regexp_substring(c, text(&a[0]), &of)
+            let regex_text = similar_to_regex(text(&a[1]), escape_character(text(&a[2]))?)?;
+            regexp_substring(c, text(&a[0]), &regex_text)
         }),
     ),
 ];

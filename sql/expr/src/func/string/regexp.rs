@@ -1,30 +1,37 @@
-//! The functions named `regexp_…`.
+//! The `regexp_*` functions (PostgreSQL manual, "POSIX Regular Expressions").
 
 use super::super::args::*;
 use super::super::table::{Rows, TableFunction};
 use super::super::{Body, Builtin};
-use super::byte_of;
+use super::byte_offset;
 use crate::expr::EvalContext;
 use crate::types::Datum;
 use crate::types::builtin::{Bool, Int4, Text, TextArray};
-use crate::types::regexp::posix::{Groups, Search, pattern};
+use crate::types::regexp::regex_engine::{CaptureGroups, RegexSearch, prepare_search};
 use crate::{Result, SqlError, SqlState};
 
-fn invalid(name: &str, value: i32) -> SqlError {
+fn invalid_parameter(name: &str, value: i32) -> SqlError {
     SqlError::new(
         SqlState::INVALID_PARAMETER_VALUE,
         format!("invalid value for parameter \"{name}\": {value}"),
     )
 }
 
-/// An integer argument, which has a least value, or its default.
-fn number(args: &[Datum], at: usize, name: &str, least: i32, default: i32) -> Result<usize> {
+/// Returns the integer argument at index `at`, or `default` if it is omitted. Fails if it is below
+/// `min`.
+fn int_arg(args: &[Datum], at: usize, name: &str, min: i32, default: i32) -> Result<usize> {
     let value = args.get(at).map_or(default, int4);
-    if value < least { Err(invalid(name, value)) } else { Ok(value as usize) }
+    if value < min { Err(invalid_parameter(name, value)) } else { Ok(value as usize) }
 }
 
-/// The pattern with the flags at a place of the arguments. Functions that look for one match take no `g`.
-fn compiled<'c>(c: &'c EvalContext, args: &[Datum], flags_at: usize, function: &str) -> Result<Search<'c>> {
+/// Compiles the pattern `args[1]` with the flags at index `flags_at`, for a function that rejects
+/// the flag `g`.
+fn compile_non_global<'c>(
+    c: &'c EvalContext,
+    args: &[Datum],
+    flags_at: usize,
+    function: &str,
+) -> Result<RegexSearch<'c>> {
     let flags = args.get(flags_at).map_or("", text);
     if flags.contains('g') {
         let message = format!("{function}() does not support the \"global\" option");
@@ -34,24 +41,25 @@ fn compiled<'c>(c: &'c EvalContext, args: &[Datum], flags_at: usize, function: &
             _ => error,
         });
     }
-    pattern(c, text(&args[1]), flags)
+    prepare_search(c, text(&args[1]), flags)
 }
 
-fn item(source: &str, place: &Option<std::ops::Range<usize>>) -> Datum {
-    place.clone().map_or(Datum::Null, |place| Datum::text(&source[place]))
+fn group_datum(source: &str, span: &Option<std::ops::Range<usize>>) -> Datum {
+    span.clone().map_or(Datum::Null, |span| Datum::text(&source[span]))
 }
 
-/// The groups of a match, or all of it where there are none.
-fn items(source: &str, groups: &Groups) -> Datum {
+/// Returns the groups of a match as an array, or the whole match if the pattern has no groups.
+fn groups_array(source: &str, groups: &CaptureGroups) -> Datum {
     let items = &groups[usize::from(groups.len() > 1)..];
-    Datum::array(Text, items.iter().map(|place| item(source, place)).collect())
+    Datum::array(Text, items.iter().map(|span| group_datum(source, span)).collect())
 }
 
-/// `regexp_replace` from a character on: the `n`th match, or all of them (0).
-fn replaced(c: &EvalContext, args: &[Datum], flags: &str, start: usize, n: usize) -> Result<Datum> {
+/// Replaces the `n`th match, or all if `n` is 0, searching from the 1-based character position
+/// `start`.
+fn replace_matches(c: &EvalContext, args: &[Datum], flags: &str, start: usize, n: usize) -> Result<Datum> {
     let source = text(&args[0]);
-    let from = byte_of(source, start - 1);
-    pattern(c, text(&args[1]), flags)?.replace(source, text(&args[2]), from, n).map(Datum::text)
+    let from = byte_offset(source, start - 1);
+    prepare_search(c, text(&args[1]), flags)?.replace(source, text(&args[2]), from, n).map(Datum::text)
 }
 
 pub(super) fn replace_by_flags(c: &EvalContext, args: &[Datum]) -> Result<Datum> {
@@ -62,64 +70,71 @@ pub(super) fn replace_by_flags(c: &EvalContext, args: &[Datum]) -> Result<Datum>
             "If you meant to use regexp_replace() with a start parameter, cast the fourth argument to integer explicitly.",
         ));
     }
-    replaced(c, args, flags, 1, usize::from(!flags.contains('g')))
+    replace_matches(c, args, flags, 1, usize::from(!flags.contains('g')))
 }
 
 fn replace_from(c: &EvalContext, args: &[Datum]) -> Result<Datum> {
-    let start = number(args, 3, "start", 1, 1)?;
-    let n = number(args, 4, "n", 0, 1)?;
-    replaced(c, args, args.get(5).map_or("", text), start, n)
+    let start = int_arg(args, 3, "start", 1, 1)?;
+    let n = int_arg(args, 4, "n", 0, 1)?;
+    replace_matches(c, args, args.get(5).map_or("", text), start, n)
 }
 
-/// The `n`th match from a character on.
-fn nth(source: &str, of: &Search<'_>, start: usize, n: usize) -> Result<Option<Groups>> {
-    let first = of.matches(source, byte_of(source, start - 1)).take(n).collect::<Result<Vec<_>>>();
+/// Returns the `n`th match, searching from the 1-based character position `start`.
+fn nth_match(
+    source: &str,
+    search: &RegexSearch<'_>,
+    start: usize,
+    n: usize,
+) -> Result<Option<CaptureGroups>> {
+    let first = search.matches(source, byte_offset(source, start - 1)).take(n).collect::<Result<Vec<_>>>();
     first.map(|mut first| if first.len() == n { first.pop() } else { None })
 }
 
-fn count(c: &EvalContext, args: &[Datum]) -> Result<Datum> {
-    let start = number(args, 2, "start", 1, 1)?;
+fn regexp_count(c: &EvalContext, args: &[Datum]) -> Result<Datum> {
+    let start = int_arg(args, 2, "start", 1, 1)?;
     let source = text(&args[0]);
-    let pattern = compiled(c, args, 3, "regexp_count")?;
-    let mut found = pattern.matches(source, byte_of(source, start - 1));
+    let pattern = compile_non_global(c, args, 3, "regexp_count")?;
+    let mut found = pattern.matches(source, byte_offset(source, start - 1));
     found.try_fold(0, |count, groups| groups.map(|_| count + 1)).map(Datum::Int4)
 }
 
-fn instr(c: &EvalContext, args: &[Datum]) -> Result<Datum> {
-    let start = number(args, 2, "start", 1, 1)?;
-    let n = number(args, 3, "n", 1, 1)?;
-    let end = number(args, 4, "endoption", 0, 0)?;
+fn regexp_instr(c: &EvalContext, args: &[Datum]) -> Result<Datum> {
+    let start = int_arg(args, 2, "start", 1, 1)?;
+    let n = int_arg(args, 3, "n", 1, 1)?;
+    let end = int_arg(args, 4, "endoption", 0, 0)?;
     if end > 1 {
-        return Err(invalid("endoption", end as i32));
+        return Err(invalid_parameter("endoption", end as i32));
     }
-    let group = number(args, 6, "subexpr", 0, 0)?;
+    let group = int_arg(args, 6, "subexpr", 0, 0)?;
     let source = text(&args[0]);
-    let found = nth(source, &compiled(c, args, 5, "regexp_instr")?, start, n)?;
-    let place = found.and_then(|groups| groups.get(group).cloned().flatten());
+    let found = nth_match(source, &compile_non_global(c, args, 5, "regexp_instr")?, start, n)?;
+    let span = found.and_then(|groups| groups.get(group).cloned().flatten());
     let characters = |at: usize| source[..at].chars().count() as i32 + 1;
-    Ok(Datum::Int4(place.map_or(0, |place| characters(if end == 1 { place.end } else { place.start }))))
+    Ok(Datum::Int4(span.map_or(0, |span| characters(if end == 1 { span.end } else { span.start }))))
 }
 
-fn substr(c: &EvalContext, args: &[Datum]) -> Result<Datum> {
-    let start = number(args, 2, "start", 1, 1)?;
-    let n = number(args, 3, "n", 1, 1)?;
-    let group = number(args, 5, "subexpr", 0, 0)?;
+fn regexp_substr(c: &EvalContext, args: &[Datum]) -> Result<Datum> {
+    let start = int_arg(args, 2, "start", 1, 1)?;
+    let n = int_arg(args, 3, "n", 1, 1)?;
+    let group = int_arg(args, 5, "subexpr", 0, 0)?;
     let source = text(&args[0]);
-    let found = nth(source, &compiled(c, args, 4, "regexp_substr")?, start, n)?;
-    Ok(found.and_then(|groups| groups.get(group).map(|place| item(source, place))).unwrap_or(Datum::Null))
+    let found = nth_match(source, &compile_non_global(c, args, 4, "regexp_substr")?, start, n)?;
+    Ok(found
+        .and_then(|groups| groups.get(group).map(|span| group_datum(source, span)))
+        .unwrap_or(Datum::Null))
 }
 
-pub(super) fn first(c: &EvalContext, args: &[Datum]) -> Result<Datum> {
-    let found = compiled(c, args, 2, "regexp_match")?.groups(text(&args[0]), 0)?;
-    Ok(found.map_or(Datum::Null, |groups| items(text(&args[0]), &groups)))
+pub(super) fn regexp_match(c: &EvalContext, args: &[Datum]) -> Result<Datum> {
+    let found = compile_non_global(c, args, 2, "regexp_match")?.captures(text(&args[0]), 0)?;
+    Ok(found.map_or(Datum::Null, |groups| groups_array(text(&args[0]), &groups)))
 }
 
-fn like(c: &EvalContext, args: &[Datum]) -> Result<Datum> {
-    compiled(c, args, 2, "regexp_like")?.is_match(text(&args[0])).map(Datum::Bool)
+fn regexp_like(c: &EvalContext, args: &[Datum]) -> Result<Datum> {
+    compile_non_global(c, args, 2, "regexp_like")?.is_match(text(&args[0])).map(Datum::Bool)
 }
 
 fn split(c: &EvalContext, args: &[Datum], function: &str) -> Result<Vec<Datum>> {
-    let pieces = compiled(c, args, 2, function)?;
+    let pieces = compile_non_global(c, args, 2, function)?;
     Ok(pieces.split(text(&args[0]))?.into_iter().map(Datum::text).collect())
 }
 
@@ -127,7 +142,7 @@ pub(super) fn split_to_array(c: &EvalContext, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::array(Text, split(c, args, "regexp_split_to_array")?))
 }
 
-/// The functions that take from two to all of their arguments.
+/// Defines one overload per argument list, to cover the optional arguments.
 macro_rules! regexps {
     ($($name:literal $result:ident $body:ident [$($args:tt)*];)*) => {
         pub(super) static FUNCTIONS: &[&[Builtin]] = &[$(&[$(regexps!(@one $name $result $body $args)),*]),*];
@@ -141,40 +156,50 @@ regexps! {
     "regexp_replace" Text replace_by_flags [[Text Text Text Text]];
     "regexp_replace" Text replace_from
         [[Text Text Text] [Text Text Text Int4] [Text Text Text Int4 Int4] [Text Text Text Int4 Int4 Text]];
-    "regexp_count" Int4 count [[Text Text] [Text Text Int4] [Text Text Int4 Text]];
-    "regexp_instr" Int4 instr
+    "regexp_count" Int4 regexp_count [[Text Text] [Text Text Int4] [Text Text Int4 Text]];
+    "regexp_instr" Int4 regexp_instr
         [[Text Text] [Text Text Int4] [Text Text Int4 Int4] [Text Text Int4 Int4 Int4] [Text Text Int4 Int4 Int4 Text]
             [Text Text Int4 Int4 Int4 Text Int4]];
-    "regexp_substr" Text substr
+    "regexp_substr" Text regexp_substr
         [[Text Text] [Text Text Int4] [Text Text Int4 Int4] [Text Text Int4 Int4 Text] [Text Text Int4 Int4 Text Int4]];
-    "regexp_match" TextArray first [[Text Text] [Text Text Text]];
-    "regexp_like" Bool like [[Text Text] [Text Text Text]];
+    "regexp_match" TextArray regexp_match [[Text Text] [Text Text Text]];
+    "regexp_like" Bool regexp_like [[Text Text] [Text Text Text]];
     "regexp_split_to_array" TextArray split_to_array [[Text Text] [Text Text Text]];
 }
 
-pub(super) fn all(c: &EvalContext, args: &[Datum]) -> Result<Rows> {
+pub(super) fn regexp_matches(c: &EvalContext, args: &[Datum]) -> Result<Rows> {
     let source = text(&args[0]);
     let flags = args.get(2).map_or("", text);
-    let most = if flags.contains('g') { usize::MAX } else { 1 };
-    let found = pattern(c, text(&args[1]), flags)?;
-    let rows = found.matches(source, 0).take(most).map(|groups| Ok(items(source, &groups?)));
+    let limit = if flags.contains('g') { usize::MAX } else { 1 };
+    let found = prepare_search(c, text(&args[1]), flags)?;
+    let rows = found.matches(source, 0).take(limit).map(|groups| Ok(groups_array(source, &groups?)));
     let rows = rows.collect::<Result<Vec<Datum>>>()?;
     Ok(Box::new(rows.into_iter().map(|row| Ok(vec![row]))))
 }
 
-pub(super) fn pieces(c: &EvalContext, args: &[Datum]) -> Result<Rows> {
+pub(super) fn split_to_table(c: &EvalContext, args: &[Datum]) -> Result<Rows> {
     let rows = split(c, args, "regexp_split_to_table")?;
     Ok(Box::new(rows.into_iter().map(|row| Ok(vec![row]))))
 }
 
 pub(in crate::func) static SETS: &[TableFunction] = &[
-    TableFunction::new("regexp_matches", &[Text, Text], &[("regexp_matches", TextArray)], all),
-    TableFunction::new("regexp_matches", &[Text, Text, Text], &[("regexp_matches", TextArray)], all),
-    TableFunction::new("regexp_split_to_table", &[Text, Text], &[("regexp_split_to_table", Text)], pieces),
+    TableFunction::new("regexp_matches", &[Text, Text], &[("regexp_matches", TextArray)], regexp_matches),
+    TableFunction::new(
+        "regexp_matches",
+        &[Text, Text, Text],
+        &[("regexp_matches", TextArray)],
+        regexp_matches,
+    ),
+    TableFunction::new(
+        "regexp_split_to_table",
+        &[Text, Text],
+        &[("regexp_split_to_table", Text)],
+        split_to_table,
+    ),
     TableFunction::new(
         "regexp_split_to_table",
         &[Text, Text, Text],
         &[("regexp_split_to_table", Text)],
-        pieces,
+        split_to_table,
     ),
 ];

@@ -1,28 +1,29 @@
-//! Names, characters and normal forms: `parse_ident`, `unistr`, `normalize`.
+//! `parse_ident`, `unistr`, and Unicode normalization (`normalize`, `IS NORMALIZED`).
 
 use unicode_normalization::UnicodeNormalization;
 
 use super::super::args::*;
 use super::super::{Body, Builtin};
 use crate::interrupt::{self, Interruptible};
-use crate::parse::lex::{BadEscape, unescaped};
+use crate::parse::lex::{UnicodeEscapeError, decode_unicode_escapes};
 use crate::types::Datum;
 use crate::types::builtin::{Bool, Text, TextArray};
 use crate::{Result, SqlError, SqlState};
 
-fn refused(message: String) -> SqlError {
+fn invalid_parameter(message: String) -> SqlError {
     SqlError::new(SqlState::INVALID_PARAMETER_VALUE, message)
 }
 
-/// The parts of a qualified name. `is_strict`: nothing may follow it.
+/// Splits a qualified name into its identifiers. With `is_strict`, trailing characters are an
+/// error.
 fn parse_ident(name: &str, is_strict: bool) -> Result<Datum> {
-    let invalid = || refused(format!("string is not a valid identifier: \"{name}\""));
+    let invalid = || invalid_parameter(format!("string is not a valid identifier: \"{name}\""));
     let blank = |c: char| c.is_ascii_whitespace();
     let mut parts = Vec::new();
     let mut rest = name.trim_start_matches(blank);
-    let mut is_behind_dot = false;
+    let mut after_dot = false;
     loop {
-        let (part, behind) = if let Some(quoted) = rest.strip_prefix('"') {
+        let (part, after) = if let Some(quoted) = rest.strip_prefix('"') {
             let mut part = String::new();
             let mut from = quoted;
             loop {
@@ -44,26 +45,26 @@ fn parse_ident(name: &str, is_strict: bool) -> Result<Datum> {
             }
             (part, from)
         } else {
-            let starts = |c: char| c.is_ascii_alphabetic() || c == '_' || !c.is_ascii();
-            let belongs = |c: char| starts(c) || c.is_ascii_digit() || c == '$';
-            if !rest.starts_with(starts) {
+            let is_ident_start = |c: char| c.is_ascii_alphabetic() || c == '_' || !c.is_ascii();
+            let is_ident_char = |c: char| is_ident_start(c) || c.is_ascii_digit() || c == '$';
+            if !rest.starts_with(is_ident_start) {
                 return Err(if rest.starts_with('.') {
                     invalid().detail("No valid identifier before \".\".")
-                } else if is_behind_dot {
+                } else if after_dot {
                     invalid().detail("No valid identifier after \".\".")
                 } else {
                     invalid()
                 });
             }
-            let (part, behind) = rest.split_at(rest.find(|c: char| !belongs(c)).unwrap_or(rest.len()));
-            (part.to_ascii_lowercase(), behind)
+            let (part, after) = rest.split_at(rest.find(|c: char| !is_ident_char(c)).unwrap_or(rest.len()));
+            (part.to_ascii_lowercase(), after)
         };
         parts.push(Datum::text(part));
-        rest = behind.trim_start_matches(blank);
+        rest = after.trim_start_matches(blank);
         match rest.strip_prefix('.') {
-            Some(behind) => {
-                is_behind_dot = true;
-                rest = behind.trim_start_matches(blank);
+            Some(after) => {
+                after_dot = true;
+                rest = after.trim_start_matches(blank);
             }
             None if rest.is_empty() || !is_strict => return Ok(Datum::array(Text, parts)),
             None => return Err(invalid()),
@@ -73,21 +74,23 @@ fn parse_ident(name: &str, is_strict: bool) -> Result<Datum> {
 
 fn unistr(text: &str) -> Result<Datum> {
     let syntax = |message: &str| SqlError::new(SqlState::SYNTAX_ERROR, message.to_owned());
-    unescaped(text, '\\', true).map(Datum::text).map_err(|wrong| match wrong {
-        BadEscape::Form => syntax("invalid Unicode escape")
+    decode_unicode_escapes(text, '\\', true).map(Datum::text).map_err(|error| match error {
+        UnicodeEscapeError::Malformed => syntax("invalid Unicode escape")
             .hint("Unicode escapes must be \\XXXX, \\+XXXXXX, \\uXXXX, or \\UXXXXXXXX."),
-        BadEscape::Pair => syntax("invalid Unicode surrogate pair"),
-        BadEscape::Code(code) => refused(format!("invalid Unicode code point: {code:04X}")),
+        UnicodeEscapeError::InvalidSurrogate => syntax("invalid Unicode surrogate pair"),
+        UnicodeEscapeError::InvalidCodePoint(code) => {
+            invalid_parameter(format!("invalid Unicode code point: {code:04X}"))
+        }
     })
 }
 
-fn normalized(text: &str, form: &str) -> Result<String> {
+fn normalize(text: &str, form: &str) -> Result<String> {
     Ok(match form.to_ascii_uppercase().as_str() {
         "NFC" => text.chars().interruptible().nfc().collect(),
         "NFD" => text.chars().interruptible().nfd().collect(),
         "NFKC" => text.chars().interruptible().nfkc().collect(),
         "NFKD" => text.chars().interruptible().nfkd().collect(),
-        _ => return Err(refused(format!("invalid normalization form: {form}"))),
+        _ => return Err(invalid_parameter(format!("invalid normalization form: {form}"))),
     })
 }
 
@@ -100,28 +103,23 @@ pub(super) static FUNCTIONS: &[Builtin] = &[
         Body::Plain(|a| parse_ident(text(&a[0]), boolean(&a[1]))),
     ),
     Builtin::new("unistr", &[Text], Text, Body::Plain(|a| unistr(text(&a[0])))),
-    Builtin::new(
-        "normalize",
-        &[Text],
-        Text,
-        Body::Plain(|a| normalized(text(&a[0]), "NFC").map(Datum::text)),
-    ),
+    Builtin::new("normalize", &[Text], Text, Body::Plain(|a| normalize(text(&a[0]), "NFC").map(Datum::text))),
     Builtin::new(
         "normalize",
         &[Text, Text],
         Text,
-        Body::Plain(|a| normalized(text(&a[0]), text(&a[1])).map(Datum::text)),
+        Body::Plain(|a| normalize(text(&a[0]), text(&a[1])).map(Datum::text)),
     ),
     Builtin::new(
         "is_normalized",
         &[Text],
         Bool,
-        Body::Plain(|a| Ok(Datum::Bool(normalized(text(&a[0]), "NFC")? == text(&a[0])))),
+        Body::Plain(|a| Ok(Datum::Bool(normalize(text(&a[0]), "NFC")? == text(&a[0])))),
     ),
     Builtin::new(
         "is_normalized",
         &[Text, Text],
         Bool,
-        Body::Plain(|a| Ok(Datum::Bool(normalized(text(&a[0]), text(&a[1]))? == text(&a[0])))),
+        Body::Plain(|a| Ok(Datum::Bool(normalize(text(&a[0]), text(&a[1]))? == text(&a[0])))),
     ),
 ];

@@ -1,19 +1,18 @@
-//! Calls of functions, and their windows.
+//! Prints function calls and window specifications.
 
 use super::Printer;
-use super::expr::string;
-use crate::ast::{Exclusion, Expr, Frame, FrameBound, FunctionCall, Window};
-use crate::expr::deparse::VALUES;
+use super::expr::string_literal;
+use crate::ast::{Expr, Frame, FrameBound, FrameExclusion, FunctionCall, Window};
+use crate::expr::deparse::SQL_VALUE_FUNCTIONS;
 use crate::types::keyword::quote_identifier;
 use crate::types::name::routine_by_oid;
 
 impl Printer<'_> {
-    /// A function's call.
     pub(super) fn call(&mut self, call: &FunctionCall) {
         let name = call.name.name.as_str();
         if call.name.schema.as_deref() == Some("pg_catalog") {
-            if VALUES.contains(&name) || name == "current_schema" {
-                // In the catalog's text, too, these are words.
+            if SQL_VALUE_FUNCTIONS.contains(&name) || name == "current_schema" {
+                // These are keywords in the stored form too.
                 self.push(&name.to_ascii_uppercase());
                 if !call.args.is_empty() {
                     self.push("(");
@@ -22,17 +21,17 @@ impl Printer<'_> {
                 }
                 return;
             }
-            if !self.is_stored() && self.special(name, &call.args) {
+            if !self.is_stored() && self.special_syntax(name, &call.args) {
                 return;
             }
         }
-        let routine = self.notes.routines.get(&call.name.position).copied();
+        let routine = self.annotations.routines.get(&call.name.position).copied();
         let shown = routine.and_then(|oid| match self.is_stored() {
             true => Some(routine_by_oid(oid)),
             false => self.context.names.as_ref()?.routine(oid).map(|(name, _)| name),
         });
-        let shown =
-            shown.or_else(|| self.notes.types.get(&call.name.position).map(|(ty, _)| self.type_name(*ty)));
+        let shown = shown
+            .or_else(|| self.annotations.types.get(&call.name.position).map(|(ty, _)| self.type_name(*ty)));
         match (shown, call.name.schema.as_deref().filter(|s| self.is_stored() || *s != "pg_catalog")) {
             (Some(shown), _) => self.push(&shown),
             (None, Some(schema)) => {
@@ -79,7 +78,7 @@ impl Printer<'_> {
         if !window.partition_by.is_empty() {
             self.push(before);
             self.push("PARTITION BY ");
-            self.list(&window.partition_by, ", ", |printer, expr| printer.sorted_by(expr, &[]));
+            self.list(&window.partition_by, ", ", |printer, expr| printer.sort_expr(expr, &[]));
             before = " ";
         }
         if !window.order_by.is_empty() {
@@ -97,17 +96,17 @@ impl Printer<'_> {
     }
 
     fn frame(&mut self, frame: &Frame) {
-        self.out += &format!("{} {}", frame.unit.word(), if frame.is_between { "BETWEEN " } else { "" });
+        self.out += &format!("{} {}", frame.unit.keyword(), if frame.is_between { "BETWEEN " } else { "" });
         self.frame_bound(&frame.start, "UNBOUNDED PRECEDING");
         if frame.is_between {
             self.push(" AND ");
             self.frame_bound(&frame.end, "UNBOUNDED FOLLOWING");
         }
         self.push(match frame.exclusion {
-            Exclusion::NoOthers => "",
-            Exclusion::CurrentRow => " EXCLUDE CURRENT ROW",
-            Exclusion::Group => " EXCLUDE GROUP",
-            Exclusion::Ties => " EXCLUDE TIES",
+            FrameExclusion::NoOthers => "",
+            FrameExclusion::CurrentRow => " EXCLUDE CURRENT ROW",
+            FrameExclusion::Group => " EXCLUDE GROUP",
+            FrameExclusion::Ties => " EXCLUDE TIES",
         });
     }
 
@@ -118,25 +117,27 @@ impl Printer<'_> {
             FrameBound::Preceding(distance) => (distance, " PRECEDING"),
             FrameBound::Following(distance) => (distance, " FOLLOWING"),
         };
-        self.plain(distance);
+        self.expr_uncast(distance);
         self.push(word);
     }
 
-    /// Calls that SQL has a syntax for; false: it is none.
-    fn special(&mut self, name: &str, args: &[Expr]) -> bool {
-        // Words before the arguments, in their order.
+    /// Prints a call that has special SQL syntax, such as EXTRACT or TRIM. Returns false if the
+    /// function has none.
+    fn special_syntax(&mut self, name: &str, args: &[Expr]) -> bool {
+        // The arguments in order, each with the keywords that precede it.
         let parts: Vec<(&str, &Expr)> = match (name, args) {
-            ("extract", [field, from]) if string(field).is_some() => {
-                self.out += &format!("EXTRACT({} FROM ", quote_identifier(string(field).unwrap_or_default()));
-                self.plain(from);
+            ("extract", [field, from]) if string_literal(field).is_some() => {
+                self.out +=
+                    &format!("EXTRACT({} FROM ", quote_identifier(string_literal(field).unwrap_or_default()));
+                self.expr_uncast(from);
                 self.push(")");
                 return true;
             }
             ("timezone", [zone, time]) => {
                 self.push("(");
-                self.bare(time);
+                self.syntax_operand(time);
                 self.push(" AT TIME ZONE ");
-                self.bare(zone);
+                self.syntax_operand(zone);
                 self.push(")");
                 return true;
             }
@@ -144,25 +145,27 @@ impl Printer<'_> {
                 let parts = [("((", start), (", ", end), (") OVERLAPS (", other_start), (", ", other_end)];
                 for (word, arg) in parts {
                     self.push(word);
-                    self.plain(arg);
+                    self.expr_uncast(arg);
                 }
                 self.push("))");
                 return true;
             }
-            ("normalize", [text, form @ ..]) if form.iter().all(|form| string(form).is_some()) => {
+            ("normalize", [text, form @ ..]) if form.iter().all(|form| string_literal(form).is_some()) => {
                 self.push("NORMALIZE(");
-                self.plain(text);
-                for form in form.iter().filter_map(string) {
+                self.expr_uncast(text);
+                for form in form.iter().filter_map(string_literal) {
                     self.out += &format!(", {form}");
                 }
                 self.push(")");
                 return true;
             }
-            ("is_normalized", [text, form @ ..]) if form.iter().all(|form| string(form).is_some()) => {
+            ("is_normalized", [text, form @ ..])
+                if form.iter().all(|form| string_literal(form).is_some()) =>
+            {
                 self.push("(");
-                self.bare(text);
+                self.syntax_operand(text);
                 self.push(" IS ");
-                for form in form.iter().filter_map(string) {
+                for form in form.iter().filter_map(string_literal) {
                     self.out += &format!("{form} ");
                 }
                 self.push("NORMALIZED)");
@@ -170,9 +173,9 @@ impl Printer<'_> {
             }
             ("position", [text, part]) => {
                 self.push("POSITION((");
-                self.plain(part);
+                self.expr_uncast(part);
                 self.push(") IN (");
-                self.plain(text);
+                self.expr_uncast(text);
                 self.push("))");
                 return true;
             }
@@ -184,19 +187,19 @@ impl Printer<'_> {
                 };
                 self.out += &format!("TRIM({side} ");
                 for characters in rest {
-                    self.plain(characters);
+                    self.expr_uncast(characters);
                     self.push(" ");
                 }
                 self.push("FROM ");
-                self.plain(text);
+                self.expr_uncast(text);
                 self.push(")");
                 return true;
             }
-            ("substring", [text, pattern, escape]) if string(pattern).is_some() => {
+            ("substring", [text, pattern, escape]) if string_literal(pattern).is_some() => {
                 vec![("SUBSTRING(", text), (" SIMILAR ", pattern), (" ESCAPE ", escape)]
             }
-            // With a regular expression it is a plain call.
-            ("substring", [_, pattern]) if string(pattern).is_some() => return false,
+            // With a regular expression, it is printed as an ordinary call.
+            ("substring", [_, pattern]) if string_literal(pattern).is_some() => return false,
             ("substring", [text, from, count @ ..]) => {
                 let mut parts = vec![("SUBSTRING(", text), (" FROM ", from)];
                 parts.extend(count.iter().map(|count| (" FOR ", count)));
@@ -211,7 +214,7 @@ impl Printer<'_> {
         };
         for (word, arg) in parts {
             self.push(word);
-            self.plain(arg);
+            self.expr_uncast(arg);
         }
         self.push(")");
         true

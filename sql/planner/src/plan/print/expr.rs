@@ -1,7 +1,8 @@
-//! Expressions.
+//! Prints expressions.
 //!
-//! People see what PostgreSQL makes of them: BETWEEN as two comparisons, LIKE as an operator, conversions that nobody wrote. The catalog
-//! keeps the constructs, which plan better. Without [`super::Layout::pretty`] each operation has parentheses.
+//! The display form shows what PostgreSQL turns them into: BETWEEN as two comparisons, LIKE as an
+//! operator, and implicit casts. The stored form keeps the original constructs, which lead to
+//! better plans. Without [`super::Layout::pretty`], every operation is parenthesized.
 
 use super::Printer;
 use crate::ast::{ChainLink, Expr, ExprKind, FunctionCall, LikeKind, Literal, OperatorName, TypeName};
@@ -10,63 +11,65 @@ use crate::types::keyword::quote_identifier;
 use crate::types::name::operator_by_oid;
 use crate::types::{Category, Datum, Type, TypeKind, text_of};
 
-/// Longer chains of operators are not nested: that would be too deep to read back.
+/// Longer operator chains are stored without nested parentheses, which would be too deep to parse
+/// again.
 const MAX_NESTED: usize = 16;
 
-/// Kinds of operations, as far as they decide about parentheses.
+/// Classifies an expression for deciding whether it needs parentheses.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Kind {
-    /// A name, constant, call or what has delimiters of its own.
-    Word,
+enum NodeClass {
+    /// A name, constant, call, or other construct with its own delimiters.
+    Atom,
     Field,
-    /// An operator; of the arithmetic ones, which.
+    /// An operator, with its symbol if it is an arithmetic one.
     Operator(Option<char>),
-    /// `IS NULL`, a subquery and the like.
+    /// `IS NULL`, a subquery or a similar test.
     Test,
     And,
     Or,
     Not,
     Cast,
-    /// Always with parentheses.
+    /// Always parenthesized.
     Other,
 }
 
-impl Kind {
-    /// Whether it needs no parentheses as an operand. `first`: it is the left one.
-    fn is_simple_in(self, parent: Kind, first: bool) -> bool {
-        let is_logic = matches!(parent, Kind::And | Kind::Or | Kind::Not);
+impl NodeClass {
+    /// Returns true if no parentheses are needed as an operand of `parent`. `first` is true for the
+    /// left operand.
+    fn is_simple_in(self, parent: NodeClass, first: bool) -> bool {
+        let is_logic = matches!(parent, NodeClass::And | NodeClass::Or | NodeClass::Not);
         match self {
-            Kind::Word => true,
-            Kind::Field => parent != Kind::Field,
-            Kind::Operator(own) => match (own, parent) {
-                (Some(own), Kind::Operator(Some(parent))) => {
-                    let (is_weak, is_below_weak) = ("+-".contains(own), "+-".contains(parent));
-                    !is_weak && is_below_weak || is_weak == is_below_weak && first
+            NodeClass::Atom => true,
+            NodeClass::Field => parent != NodeClass::Field,
+            NodeClass::Operator(own) => match (own, parent) {
+                (Some(own), NodeClass::Operator(Some(parent))) => {
+                    let (is_additive, parent_is_additive) = ("+-".contains(own), "+-".contains(parent));
+                    !is_additive && parent_is_additive || is_additive == parent_is_additive && first
                 }
                 _ => is_logic,
             },
-            Kind::Test => is_logic,
-            Kind::And | Kind::Not => matches!(parent, Kind::And | Kind::Or),
-            Kind::Or => parent == Kind::Or,
-            Kind::Cast | Kind::Other => false,
+            NodeClass::Test => is_logic,
+            NodeClass::And | NodeClass::Not => matches!(parent, NodeClass::And | NodeClass::Or),
+            NodeClass::Or => parent == NodeClass::Or,
+            NodeClass::Cast | NodeClass::Other => false,
         }
     }
 }
 
-fn operator(symbol: &str) -> Kind {
-    Kind::Operator(symbol.chars().next().filter(|c| symbol.len() == 1 && "+-*/%".contains(*c)))
+fn operator_class(symbol: &str) -> NodeClass {
+    NodeClass::Operator(symbol.chars().next().filter(|c| symbol.len() == 1 && "+-*/%".contains(*c)))
 }
 
-/// A constant without the type that the catalog's text gives it.
-fn unlabeled(expr: &Expr) -> &Expr {
+/// Strips the cast that the stored form adds to a literal.
+fn strip_literal_cast(expr: &Expr) -> &Expr {
     match &expr.kind {
         ExprKind::Cast { operand, .. } if matches!(operand.kind, ExprKind::Literal(_)) => operand,
         _ => expr,
     }
 }
 
-/// The digits of `b101` and `x5`.
-fn binary(bits: &str) -> String {
+/// Returns the binary digits of a bit string literal such as `b101` or `x5`.
+fn binary_digits(bits: &str) -> String {
     match bits.strip_prefix(['x', 'X']) {
         Some(digits) => digits
             .chars()
@@ -77,14 +80,14 @@ fn binary(bits: &str) -> String {
     }
 }
 
-pub(super) fn string(expr: &Expr) -> Option<&str> {
-    match &unlabeled(expr).kind {
+pub(super) fn string_literal(expr: &Expr) -> Option<&str> {
+    match &strip_literal_cast(expr).kind {
         ExprKind::Literal(Literal::String(text)) => Some(text),
         _ => None,
     }
 }
 
-/// Whether an expression names a column, subqueries aside.
+/// Returns true if an expression references a column outside its subqueries.
 fn is_variable(expr: &Expr) -> bool {
     match &expr.kind {
         ExprKind::Column(_) => true,
@@ -98,68 +101,68 @@ fn is_variable(expr: &Expr) -> bool {
 }
 
 impl Printer<'_> {
-    /// The conversion of an expression that the text does not show, where people are to see it.
-    fn conversion(&self, expr: &Expr) -> Option<(Type, Type)> {
-        // A chain's own place is that of its first operator.
+    /// Returns the implicit cast on an expression, if it must be displayed.
+    fn implicit_cast(&self, expr: &Expr) -> Option<(Type, Type)> {
+        // A chain has the text position of its first operator.
         let is_long = matches!(&expr.kind, ExprKind::Chain { rest, .. } if rest.len() > 1);
-        self.notes.casts.get(&expr.position).copied().filter(|_| !self.is_stored() && !is_long)
+        self.annotations.casts.get(&expr.position).copied().filter(|_| !self.is_stored() && !is_long)
     }
 
-    pub(super) fn is_converted(&self, expr: &Expr) -> bool {
-        self.conversion(expr).is_some()
+    pub(super) fn has_implicit_cast(&self, expr: &Expr) -> bool {
+        self.implicit_cast(expr).is_some()
     }
 
-    /// Whether it is a column or a constant.
-    pub(super) fn is_word(&self, expr: &Expr) -> bool {
-        let is_word = matches!(unlabeled(expr).kind, ExprKind::Column(_) | ExprKind::Literal(_));
-        is_word && !self.is_converted(expr)
+    /// Returns true for a column or constant without an implicit cast.
+    pub(super) fn is_atom(&self, expr: &Expr) -> bool {
+        let is_word = matches!(strip_literal_cast(expr).kind, ExprKind::Column(_) | ExprKind::Literal(_));
+        is_word && !self.has_implicit_cast(expr)
     }
 
-    /// Whether it is a function's call, or was converted by one.
+    /// Returns true for a function call, or for an expression whose implicit cast calls a function.
     pub(super) fn is_call(&self, expr: &Expr) -> bool {
         let is_function = |(_, to): (Type, Type)| to.kind.category() != Category::String;
-        self.conversion(expr).map_or(matches!(expr.kind, ExprKind::Function(_)), is_function)
+        self.implicit_cast(expr).map_or(matches!(expr.kind, ExprKind::Function(_)), is_function)
     }
 
-    fn kind(&self, expr: &Expr, first: bool) -> Kind {
-        match self.conversion(expr) {
+    fn kind(&self, expr: &Expr, first: bool) -> NodeClass {
+        match self.implicit_cast(expr) {
             Some((_, to)) => self.kind_of_cast(expr, to, first),
             None => self.plain_kind(expr, first),
         }
     }
 
-    /// Conversions by a function are calls; others are as simple as what they convert.
-    fn kind_of_cast(&self, operand: &Expr, to: Type, first: bool) -> Kind {
+    /// A cast that calls a function counts as a call. Any other cast is as simple as its operand.
+    fn kind_of_cast(&self, operand: &Expr, to: Type, first: bool) -> NodeClass {
         let is_call = to.kind.category() != Category::String;
-        let is_simple = is_call || self.plain_kind(operand, first).is_simple_in(Kind::Cast, first);
-        if is_simple { Kind::Word } else { Kind::Cast }
+        let is_simple = is_call || self.plain_kind(operand, first).is_simple_in(NodeClass::Cast, first);
+        if is_simple { NodeClass::Atom } else { NodeClass::Cast }
     }
 
-    fn plain_kind(&self, expr: &Expr, first: bool) -> Kind {
+    fn plain_kind(&self, expr: &Expr, first: bool) -> NodeClass {
         match &expr.kind {
-            ExprKind::Field { .. } => Kind::Field,
-            ExprKind::Unary { .. } => Kind::Operator(None),
-            ExprKind::Chain { rest, .. } => operator(&rest[rest.len() - 1].operator.symbol),
-            ExprKind::Like { .. } => Kind::Operator(None),
-            ExprKind::And(_) => Kind::And,
-            ExprKind::Or(_) => Kind::Or,
-            ExprKind::Not(_) => Kind::Not,
+            ExprKind::Field { .. } => NodeClass::Field,
+            ExprKind::Unary { .. } => NodeClass::Operator(None),
+            ExprKind::Chain { rest, .. } => operator_class(&rest[rest.len() - 1].operator.symbol),
+            ExprKind::Like { .. } => NodeClass::Operator(None),
+            ExprKind::And(_) => NodeClass::And,
+            ExprKind::Or(_) => NodeClass::Or,
+            ExprKind::Not(_) => NodeClass::Not,
             ExprKind::IsDistinct { negated: true, .. } | ExprKind::InSubquery { negated: true, .. } => {
-                Kind::Not
+                NodeClass::Not
             }
             ExprKind::Between { negated, symmetric, .. } => {
                 if negated == symmetric {
-                    Kind::And
+                    NodeClass::And
                 } else {
-                    Kind::Or
+                    NodeClass::Or
                 }
             }
-            ExprKind::InList { items, .. } if items.len() == 1 => Kind::Operator(None),
+            ExprKind::InList { items, .. } if items.len() == 1 => NodeClass::Operator(None),
             ExprKind::InList { items, negated, .. } if items.iter().any(is_variable) => {
                 if *negated {
-                    Kind::And
+                    NodeClass::And
                 } else {
-                    Kind::Or
+                    NodeClass::Or
                 }
             }
             ExprKind::IsNull { .. }
@@ -169,46 +172,46 @@ impl Printer<'_> {
             | ExprKind::QuantifiedSubquery { .. }
             | ExprKind::Subquery(_)
             | ExprKind::Exists(_)
-            | ExprKind::ArraySubquery(_) => Kind::Test,
+            | ExprKind::ArraySubquery(_) => NodeClass::Test,
             ExprKind::InList { .. } | ExprKind::QuantifiedArray { .. } | ExprKind::Collate { .. } => {
-                Kind::Other
+                NodeClass::Other
             }
-            ExprKind::Cast { operand, ty } => match self.notes.types.get(&ty.position) {
-                _ if self.notes.idle_casts.contains(&expr.position) => self.kind(operand, first),
+            ExprKind::Cast { operand, ty } => match self.annotations.types.get(&ty.position) {
+                _ if self.annotations.redundant_casts.contains(&expr.position) => self.kind(operand, first),
                 Some((to, None)) => self.kind_of_cast(operand, *to, first),
-                _ => Kind::Cast,
+                _ => NodeClass::Cast,
             },
-            _ => Kind::Word,
+            _ => NodeClass::Atom,
         }
     }
 
-    /// An expression.
+    /// Prints an expression with its implicit cast, if any.
     pub(super) fn expr(&mut self, expr: &Expr) {
-        match self.conversion(expr) {
-            Some((_, to)) => self.converted(expr, &self.type_name(to), Printer::plain),
-            None => self.plain(expr),
+        match self.implicit_cast(expr) {
+            Some((_, to)) => self.with_cast(expr, &self.type_name(to), Printer::expr_uncast),
+            None => self.expr_uncast(expr),
         }
     }
 
-    /// `(expression)::type`
-    fn converted(&mut self, operand: &Expr, ty: &str, print: impl FnOnce(&mut Self, &Expr)) {
-        let is_simple = self.plain_kind(operand, false).is_simple_in(Kind::Cast, false);
-        let needs = !self.is_pretty() || !is_simple;
-        self.push(if needs { "(" } else { "" });
+    /// Prints `(expression)::type`.
+    fn with_cast(&mut self, operand: &Expr, ty: &str, print: impl FnOnce(&mut Self, &Expr)) {
+        let is_simple = self.plain_kind(operand, false).is_simple_in(NodeClass::Cast, false);
+        let needs_parens = !self.is_pretty() || !is_simple;
+        self.push(if needs_parens { "(" } else { "" });
         print(self, operand);
-        self.push(if needs { ")" } else { "" });
+        self.push(if needs_parens { ")" } else { "" });
         self.out += &format!("::{ty}");
     }
 
-    /// An expression as an operand.
-    fn operand(&mut self, expr: &Expr, parent: Kind, first: bool) {
-        let needs = self.is_pretty() && !self.kind(expr, first).is_simple_in(parent, first);
-        self.push(if needs { "(" } else { "" });
+    /// Prints an operand, in parentheses if `parent` requires them.
+    fn operand(&mut self, expr: &Expr, parent: NodeClass, first: bool) {
+        let needs_parens = self.is_pretty() && !self.kind(expr, first).is_simple_in(parent, first);
+        self.push(if needs_parens { "(" } else { "" });
         self.expr(expr);
-        self.push(if needs { ")" } else { "" });
+        self.push(if needs_parens { ")" } else { "" });
     }
 
-    /// An operation, with parentheses unless only those are wanted that are needed.
+    /// Prints an operation, in parentheses unless the layout is pretty.
     fn operation(&mut self, print: impl FnOnce(&mut Self)) {
         self.push(if self.is_pretty() { "" } else { "(" });
         print(self);
@@ -217,13 +220,13 @@ impl Printer<'_> {
 
     fn binary(&mut self, left: &Expr, symbol: &str, right: &Expr) {
         self.operation(|printer| {
-            printer.operand(left, operator(symbol), true);
+            printer.operand(left, operator_class(symbol), true);
             printer.out += &format!(" {symbol} ");
-            printer.operand(right, operator(symbol), false);
+            printer.operand(right, operator_class(symbol), false);
         });
     }
 
-    /// Several conditions, all or one of which must hold.
+    /// Prints `parts` conditions joined by AND (if `all`) or OR.
     fn logic(&mut self, parts: usize, all: bool, mut part: impl FnMut(&mut Self, usize)) {
         self.operation(|printer| {
             for n in 0..parts {
@@ -243,32 +246,36 @@ impl Printer<'_> {
         self.list(items, ", ", |printer, item| printer.expr(item));
     }
 
-    /// What people see the relation called whose whole row this is, if it is one.
+    /// Returns the displayed relation name if `expr` is a whole-row reference.
     fn whole_row(&self, expr: &Expr) -> Option<String> {
-        let (relation, _) = self.notes.rows.get(&expr.position).filter(|_| !self.is_stored())?;
-        Some(self.called.get(relation)?.name.clone())
+        let (relation, _) = self.annotations.rows.get(&expr.position).filter(|_| !self.is_stored())?;
+        Some(self.relation_names.get(relation)?.name.clone())
     }
 
-    /// Whether a column is shown by its own name where it was written as a field.
+    /// Returns true if a field selection is printed as a plain column.
     fn names_column(&self, field: &Expr) -> bool {
-        self.notes.columns.contains_key(&field.position) && (self.row.is_some() || !self.is_stored())
+        self.annotations.columns.contains_key(&field.position)
+            && (self.column_namer.is_some() || !self.is_stored())
     }
 
-    /// Whether a function's argument names a column of another item of FROM.
-    pub(super) fn names_sibling(&self, expr: &Expr) -> bool {
-        let any = |items: &[Expr]| items.iter().any(|item| self.names_sibling(item));
+    /// Returns true if a function argument references another item of the same FROM clause.
+    pub(super) fn references_sibling(&self, expr: &Expr) -> bool {
+        let any = |items: &[Expr]| items.iter().any(|item| self.references_sibling(item));
         match &expr.kind {
             ExprKind::Column(_) => {
-                let column = self.notes.columns.get(&expr.position);
+                let column = self.annotations.columns.get(&expr.position);
                 column.and_then(|c| c.relation).is_some_and(|relation| self.siblings.contains(&relation))
             }
             ExprKind::Cast { operand, .. }
             | ExprKind::Unary { operand, .. }
             | ExprKind::Grouped(operand)
-            | ExprKind::Field { operand, .. } => self.names_sibling(operand),
-            ExprKind::Subscript { array, index } => self.names_sibling(array) || self.names_sibling(index),
+            | ExprKind::Field { operand, .. } => self.references_sibling(operand),
+            ExprKind::Subscript { array, index } => {
+                self.references_sibling(array) || self.references_sibling(index)
+            }
             ExprKind::Chain { first, rest } => {
-                self.names_sibling(first) || rest.iter().any(|link| self.names_sibling(&link.operand))
+                self.references_sibling(first)
+                    || rest.iter().any(|link| self.references_sibling(&link.operand))
             }
             ExprKind::Function(call) => any(&call.args),
             ExprKind::Array(items) | ExprKind::Row(items) | ExprKind::Coalesce(items) => any(items),
@@ -276,24 +283,24 @@ impl Printer<'_> {
         }
     }
 
-    /// An expression without what it is converted to where it stands.
-    pub(super) fn plain(&mut self, expr: &Expr) {
-        let notes = self.notes;
+    /// Prints an expression without its implicit cast.
+    pub(super) fn expr_uncast(&mut self, expr: &Expr) {
+        let annotations = self.annotations;
         match &expr.kind {
-            ExprKind::Column(_) if notes.parameters.contains_key(&expr.position) => {
-                let (slot, field) = &notes.parameters[&expr.position];
+            ExprKind::Column(_) if annotations.parameters.contains_key(&expr.position) => {
+                let (slot, field) = &annotations.parameters[&expr.position];
                 self.parameter_field(*slot, field.as_deref());
             }
             ExprKind::Column(_) | ExprKind::Wildcard(_) if self.whole_row(expr).is_some() => {
                 self.out += &format!("{}.*", quote_identifier(&self.whole_row(expr).unwrap_or_default()));
             }
-            ExprKind::Column(parts) if self.notes.routines.contains_key(&expr.position) => {
-                self.call(&FunctionCall::of_row(parts, expr.position));
+            ExprKind::Column(parts) if self.annotations.routines.contains_key(&expr.position) => {
+                self.call(&FunctionCall::from_attribute_notation(parts, expr.position));
             }
             // A field of a whole row is a column.
             ExprKind::Field { .. } if self.names_column(expr) => {
-                let column = &self.notes.columns[&expr.position];
-                match self.row {
+                let column = &self.annotations.columns[&expr.position];
+                match self.column_namer {
                     Some(name) => self.push(&name(column)),
                     None => self.column(column),
                 }
@@ -302,14 +309,14 @@ impl Printer<'_> {
                 if let Some((target, name)) = self.conflict_target.zip(parts.last()) {
                     return self.target_column(target, &name.name);
                 }
-                let column = self.notes.columns.get(&expr.position);
-                let is_row = self.notes.rows.contains_key(&expr.position);
-                if let (Some(name), Some(column), false) = (self.row, column, is_row) {
+                let column = self.annotations.columns.get(&expr.position);
+                let is_row = self.annotations.rows.contains_key(&expr.position);
+                if let (Some(name), Some(column), false) = (self.column_namer, column, is_row) {
                     return self.push(&name(column));
                 }
                 match column.filter(|_| !self.is_stored()) {
                     Some(column) => self.column(column),
-                    // As it was written, but without the schema: that may get another name.
+                    // Print it as written, but without the schema, which may be renamed.
                     None => {
                         self.list(&parts[parts.len().saturating_sub(2)..], ".", |p, part| p.name(&part.name))
                     }
@@ -326,16 +333,18 @@ impl Printer<'_> {
             ExprKind::Unary { operator: symbol, operand } => self.operation(|printer| {
                 printer.operator(symbol, expr.position);
                 printer.push(" ");
-                printer.operand(operand, Kind::Operator(None), false);
+                printer.operand(operand, NodeClass::Operator(None), false);
             }),
             ExprKind::Chain { first, rest } => self.chain(first, rest),
             ExprKind::And(items) => {
-                self.logic(items.len(), true, |p, n| p.operand(&items[n], Kind::And, n == 0))
+                self.logic(items.len(), true, |p, n| p.operand(&items[n], NodeClass::And, n == 0))
             }
             ExprKind::Or(items) => {
-                self.logic(items.len(), false, |p, n| p.operand(&items[n], Kind::Or, n == 0))
+                self.logic(items.len(), false, |p, n| p.operand(&items[n], NodeClass::Or, n == 0))
             }
-            ExprKind::Not(operand) => self.negation(|printer| printer.operand(operand, Kind::Not, false)),
+            ExprKind::Not(operand) => {
+                self.negation(|printer| printer.operand(operand, NodeClass::Not, false))
+            }
             ExprKind::IsNull { operand, negated } => {
                 self.test(operand, if *negated { " IS NOT NULL" } else { " IS NULL" });
             }
@@ -346,9 +355,9 @@ impl Printer<'_> {
             ExprKind::IsDistinct { left, right, negated } => {
                 let distinct = |printer: &mut Self| {
                     printer.operation(|printer| {
-                        printer.operand(left, Kind::Test, true);
+                        printer.operand(left, NodeClass::Test, true);
                         printer.push(" IS DISTINCT FROM ");
-                        printer.operand(right, Kind::Test, false);
+                        printer.operand(right, NodeClass::Test, false);
                     });
                 };
                 if *negated { self.negation(distinct) } else { distinct(self) }
@@ -367,7 +376,7 @@ impl Printer<'_> {
             }
             ExprKind::Like { .. } => self.like(expr),
             ExprKind::QuantifiedArray { left, operator: symbol, all, array } => self.operation(|printer| {
-                printer.operand(left, Kind::Other, true);
+                printer.operand(left, NodeClass::Other, true);
                 printer.push(" ");
                 printer.operator(symbol, expr.position);
                 printer.push(if *all { " ALL (" } else { " ANY (" });
@@ -390,7 +399,7 @@ impl Printer<'_> {
             ExprKind::Function(call) => self.call(call),
             ExprKind::Cast { operand, ty } => self.cast(expr, operand, ty),
             ExprKind::Collate { operand, collation } => self.operation(|printer| {
-                printer.operand(operand, Kind::Other, false);
+                printer.operand(operand, NodeClass::Other, false);
                 printer.out += &format!(" COLLATE {}", quote_identifier(&collation.name));
             }),
             ExprKind::Case { operand, whens, otherwise } => {
@@ -462,11 +471,11 @@ impl Printer<'_> {
         }
     }
 
-    /// An operator; `position`: where it stands.
+    /// Prints the operator at text position `position`.
     fn operator(&mut self, name: &OperatorName, position: usize) {
         let symbol = &name.symbol;
-        let users = self.notes.operators.get(&position).copied();
-        let shown = users.and_then(|oid| match self.is_stored() {
+        let user_operator = self.annotations.operators.get(&position).copied();
+        let shown = user_operator.and_then(|oid| match self.is_stored() {
             true => Some(operator_by_oid(oid, symbol)),
             false => self.context.operator_name(oid),
         });
@@ -477,7 +486,7 @@ impl Printer<'_> {
         }
     }
 
-    /// What a subquery's rows are compared with.
+    /// Prints the left operand of a comparison with a subquery.
     fn compared(&mut self, expr: &Expr) {
         match &expr.kind {
             ExprKind::Row(items) if items.len() > 1 => self.form("", items),
@@ -493,7 +502,7 @@ impl Printer<'_> {
 
     fn test(&mut self, operand: &Expr, test: &str) {
         self.operation(|printer| {
-            printer.operand(operand, Kind::Test, false);
+            printer.operand(operand, NodeClass::Test, false);
             printer.push(test);
         });
     }
@@ -506,7 +515,7 @@ impl Printer<'_> {
     }
 
     fn subscripted(&mut self, array: &Expr) {
-        let needs = !matches!(
+        let needs_parens = !matches!(
             array.kind,
             ExprKind::Column(_)
                 | ExprKind::Field { .. }
@@ -514,12 +523,12 @@ impl Printer<'_> {
                 | ExprKind::Subscript { .. }
                 | ExprKind::Slice { .. }
         );
-        self.push(if needs { "(" } else { "" });
+        self.push(if needs_parens { "(" } else { "" });
         self.expr(array);
-        self.push(if needs { ")" } else { "" });
+        self.push(if needs_parens { ")" } else { "" });
     }
 
-    /// Operators of one strength, from the left.
+    /// Prints a left-associative chain of operators with the same precedence.
     fn chain(&mut self, first: &Expr, rest: &[ChainLink]) {
         if let (ExprKind::Row(_), [link]) = (&first.kind, rest)
             && matches!(link.operand.kind, ExprKind::Subquery(_))
@@ -529,33 +538,34 @@ impl Printer<'_> {
             self.push(" ");
             self.operator(&link.operator, link.position);
             self.push(" ");
-            self.plain(&link.operand);
+            self.expr_uncast(&link.operand);
             return self.push(")");
         }
-        let symbol = |n: usize| operator(&rest[n].operator.symbol);
-        // What each operator makes is the left operand of the next.
-        let has_users = rest.iter().any(|link| self.notes.operators.contains_key(&link.position));
-        let is_flat = self.is_stored() && rest.len() > MAX_NESTED && !has_users;
-        let needs = |n: usize, pretty: bool| match pretty {
+        let symbol = |n: usize| operator_class(&rest[n].operator.symbol);
+        // The result of each operator is the left operand of the next.
+        let has_user_operator =
+            rest.iter().any(|link| self.annotations.operators.contains_key(&link.position));
+        let is_flat = self.is_stored() && rest.len() > MAX_NESTED && !has_user_operator;
+        let needs_parens = |n: usize, pretty: bool| match pretty {
             true => n + 1 < rest.len() && !symbol(n).is_simple_in(symbol(n + 1), true),
             false => !is_flat || n + 1 == rest.len(),
         };
         let pretty = self.is_pretty();
-        (0..rest.len()).filter(|n| needs(*n, pretty)).for_each(|_| self.push("("));
+        (0..rest.len()).filter(|n| needs_parens(*n, pretty)).for_each(|_| self.push("("));
         self.operand(first, symbol(0), true);
         for (n, link) in rest.iter().enumerate() {
             self.push(" ");
             self.operator(&link.operator, link.position);
             self.push(" ");
             self.operand(&link.operand, symbol(n), false);
-            self.push(if needs(n, pretty) { ")" } else { "" });
+            self.push(if needs_parens(n, pretty) { ")" } else { "" });
         }
     }
 
     fn between(&mut self, expr: &Expr) {
         let ExprKind::Between { operand, low, high, negated, symmetric } = &expr.kind else { return };
         if self.is_stored() {
-            // Its value is computed once.
+            // Keep BETWEEN, so that the operand is evaluated once.
             return self.operation(|printer| {
                 printer.expr(operand);
                 printer.push(if *negated { " NOT BETWEEN " } else { " BETWEEN " });
@@ -574,15 +584,15 @@ impl Printer<'_> {
             return within(self, low, high);
         }
         self.logic(2, *negated, |printer, n| {
-            // Only an OR needs them in an AND.
-            let needs = printer.is_pretty() && *negated;
-            printer.push(if needs { "(" } else { "" });
+            // Only an OR inside an AND needs parentheses.
+            let needs_parens = printer.is_pretty() && *negated;
+            printer.push(if needs_parens { "(" } else { "" });
             if n == 0 {
                 within(printer, low, high)
             } else {
                 within(printer, high, low)
             }
-            printer.push(if needs { ")" } else { "" });
+            printer.push(if needs_parens { ")" } else { "" });
         });
     }
 
@@ -607,28 +617,28 @@ impl Printer<'_> {
         match parts {
             1 => part(self, 0),
             _ => self.logic(parts, negated, |printer, n| {
-                let needs = printer.is_pretty() && is_array && n == 0;
-                printer.push(if needs { "(" } else { "" });
+                let needs_parens = printer.is_pretty() && is_array && n == 0;
+                printer.push(if needs_parens { "(" } else { "" });
                 part(printer, n);
-                printer.push(if needs { ")" } else { "" });
+                printer.push(if needs_parens { ")" } else { "" });
             }),
         }
     }
 
-    /// `left = ANY (ARRAY[…])`, or `<> ALL`.
+    /// Prints `left = ANY (ARRAY[...])` or `left <> ALL (ARRAY[...])`.
     fn any_of(&mut self, left: &Expr, symbol: &str, items: &[&Expr]) {
-        // PostgreSQL finds the type of the array before it knows that it compares texts.
+        // PostgreSQL chooses the array's type before it resolves the comparison to `text`.
         let is_varchar = self
-            .conversion(left)
+            .implicit_cast(left)
             .is_some_and(|(from, to)| (from.kind, to.kind) == (TypeKind::Varchar, TypeKind::Text));
         self.operation(|printer| {
-            printer.operand(left, Kind::Other, true);
+            printer.operand(left, NodeClass::Other, true);
             printer.out += &format!(" {symbol} {} (", if symbol == "=" { "ANY" } else { "ALL" });
             let nested = is_varchar && !printer.is_pretty();
             printer.push(if nested { "(ARRAY[" } else { "ARRAY[" });
             for (n, item) in items.iter().enumerate() {
                 printer.push(if n == 0 { "" } else { ", " });
-                match (printer.notes.constants.get(&unlabeled(item).position), is_varchar) {
+                match (printer.annotations.constants.get(&strip_literal_cast(item).position), is_varchar) {
                     (Some((value, _)), true) => {
                         let text = printer.constant(value, Type::new(TypeKind::Varchar));
                         printer.push(&text);
@@ -670,9 +680,11 @@ impl Printer<'_> {
             _ => None,
         };
         self.operation(|printer| {
-            printer.operand(left, Kind::Operator(None), true);
+            printer.operand(left, NodeClass::Operator(None), true);
             printer.out += &format!(" {}{symbol} ", if *negated { "!" } else { "" });
-            let Some(helper) = helper else { return printer.operand(pattern, Kind::Operator(None), false) };
+            let Some(helper) = helper else {
+                return printer.operand(pattern, NodeClass::Operator(None), false);
+            };
             printer.push(helper);
             printer.expr(pattern);
             if let Some(escape) = escape {
@@ -684,15 +696,16 @@ impl Printer<'_> {
     }
 
     fn cast(&mut self, expr: &Expr, operand: &Expr, ty: &TypeName) {
-        let Some((to, domain)) = self.notes.types.get(&ty.position).copied() else {
+        let Some((to, domain)) = self.annotations.types.get(&ty.position).copied() else {
             return self.expr(operand);
         };
         let is_constant = matches!(operand.kind, ExprKind::Literal(Literal::String(_) | Literal::Null));
-        let is_typed = self.notes.constants.contains_key(&operand.position);
+        let is_typed = self.annotations.constants.contains_key(&operand.position);
         if is_constant && is_typed && domain.is_none() {
             return self.expr(operand);
         }
-        if self.notes.idle_casts.contains(&expr.position) && domain.is_none() && !self.is_stored() {
+        if self.annotations.redundant_casts.contains(&expr.position) && domain.is_none() && !self.is_stored()
+        {
             return self.expr(operand);
         }
         let name = domain.map_or_else(|| self.type_name(to), |domain| self.domain_name(domain));
@@ -705,7 +718,7 @@ impl Printer<'_> {
             self.out += &format!("::{name}");
             return;
         }
-        self.converted(operand, &name, Printer::expr);
+        self.with_cast(operand, &name, Printer::expr);
     }
 
     fn case(
@@ -730,7 +743,7 @@ impl Printer<'_> {
         }
         self.push(space);
         self.line("ELSE ", 0, 0, 0);
-        match (otherwise, self.notes.cases.get(&position)) {
+        match (otherwise, self.annotations.cases.get(&position)) {
             (Some(otherwise), _) => self.expr(otherwise),
             (None, Some(ty)) => self.out += &format!("NULL::{}", self.type_name(*ty)),
             (None, None) => self.push("NULL"),
@@ -740,7 +753,7 @@ impl Printer<'_> {
     }
 
     fn literal(&mut self, literal: &Literal, position: usize) {
-        if let Some((value, ty)) = self.notes.constants.get(&position) {
+        if let Some((value, ty)) = self.annotations.constants.get(&position) {
             let text = self.constant(value, *ty);
             return self.push(&text);
         }
@@ -749,7 +762,7 @@ impl Printer<'_> {
             Literal::Bool(value) => value.to_string(),
             Literal::String(text) => self.quoted(text),
             Literal::Bits(text) if self.is_stored() => format!("{}'{}'", &text[..1], &text[1..]),
-            Literal::Bits(text) => format!("'{}'::\"bit\"", binary(text)),
+            Literal::Bits(text) => format!("'{}'::\"bit\"", binary_digits(text)),
             Literal::Integer(digits) | Literal::Numeric(digits) => {
                 let ty = match (literal, digits.parse::<i64>().map(i32::try_from)) {
                     (Literal::Integer(_), Ok(Ok(_))) if !digits.starts_with('-') => None,
@@ -773,7 +786,7 @@ impl Printer<'_> {
             let is_typed = !self.is_stored() || ty.kind != TypeKind::Unknown;
             return if is_typed { format!("NULL::{}", self.type_name(ty)) } else { "NULL".to_owned() };
         };
-        // Numbers that would be read as of these types.
+        // These numbers parse back to the same type without a cast.
         let is_plain = match ty.kind {
             TypeKind::Int4 => !text.starts_with('-'),
             TypeKind::Numeric => !text.starts_with('-') && text.contains('.') && ty.modifier < 0,
@@ -787,11 +800,12 @@ impl Printer<'_> {
         }
     }
 
-    /// An argument of what SQL has a syntax for: conversions that nobody wrote are not shown there.
-    pub(super) fn bare(&mut self, expr: &Expr) {
-        let needs = self.is_pretty() && !self.plain_kind(expr, true).is_simple_in(Kind::Cast, true);
-        self.push(if needs { "(" } else { "" });
-        self.plain(expr);
-        self.push(if needs { ")" } else { "" });
+    /// Prints an operand of special SQL syntax, where implicit casts are not shown.
+    pub(super) fn syntax_operand(&mut self, expr: &Expr) {
+        let needs_parens =
+            self.is_pretty() && !self.plain_kind(expr, true).is_simple_in(NodeClass::Cast, true);
+        self.push(if needs_parens { "(" } else { "" });
+        self.expr_uncast(expr);
+        self.push(if needs_parens { ")" } else { "" });
     }
 }

@@ -1,6 +1,6 @@
-//! FROM.
+//! Prints FROM clauses, and chooses the names under which relations and their columns appear.
 
-use super::{Called, Printer, STEP};
+use super::{INDENT_STEP, Printer, RelationNames};
 use crate::ast::{
     Alias, FunctionCall, Ident, JoinClause, JoinCondition, JoinType, ObjectName, TableRef, TypeName,
 };
@@ -9,117 +9,127 @@ use crate::catalog::system;
 use crate::types::Oid;
 use crate::types::keyword::quote_identifier;
 
-/// The columns of joins that make one column of two.
-fn merged<'n>(item: &TableRef, using: &dyn Fn(usize) -> &'n [String], out: &mut Vec<&'n String>) {
+/// Collects the names of the columns that USING and NATURAL joins merge.
+fn collect_merged_columns<'n>(
+    item: &TableRef,
+    using: &dyn Fn(usize) -> &'n [String],
+    out: &mut Vec<&'n String>,
+) {
     match item {
         TableRef::Joined { first, joins } => {
-            merged(first, using, out);
+            collect_merged_columns(first, using, out);
             for join in joins {
                 out.extend(using(join.position));
-                merged(&join.right, using, out);
+                collect_merged_columns(&join.right, using, out);
             }
         }
-        TableRef::Renamed { table, .. } => merged(table, using, out),
+        TableRef::AliasedJoin { table, .. } => collect_merged_columns(table, using, out),
         _ => {}
     }
 }
 
-/// Positions of what a FROM clause has.
-fn positions(item: &TableRef, out: &mut Vec<usize>) {
+/// Collects the text positions of the relations in a FROM item.
+fn collect_positions(item: &TableRef, out: &mut Vec<usize>) {
     match item {
         TableRef::Table { name, .. } => out.push(name.position),
         TableRef::Subquery { position, .. } => out.push(*position),
         TableRef::Functions { calls, .. } => out.push(calls[0].name.position),
-        TableRef::Sampled { table, .. } | TableRef::Renamed { table, .. } => positions(table, out),
+        TableRef::Sampled { table, .. } | TableRef::AliasedJoin { table, .. } => {
+            collect_positions(table, out)
+        }
         TableRef::Joined { first, joins } => {
-            positions(first, out);
-            joins.iter().for_each(|join| positions(&join.right, out));
+            collect_positions(first, out);
+            joins.iter().for_each(|join| collect_positions(&join.right, out));
         }
     }
 }
 
 impl Printer<'_> {
-    /// Decides what the items of a FROM clause are called.
-    pub(super) fn call_relations(&mut self, from: &[TableRef]) {
-        let notes = self.notes;
+    /// Chooses the printed names for the items of a FROM clause and their columns.
+    pub(super) fn assign_names(&mut self, from: &[TableRef]) {
+        let notes = self.annotations;
         let using = |position: usize| notes.using.get(&position).map_or(&[][..], Vec::as_slice);
-        let mut kept = Vec::new();
-        from.iter().for_each(|item| merged(item, &using, &mut kept));
-        from.iter().for_each(|item| self.call_relation(item, &kept));
+        let mut merged_columns = Vec::new();
+        from.iter().for_each(|item| collect_merged_columns(item, &using, &mut merged_columns));
+        from.iter().for_each(|item| self.assign_item_names(item, &merged_columns));
     }
 
-    fn call_relation(&mut self, item: &TableRef, kept: &[&String]) {
+    fn assign_item_names(&mut self, item: &TableRef, merged_columns: &[&String]) {
         let (position, alias, name) = match item {
-            TableRef::Table { name, alias } => (name.position, alias.as_ref(), self.own_name(name)),
+            TableRef::Table { name, alias } => (name.position, alias.as_ref(), self.unaliased_name(name)),
             TableRef::Subquery { alias, position, .. } => (*position, alias.as_ref(), String::new()),
             TableRef::Functions { calls, alias, .. } => {
                 (calls[0].name.position, alias.as_ref(), calls[0].name.name.clone())
             }
-            TableRef::Sampled { table, .. } => return self.call_relation(table, kept),
-            TableRef::Renamed { table, alias } => {
-                self.call_relation(table, kept);
+            TableRef::Sampled { table, .. } => return self.assign_item_names(table, merged_columns),
+            TableRef::AliasedJoin { table, alias } => {
+                self.assign_item_names(table, merged_columns);
                 (alias.name.position, Some(alias), String::new())
             }
             TableRef::Joined { first, joins } => {
-                self.call_relation(first, kept);
-                return joins.iter().for_each(|join| self.call_relation(&join.right, kept));
+                self.assign_item_names(first, merged_columns);
+                return joins.iter().for_each(|join| self.assign_item_names(&join.right, merged_columns));
             }
         };
         let name = alias.map_or(name, |alias| alias.name.name.clone());
         let renamed = alias.map_or(0, |alias| alias.columns.len());
-        let noted = self.notes.relations.get(&position);
-        let columns = noted.into_iter().flat_map(|relation| relation.columns.iter().enumerate());
+        let annotation = self.annotations.relations.get(&position);
+        let columns = annotation.into_iter().flat_map(|relation| relation.columns.iter().enumerate());
         let columns = columns.map(|(n, (column, attnum))| {
-            let id =
-                noted.and_then(|relation| relation.id).filter(|_| n >= renamed && !kept.contains(&column));
-            id.and_then(|id| self.present_name(id, *attnum)).unwrap_or_else(|| column.clone())
+            let id = annotation
+                .and_then(|relation| relation.id)
+                .filter(|_| n >= renamed && !merged_columns.contains(&column));
+            id.and_then(|id| self.current_column_name(id, *attnum)).unwrap_or_else(|| column.clone())
         });
         let columns = columns.collect();
-        let name = self.free_name(name);
-        self.taken.push(name.clone());
-        self.called.insert(position, Called { name, columns });
+        let name = self.unique_name(name);
+        self.used_names.push(name.clone());
+        self.relation_names.insert(position, RelationNames { name, columns });
     }
 
-    /// A name that no other relation in sight has.
-    fn free_name(&self, name: String) -> String {
-        if self.is_stored() || !self.taken.contains(&name) {
+    /// Returns `name`, with a numeric suffix if another relation in scope already uses it.
+    fn unique_name(&self, name: String) -> String {
+        if self.is_stored() || !self.used_names.contains(&name) {
             return name;
         }
         let others = (1..).map(|n| format!("{name}_{n}"));
-        others.into_iter().find(|other| !self.taken.contains(other)).expect("some number is free")
+        others
+            .into_iter()
+            .find(|other| !self.used_names.contains(other))
+            .expect("some numeric suffix is unused")
     }
 
-    /// What a table is called where it has no alias.
-    fn own_name(&self, name: &ObjectName) -> String {
-        let id = self.notes.relations.get(&name.position).and_then(|relation| relation.id);
+    /// Returns the name of a table that has no alias.
+    fn unaliased_name(&self, name: &ObjectName) -> String {
+        let id = self.annotations.relations.get(&name.position).and_then(|relation| relation.id);
         let Some(id) = id else { return name.name.clone() };
-        if let Some((catalog, _)) = self.people {
+        if let Some((catalog, _)) = self.display {
             let view = system::all_views().find(|view| view.oid == id).map(|view| view.name.to_owned());
-            let present = view.or_else(|| catalog.relation(id).map(|table| table.name.clone()));
-            return present.unwrap_or_else(|| name.name.clone());
+            let current = view.or_else(|| catalog.relation(id).map(|table| table.name.clone()));
+            return current.unwrap_or_else(|| name.name.clone());
         }
-        let used = self.notes.used.iter().find(|used| used.id == id);
+        let used = self.annotations.used.iter().find(|used| used.id == id);
         used.map_or_else(|| name.name.clone(), |used| used.name.clone())
     }
 
-    /// What a column is called now.
-    fn present_name(&self, id: Oid, attnum: i16) -> Option<String> {
-        let table = self.people?.0.relation(id)?;
+    /// Returns the current name of a column. Always `None` for the stored form.
+    fn current_column_name(&self, id: Oid, attnum: i16) -> Option<String> {
+        let table = self.display?.0.relation(id)?;
         table.position_of(attnum).map(|at| table.columns[at].name.clone())
     }
 
     /// Prints a FROM or USING list after `keyword`.
     pub(super) fn from(&mut self, keyword: &str, items: &[TableRef]) {
         let mut siblings = Vec::new();
-        items.iter().for_each(|item| positions(item, &mut siblings));
+        items.iter().for_each(|item| collect_positions(item, &mut siblings));
         let outer = std::mem::replace(&mut self.siblings, siblings);
         for (n, item) in items.iter().enumerate() {
             if n == 0 {
-                self.line(keyword, -STEP, STEP, 2);
-                self.item_of_from(item);
+                self.line(keyword, -INDENT_STEP, INDENT_STEP, 2);
+                self.table_ref(item);
             } else {
                 self.push(", ");
-                self.item(true, false, |printer| printer.item_of_from(item));
+                self.list_item(true, false, |printer| printer.table_ref(item));
             }
         }
         self.siblings = outer;
@@ -127,8 +137,8 @@ impl Printer<'_> {
 
     /// Prints a table reference and returns the name that it has without an alias.
     pub(super) fn table_name(&mut self, name: &ObjectName) -> String {
-        let id = self.notes.relations.get(&name.position).and_then(|relation| relation.id);
-        let own = self.own_name(name);
+        let id = self.annotations.relations.get(&name.position).and_then(|relation| relation.id);
+        let own = self.unaliased_name(name);
         if name.only {
             self.push("ONLY ");
         }
@@ -144,7 +154,7 @@ impl Printer<'_> {
         own
     }
 
-    pub(super) fn item_of_from(&mut self, item: &TableRef) {
+    pub(super) fn table_ref(&mut self, item: &TableRef) {
         match item {
             TableRef::Table { name, alias } => {
                 let own = self.table_name(name);
@@ -160,20 +170,20 @@ impl Printer<'_> {
                 self.functions(calls, *ordinality, alias, column_types);
             }
             TableRef::Sampled { table, method, args, seed } => {
-                self.item_of_from(table);
+                self.table_ref(table);
                 self.out += &format!(" TABLESAMPLE {} (", quote_identifier(&method.name));
-                self.list(args, ", ", |printer, arg| printer.plain(arg));
+                self.list(args, ", ", |printer, arg| printer.expr_uncast(arg));
                 self.push(")");
                 if let Some(seed) = seed {
                     self.push(" REPEATABLE (");
-                    self.plain(seed);
+                    self.expr_uncast(seed);
                     self.push(")");
                 }
             }
-            TableRef::Renamed { table, alias } => {
+            TableRef::AliasedJoin { table, alias } => {
                 let has_parentheses = !self.is_stored() && !self.is_pretty();
                 self.push(if has_parentheses { "" } else { "(" });
-                self.item_of_from(table);
+                self.table_ref(table);
                 self.push(if has_parentheses { "" } else { ")" });
                 self.alias(alias.name.position, Some(alias), None);
             }
@@ -182,7 +192,7 @@ impl Printer<'_> {
                 if is_nested {
                     joins.iter().for_each(|_| self.push("("));
                 }
-                self.item_of_from(first);
+                self.table_ref(first);
                 for join in joins {
                     self.join(join);
                     self.push(if is_nested { ")" } else { "" });
@@ -192,7 +202,7 @@ impl Printer<'_> {
     }
 
     fn join(&mut self, join: &JoinClause) {
-        let using = self.notes.using.get(&join.position).filter(|names| !names.is_empty());
+        let using = self.annotations.using.get(&join.position).filter(|names| !names.is_empty());
         let has_condition = using.is_some() || matches!(join.condition, JoinCondition::On(_));
         let word = match join.kind {
             JoinType::Inner | JoinType::Cross if !has_condition => " CROSS JOIN ",
@@ -201,11 +211,11 @@ impl Printer<'_> {
             JoinType::Right => " RIGHT JOIN ",
             JoinType::Full => " FULL JOIN ",
         };
-        self.line(word, -STEP, STEP, 4);
+        self.line(word, -INDENT_STEP, INDENT_STEP, 4);
         let is_nested =
             matches!(join.right, TableRef::Joined { .. }) && (self.is_pretty() || self.is_stored());
         self.push(if is_nested { "(" } else { "" });
-        self.item_of_from(&join.right);
+        self.table_ref(&join.right);
         self.push(if is_nested { ")" } else { "" });
         match (&join.condition, using) {
             (_, Some(names)) => {
@@ -234,7 +244,7 @@ impl Printer<'_> {
         types: &[TypeName],
     ) {
         let mut args = calls.iter().flat_map(|call| &call.args);
-        if !self.is_stored() && args.any(|arg| self.names_sibling(arg)) {
+        if !self.is_stored() && args.any(|arg| self.references_sibling(arg)) {
             self.push("LATERAL ");
         }
         match calls {
@@ -248,8 +258,8 @@ impl Printer<'_> {
         self.push(if ordinality { " WITH ORDINALITY" } else { "" });
         let position = calls[0].name.position;
         if let (Some(alias), false) = (alias, types.is_empty()) {
-            let called = self.called.get(&position).map_or(&alias.name.name, |called| &called.name);
-            self.out += &format!(" AS {}(", quote_identifier(called));
+            let names = self.relation_names.get(&position).map_or(&alias.name.name, |names| &names.name);
+            self.out += &format!(" AS {}(", quote_identifier(names));
             let columns: Vec<_> = alias.columns.iter().zip(types).collect();
             self.list(&columns, ", ", |printer, (column, ty)| {
                 let name = printer.named_type(ty).unwrap_or_default();
@@ -257,23 +267,25 @@ impl Printer<'_> {
             });
             return self.push(")");
         }
-        let called = self.called.get(&position).map(|called| called.name.clone());
-        if self.is_stored() && alias.is_none() && self.notes.routines.contains_key(&position) {
-            // Where it goes by its OID its columns would be called otherwise.
-            self.out += &format!(" AS {}", quote_identifier(&called.unwrap_or_default()));
+        let names = self.relation_names.get(&position).map(|names| names.name.clone());
+        if self.is_stored() && alias.is_none() && self.annotations.routines.contains_key(&position) {
+            // The function is named by OID here, so an alias must preserve the names of its
+            // columns.
+            self.out += &format!(" AS {}", quote_identifier(&names.unwrap_or_default()));
             return;
         }
         if self.is_stored() {
-            // Its own name is replaced by a number.
+            // The function's name may be replaced with an OID, so always print an alias.
             let name = Ident { name: calls[0].name.name.clone(), position };
             let own = Alias { name, columns: Vec::new() };
             return self.alias(position, Some(alias.as_ref().unwrap_or(&own)), None);
         }
-        self.out += &format!(" {}", quote_identifier(&called.unwrap_or_default()));
+        self.out += &format!(" {}", quote_identifier(&names.unwrap_or_default()));
         self.column_names(position);
     }
 
-    /// The alias of an item. `own`: what it is called without, if it may be.
+    /// Prints the alias of a FROM item, if it needs one. `own` is the name that the item has
+    /// without an alias, if any.
     fn alias(&mut self, position: usize, alias: Option<&Alias>, own: Option<&str>) {
         if self.is_stored() {
             let Some(alias) = alias else { return };
@@ -285,20 +297,21 @@ impl Printer<'_> {
             }
             return;
         }
-        let Some(called) = self.called.get(&position) else { return };
-        let relation = self.notes.relations.get(&position);
+        let Some(names) = self.relation_names.get(&position) else { return };
+        let relation = self.annotations.relations.get(&position);
         let id = relation.and_then(|relation| relation.id);
         let renames = match (id, relation) {
-            // Only where one is not called what it is.
+            // Print column aliases only if a column is displayed under a name other than its
+            // current one.
             (Some(id), Some(relation)) => {
-                relation.columns.iter().zip(&called.columns).any(|((_, attnum), shown)| {
-                    self.present_name(id, *attnum).is_some_and(|present| present != *shown)
+                relation.columns.iter().zip(&names.columns).any(|((_, attnum), shown)| {
+                    self.current_column_name(id, *attnum).is_some_and(|current| current != *shown)
                 })
             }
             _ => alias.is_some_and(|alias| !alias.columns.is_empty()),
         };
-        if alias.is_some() || renames || own != Some(called.name.as_str()) {
-            self.out += &format!(" {}", quote_identifier(&called.name));
+        if alias.is_some() || renames || own != Some(names.name.as_str()) {
+            self.out += &format!(" {}", quote_identifier(&names.name));
         }
         if renames {
             self.column_names(position);
@@ -306,27 +319,30 @@ impl Printer<'_> {
     }
 
     fn column_names(&mut self, position: usize) {
-        let columns = self.called.get(&position).map(|called| called.columns.clone()).unwrap_or_default();
+        let columns =
+            self.relation_names.get(&position).map(|names| names.columns.clone()).unwrap_or_default();
         self.push("(");
         self.list(&columns, ", ", |printer, column| printer.name(column));
         self.push(")");
     }
 
-    /// Relations whose rows can be locked.
+    /// Returns the names of the FROM items whose rows can be locked.
     pub(super) fn lockable(&self, from: &[TableRef]) -> Vec<String> {
         let mut found = Vec::new();
         for item in from {
             match item {
                 TableRef::Table { name, .. } => {
-                    let is_table = self.notes.relations.get(&name.position).is_some_and(|r| r.id.is_some());
-                    found
-                        .extend(self.called.get(&name.position).filter(|_| is_table).map(|c| c.name.clone()));
+                    let is_table =
+                        self.annotations.relations.get(&name.position).is_some_and(|r| r.id.is_some());
+                    found.extend(
+                        self.relation_names.get(&name.position).filter(|_| is_table).map(|c| c.name.clone()),
+                    );
                 }
                 TableRef::Subquery { position, .. } => {
-                    found.extend(self.called.get(position).map(|called| called.name.clone()));
+                    found.extend(self.relation_names.get(position).map(|names| names.name.clone()));
                 }
                 TableRef::Sampled { table, .. } => found.extend(self.lockable(std::slice::from_ref(table))),
-                TableRef::Functions { .. } | TableRef::Renamed { .. } => {}
+                TableRef::Functions { .. } | TableRef::AliasedJoin { .. } => {}
                 TableRef::Joined { first, joins } => {
                     found.extend(self.lockable(std::slice::from_ref(first)));
                     for join in joins {

@@ -1,11 +1,14 @@
-//! Queries as SQL text.
+//! Prints queries and expressions as SQL text, like PostgreSQL's `ruleutils.c`. There are two
+//! forms:
+//! - The stored form ([`stored_query`]) is kept in the catalog and does not depend on names.
+//!   Relations and types are named by OID, constants have explicit types, and output columns have
+//!   explicit names.
+//! - The display form ([`display_query`]) uses current names and matches PostgreSQL's layout down
+//!   to each parenthesis, because clients compare these texts.
 //!
-//! The catalog keeps the query of a view in a form that means the same whatever happens to names ([`stored`]): relations and types go by
-//! their OIDs, constants say of which types they are, output columns what they are called. People see it with the names of now,
-//! as PostgreSQL lays it out ([`shown`]), down to each parenthesis: clients compare such texts.
-//!
-//! Both are printed from the syntax tree, with what binding it has found out ([`Notes`]). So are expressions that belong to a table, a
-//! domain or an argument: [`stored_expression`], [`shown_expression`].
+//! Both are printed from the syntax tree and the binder's [`Annotations`]. The same applies to
+//! expressions that belong to a table, domain or argument: see [`stored_expression`] and
+//! [`display_expression`].
 
 mod call;
 mod expr;
@@ -13,147 +16,155 @@ mod from;
 mod query;
 mod statement;
 
-pub use statement::{RuleClause, shown_body, shown_rule_clause, stored_body, stored_rule_clause};
+pub use statement::{RuleClause, display_body, display_rule_clause, stored_body, stored_rule_clause};
 
 use std::collections::BTreeMap;
 
 use crate::ast::{Expr, ExprKind, Query, Select, TypeName};
-use crate::bind::{NotedColumn, Notes};
+use crate::bind::{Annotations, ColumnAnnotation};
 use crate::catalog::{CatalogReader, TableDesc};
 use crate::types::keyword::quote_identifier;
-use crate::types::name::by_oid;
+use crate::types::name::type_by_oid;
 use crate::types::{TextContext, Type};
 
-/// Columns by which PostgreSQL moves to the right, and back.
-const STEP: i32 = 8;
-/// Where indentation begins to be saved.
+/// Width of one indentation level, as in PostgreSQL.
+const INDENT_STEP: i32 = 8;
+/// Beyond this column, indentation grows more slowly and wraps around.
 const MAX_INDENT: i32 = 40;
 
-/// How a text is shown.
+/// Formatting options for the display form.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Layout {
-    /// Without parentheses that are not needed.
+    /// Omits redundant parentheses.
     pub pretty: bool,
-    /// Items of a list go on in the same line up to this column.
+    /// List items continue on the same line up to this column.
     pub wrap: usize,
 }
 
-/// The text of a query for the catalog.
-pub fn stored(query: &Query, notes: &Notes) -> String {
+/// Prints a query in stored form.
+pub fn stored_query(query: &Query, annotations: &Annotations) -> String {
     let context = TextContext::default();
-    let mut printer = Printer::new(notes, &context, None);
+    let mut printer = Printer::new(annotations, &context, None);
     printer.query(query, None, true);
     printer.out.trim_start().to_owned()
 }
 
-/// The text of a query for people. `columns`: names that its columns have instead of those in the query.
-pub fn shown(
+/// Prints a query in display form. `columns` overrides the names of its output columns.
+pub fn display_query(
     query: &Query,
-    notes: &Notes,
+    annotations: &Annotations,
     columns: &[String],
     catalog: &dyn CatalogReader,
     context: &TextContext,
     layout: Layout,
 ) -> String {
-    let mut printer = Printer::new(notes, context, Some((catalog, layout)));
-    // PostgreSQL's rules know these two besides.
-    printer.taken = vec!["old".into(), "new".into()];
+    let mut printer = Printer::new(annotations, context, Some((catalog, layout)));
+    // In PostgreSQL, a view is a rule, whose range table also contains OLD and NEW.
+    printer.used_names = vec!["old".into(), "new".into()];
     printer.query(query, Some(columns), true);
     printer.out + ";"
 }
 
-/// How the text of an expression that stands outside of queries calls a column, by what binding knows of it.
-pub type Columns<'a> = &'a dyn Fn(&NotedColumn) -> String;
+/// Returns the text for a column reference in an expression outside a query.
+pub type ColumnNamer<'a> = &'a dyn Fn(&ColumnAnnotation) -> String;
 
-/// The text of an expression for the catalog.
-pub fn stored_expression(expr: &Expr, notes: &Notes, columns: Columns<'_>) -> String {
+/// Prints an expression in stored form.
+pub fn stored_expression(expr: &Expr, annotations: &Annotations, columns: ColumnNamer<'_>) -> String {
     let context = TextContext::default();
-    let mut printer = Printer { row: Some(columns), ..Printer::new(notes, &context, None) };
+    let mut printer = Printer { column_namer: Some(columns), ..Printer::new(annotations, &context, None) };
     printer.expr(expr);
     printer.out
 }
 
-/// An expression as people see it.
-pub struct Shown {
-    /// The text.
+/// An expression in display form.
+pub struct DisplayedExpr {
     pub text: String,
-    /// It is a function's call, which needs no parentheses in an index.
+    /// True for a function call, which needs no parentheses in an index definition.
     pub is_call: bool,
 }
 
-/// The text of an expression for people.
-pub fn shown_expression(
+/// Prints an expression in display form.
+pub fn display_expression(
     expr: &Expr,
-    notes: &Notes,
-    columns: Columns<'_>,
+    annotations: &Annotations,
+    columns: ColumnNamer<'_>,
     catalog: &dyn CatalogReader,
     context: &TextContext,
     layout: Layout,
-) -> Shown {
-    let mut printer = Printer { row: Some(columns), ..Printer::new(notes, context, Some((catalog, layout))) };
+) -> DisplayedExpr {
+    let mut printer = Printer {
+        column_namer: Some(columns),
+        ..Printer::new(annotations, context, Some((catalog, layout)))
+    };
     printer.expr(expr);
     let is_call = matches!(
         expr.kind,
         ExprKind::Function(_) | ExprKind::Coalesce(_) | ExprKind::MinMax { .. } | ExprKind::NullIf(..)
     );
-    Shown { is_call, text: printer.out }
+    DisplayedExpr { is_call, text: printer.out }
 }
 
-/// The text for people of an expression over several rows: each with its position, its name, and those of its columns.
-pub fn shown_over_rows(
+/// Prints an expression over several rows in display form. `rows` holds each row's text position,
+/// name and column names.
+pub fn display_over_rows(
     expr: &Expr,
-    notes: &Notes,
+    annotations: &Annotations,
     rows: &[(usize, &str, Vec<String>)],
     catalog: &dyn CatalogReader,
     context: &TextContext,
     layout: Layout,
 ) -> String {
-    let mut printer = Printer::new(notes, context, Some((catalog, layout)));
+    let mut printer = Printer::new(annotations, context, Some((catalog, layout)));
     for (position, name, columns) in rows {
-        printer.called.insert(*position, Called { name: (*name).to_owned(), columns: columns.clone() });
+        printer
+            .relation_names
+            .insert(*position, RelationNames { name: (*name).to_owned(), columns: columns.clone() });
     }
     printer.expr(expr);
     printer.out
 }
 
-/// The condition of a query from one relation, by itself, as people see it.
-pub fn shown_condition(
+/// Prints only the WHERE condition of a single-relation query, in display form.
+pub fn display_condition(
     select: &Select,
-    notes: &Notes,
-    columns: Columns<'_>,
+    annotations: &Annotations,
+    columns: ColumnNamer<'_>,
     catalog: &dyn CatalogReader,
     context: &TextContext,
     layout: Layout,
 ) -> String {
-    let mut printer = Printer { row: Some(columns), ..Printer::new(notes, context, Some((catalog, layout))) };
-    // Its subqueries say whose columns they name.
-    printer.call_relations(&select.from);
+    let mut printer = Printer {
+        column_namer: Some(columns),
+        ..Printer::new(annotations, context, Some((catalog, layout)))
+    };
+    // Subqueries qualify their references to the relation, so it needs a name.
+    printer.assign_names(&select.from);
     select.filter.iter().for_each(|filter| printer.expr(filter));
     printer.out
 }
 
-/// What an item of FROM and its columns are called in the text.
+/// The names under which a FROM item and its columns are printed.
 #[derive(Default)]
-struct Called {
+struct RelationNames {
     name: String,
     columns: Vec<String>,
 }
 
 struct Printer<'a> {
-    notes: &'a Notes,
+    annotations: &'a Annotations,
     context: &'a TextContext,
-    /// `None`: the text is for the catalog.
-    people: Option<(&'a dyn CatalogReader, Layout)>,
+    /// The catalog and layout for the display form. `None` for the stored form.
+    display: Option<(&'a dyn CatalogReader, Layout)>,
     out: String,
     indent: i32,
-    /// By position.
-    called: BTreeMap<usize, Called>,
-    /// Positions of the items of the present FROM.
+    /// Printed names of FROM items, by text position.
+    relation_names: BTreeMap<usize, RelationNames>,
+    /// Text positions of the items in the current FROM clause.
     siblings: Vec<usize>,
-    /// Names of relations in this query and those around it.
-    taken: Vec<String>,
-    /// There is no query around what is printed.
-    row: Option<Columns<'a>>,
+    /// Relation names in use in this query and the enclosing ones.
+    used_names: Vec<String>,
+    /// Set if the expression is not inside a query. Supplies the column names.
+    column_namer: Option<ColumnNamer<'a>>,
     /// The routine whose argument names replace `$n`.
     routine: Option<&'a TableDesc>,
     /// Within an ON CONFLICT inference clause: the text position of the INSERT's table.
@@ -164,34 +175,34 @@ struct Printer<'a> {
 
 impl<'a> Printer<'a> {
     fn new(
-        notes: &'a Notes,
+        annotations: &'a Annotations,
         context: &'a TextContext,
-        people: Option<(&'a dyn CatalogReader, Layout)>,
+        display: Option<(&'a dyn CatalogReader, Layout)>,
     ) -> Printer<'a> {
-        let (called, taken) = (BTreeMap::new(), Vec::new());
+        let (relation_names, used_names) = (BTreeMap::new(), Vec::new());
         let siblings = Vec::new();
         Printer {
-            notes,
+            annotations,
             context,
-            people,
+            display,
             out: String::new(),
             indent: 0,
-            called,
+            relation_names,
             siblings,
-            taken,
-            row: None,
+            used_names,
+            column_namer: None,
             routine: None,
             conflict_target: None,
-            is_one_line: people.is_none(),
+            is_one_line: display.is_none(),
         }
     }
 
     fn is_stored(&self) -> bool {
-        self.people.is_none()
+        self.display.is_none()
     }
 
     fn is_pretty(&self) -> bool {
-        self.people.is_some_and(|(_, layout)| layout.pretty)
+        self.display.is_some_and(|(_, layout)| layout.pretty)
     }
 
     fn push(&mut self, text: &str) {
@@ -202,7 +213,7 @@ impl<'a> Printer<'a> {
         self.out += &quote_identifier(name);
     }
 
-    /// Items with `separator` between them.
+    /// Prints `items` with `separator` between them.
     fn list<T>(&mut self, items: &[T], separator: &str, mut item: impl FnMut(&mut Self, &T)) {
         for (n, each) in items.iter().enumerate() {
             if n > 0 {
@@ -212,7 +223,8 @@ impl<'a> Printer<'a> {
         }
     }
 
-    /// A word that begins a line. The indentation moves by `before`, then by `after`; `plus` counts for this line.
+    /// Prints `word` at the start of a new line. The indentation changes by `before` ahead of it
+    /// and by `after` behind it. `plus` applies to this line only.
     fn line(&mut self, word: &str, before: i32, after: i32, plus: i32) {
         if self.is_one_line {
             self.push(word);
@@ -223,7 +235,7 @@ impl<'a> Printer<'a> {
         let indent = if self.indent < MAX_INDENT {
             self.indent.max(0)
         } else {
-            (MAX_INDENT + (self.indent - MAX_INDENT) / (STEP / 2)) % MAX_INDENT
+            (MAX_INDENT + (self.indent - MAX_INDENT) / (INDENT_STEP / 2)) % MAX_INDENT
         };
         self.out.extend(std::iter::repeat_n(' ', (indent + plus) as usize));
         self.push(word);
@@ -235,10 +247,11 @@ impl<'a> Printer<'a> {
         self.out.push('\n');
     }
 
-    /// An item of a list, which goes into a line of its own unless there is room. `goes_on`: it is not the first;
-    /// `is_alone`: it does so in any case. Returns whether it took several lines.
-    fn item(&mut self, goes_on: bool, is_alone: bool, print: impl FnOnce(&mut Self)) -> bool {
-        let Some((_, layout)) = self.people.filter(|_| !self.is_one_line) else {
+    /// Prints a list item, on a new line if it does not fit. `is_continuation` is true for all
+    /// items but the first, and `force_break` forces the line break. Returns true if the item spans
+    /// several lines.
+    fn list_item(&mut self, is_continuation: bool, force_break: bool, print: impl FnOnce(&mut Self)) -> bool {
+        let Some((_, layout)) = self.display.filter(|_| !self.is_one_line) else {
             print(self);
             return false;
         };
@@ -249,48 +262,50 @@ impl<'a> Printer<'a> {
             self.out.truncate(self.out.trim_end_matches(' ').len());
         } else {
             let line = self.out.len() - self.out.rfind('\n').map_or(0, |at| at + 1);
-            if goes_on && (is_alone || line + text.len() > layout.wrap) {
-                self.line("", -STEP, STEP, 4);
+            if is_continuation && (force_break || line + text.len() > layout.wrap) {
+                self.line("", -INDENT_STEP, INDENT_STEP, 4);
             }
         }
         self.push(&text);
         text.trim_start_matches('\n').contains('\n')
     }
 
-    /// A type's name.
     fn type_name(&self, ty: Type) -> String {
         if self.is_stored() { ty.to_string() } else { self.context.type_name(ty) }
     }
 
-    /// What the text calls a type that the query names.
+    /// Returns the text for a type name that appears in the query.
     fn named_type(&self, name: &TypeName) -> Option<String> {
-        let (ty, domain) = *self.notes.types.get(&name.position)?;
+        let (ty, domain) = *self.annotations.types.get(&name.position)?;
         Some(domain.map_or_else(|| self.type_name(ty), |domain| self.domain_name(domain)))
     }
 
     fn domain_name(&self, oid: u32) -> String {
         let shown = if self.is_stored() { None } else { self.context.domain_name(oid) };
-        let (oid, is_array) = crate::types::domain::split(oid);
-        shown.unwrap_or_else(|| by_oid(oid) + if is_array { "[]" } else { "" })
+        let (oid, is_array) = crate::types::domain::split_oid(oid);
+        shown.unwrap_or_else(|| type_by_oid(oid) + if is_array { "[]" } else { "" })
     }
 
-    /// A column as expressions name it.
-    fn column(&mut self, column: &NotedColumn) {
-        match column.relation.and_then(|position| self.called.get(&position)) {
-            Some(called) => {
-                let shown = self.notes.place_of(column).and_then(|(_, place)| called.columns.get(place));
+    /// Prints a column reference, qualified if its relation is known.
+    fn column(&mut self, column: &ColumnAnnotation) {
+        match column.relation.and_then(|position| self.relation_names.get(&position)) {
+            Some(names) => {
+                let shown = self
+                    .annotations
+                    .locate_column(column)
+                    .and_then(|(_, location)| names.columns.get(location));
                 let shown = quote_identifier(shown.unwrap_or(&column.name));
-                self.out += &format!("{}.{shown}", quote_identifier(&called.name));
+                self.out += &format!("{}.{shown}", quote_identifier(&names.name));
             }
             None => self.name(&column.name),
         }
     }
 
-    /// What a column is called by itself.
-    fn column_name(&self, column: &NotedColumn) -> String {
-        let called = column.relation.and_then(|position| self.called.get(&position));
-        let place = self.notes.place_of(column);
-        let shown = called.zip(place).and_then(|(called, (_, place))| called.columns.get(place));
+    /// Returns the unqualified name of a column.
+    fn column_name(&self, column: &ColumnAnnotation) -> String {
+        let names = column.relation.and_then(|position| self.relation_names.get(&position));
+        let location = self.annotations.locate_column(column);
+        let shown = names.zip(location).and_then(|(names, (_, location))| names.columns.get(location));
         shown.unwrap_or(&column.name).clone()
     }
 }

@@ -1,48 +1,48 @@
-//! Queries and their clauses.
+//! Prints queries: SELECT, VALUES, set operations and their clauses.
 
-use super::{Printer, STEP};
+use super::{INDENT_STEP, Printer};
 use crate::ast::{
-    CommonTable, CycleClause, Distinct, Expr, ExprKind, GroupItem, Ident, Literal, LockWait, OrderItem,
+    CommonTableExpr, CycleClause, Distinct, Expr, ExprKind, GroupItem, Ident, Literal, LockWait, OrderItem,
     Query, QueryBody, SearchClause, Select, SelectItem, SetLink, SetOperator,
 };
-use crate::bind::{NotedColumn, figure_name};
+use crate::bind::{ColumnAnnotation, figure_name};
 use crate::types::keyword::quote_identifier;
 
-/// A column of a select list, `*` expanded.
-pub(super) struct Output<'q> {
-    value: Value<'q>,
+/// A select-list column, after expanding `*`.
+pub(super) struct SelectColumn<'q> {
+    value: SelectValue<'q>,
     name: String,
 }
 
-enum Value<'q> {
+enum SelectValue<'q> {
     Expr(&'q Expr),
-    Column(NotedColumn),
+    Column(ColumnAnnotation),
     Field(&'q Expr, String),
     /// A field of the routine argument with this index.
     ParameterField(usize, String),
 }
 
-/// A side of a set operation, which parentheses do not hide.
-enum Side<'q> {
+/// An operand of a set operation, with redundant parentheses removed.
+enum SetOperand<'q> {
     Query(&'q Query),
     Body(&'q QueryBody),
     Set(&'q QueryBody, &'q [SetLink]),
 }
 
-impl<'q> Side<'q> {
-    fn of(body: &'q QueryBody) -> Side<'q> {
+impl<'q> SetOperand<'q> {
+    fn of(body: &'q QueryBody) -> SetOperand<'q> {
         match body {
-            QueryBody::Set { first, rest } => Side::Set(first, rest),
-            QueryBody::Nested(query) if has_clauses(query) => Side::Query(query),
-            QueryBody::Nested(query) => Side::of(&query.body),
-            _ => Side::Body(body),
+            QueryBody::Set { first, rest } => SetOperand::Set(first, rest),
+            QueryBody::Nested(query) if has_clauses(query) => SetOperand::Query(query),
+            QueryBody::Nested(query) => SetOperand::of(&query.body),
+            _ => SetOperand::Body(body),
         }
     }
 
-    /// The operation by which a side was made.
+    /// Returns the operator and ALL flag if the operand is itself a set operation.
     fn operation(&self) -> Option<(SetOperator, bool)> {
         match self {
-            Side::Set(_, links) => links.last().map(|link| (link.operator, link.all)),
+            SetOperand::Set(_, links) => links.last().map(|link| (link.operator, link.all)),
             _ => None,
         }
     }
@@ -57,24 +57,25 @@ pub(super) fn has_clauses(query: &Query) -> bool {
 }
 
 impl Printer<'_> {
-    /// A query. `names`: what its columns are called instead; `visible`: somebody sees the names that it gives.
+    /// Prints a query. `names` overrides its column names. `visible` is true if the output column
+    /// names matter.
     pub(super) fn query(&mut self, query: &Query, names: Option<&[String]>, visible: bool) {
         if let QueryBody::Nested(inner) = &query.body
             && !self.is_stored()
             && !has_clauses(inner)
         {
-            // The clauses behind the parentheses are its own.
+            // The clauses after the parentheses apply to the inner query.
             let query = Query { body: inner.body.clone(), ..query.clone() };
             return self.query(&query, names, visible);
         }
-        let (indent, taken, row) = (self.indent, self.taken.len(), self.row.take());
+        let (indent, used_count, row) = (self.indent, self.used_names.len(), self.column_namer.take());
         if let QueryBody::Select(select) = &query.body {
-            self.call_relations(&select.from);
+            self.assign_names(&select.from);
         }
         self.with(&query.with);
         let outputs = match &query.body {
             QueryBody::Set { first, rest } => {
-                self.set(first, rest, names, visible);
+                self.set_operation(first, rest, names, visible);
                 None
             }
             QueryBody::Nested(inner) if has_clauses(query) => {
@@ -90,27 +91,27 @@ impl Printer<'_> {
             body => self.body(body, names, visible),
         };
         if !query.order_by.is_empty() {
-            self.line(" ORDER BY ", -STEP, STEP, 1);
+            self.line(" ORDER BY ", -INDENT_STEP, INDENT_STEP, 1);
             match &outputs {
                 Some(outputs) => self.order(&query.order_by, outputs),
                 None => self.order_of_set(&query.order_by, &query.body, names),
             }
         }
         if let Some(offset) = &query.offset {
-            self.line(" OFFSET ", -STEP, STEP, 0);
-            self.plain(offset);
+            self.line(" OFFSET ", -INDENT_STEP, INDENT_STEP, 0);
+            self.expr_uncast(offset);
         }
         match &query.limit {
             Some(limit) if query.with_ties => {
-                self.line(" FETCH FIRST (", -STEP, STEP, 0);
-                self.plain(limit);
+                self.line(" FETCH FIRST (", -INDENT_STEP, INDENT_STEP, 0);
+                self.expr_uncast(limit);
                 self.push(") ROWS WITH TIES");
             }
             Some(limit) => {
-                self.line(" LIMIT ", -STEP, STEP, 0);
+                self.line(" LIMIT ", -INDENT_STEP, INDENT_STEP, 0);
                 match limit.kind {
                     ExprKind::Literal(Literal::Null) => self.push("ALL"),
-                    _ => self.plain(limit),
+                    _ => self.expr_uncast(limit),
                 }
             }
             None => {}
@@ -122,7 +123,7 @@ impl Printer<'_> {
             };
             let each = if tables.is_empty() { vec![None] } else { tables.into_iter().map(Some).collect() };
             for table in each {
-                self.line(&format!(" {}", clause.words), -STEP, STEP, 0);
+                self.line(&format!(" {}", clause.keywords), -INDENT_STEP, INDENT_STEP, 0);
                 if let Some(table) = table {
                     self.out += &format!(" OF {}", quote_identifier(&table));
                 }
@@ -133,15 +134,15 @@ impl Printer<'_> {
                 });
             }
         }
-        (self.indent, self.row) = (indent, row);
-        self.taken.truncate(taken);
+        (self.indent, self.column_namer) = (indent, row);
+        self.used_names.truncate(used_count);
     }
 
-    pub(super) fn with(&mut self, tables: &[CommonTable]) {
+    pub(super) fn with(&mut self, tables: &[CommonTableExpr]) {
         if tables.is_empty() {
             return;
         }
-        self.indent += STEP;
+        self.indent += INDENT_STEP;
         self.push(if tables.iter().any(|table| table.recursive) { " WITH RECURSIVE " } else { " WITH " });
         self.list(tables, ", ", |printer, table| {
             printer.name(&table.alias.name.name);
@@ -162,7 +163,7 @@ impl Printer<'_> {
             table.search.iter().for_each(|clause| printer.search(clause));
             table.cycle.iter().for_each(|clause| printer.cycle(clause));
         });
-        self.line("", -STEP, 0, 0);
+        self.line("", -INDENT_STEP, 0, 0);
     }
 
     fn names(&mut self, names: &[Ident]) {
@@ -181,21 +182,21 @@ impl Printer<'_> {
         self.out += &format!(" SET {}", quote_identifier(&clause.mark.name));
         if let Some((value, other)) = &clause.values {
             self.push(" TO ");
-            self.plain(value);
+            self.expr_uncast(value);
             self.push(" DEFAULT ");
-            self.plain(other);
+            self.expr_uncast(other);
         }
         self.out += &format!(" USING {}", quote_identifier(&clause.path.name));
     }
 
-    /// A body that is no set operation; of a SELECT its columns are returned.
+    /// Prints a SELECT or VALUES body. Returns the output columns of a SELECT.
     fn body<'q>(
         &mut self,
         body: &'q QueryBody,
         names: Option<&[String]>,
         visible: bool,
-    ) -> Option<Vec<Output<'q>>> {
-        self.indent += STEP;
+    ) -> Option<Vec<SelectColumn<'q>>> {
+        self.indent += INDENT_STEP;
         if self.is_stored() || !self.is_one_line || !self.out.ends_with(['(', ' ']) {
             self.push(" ");
         }
@@ -204,7 +205,7 @@ impl Printer<'_> {
             QueryBody::Values(rows) => {
                 let is_own = |(n, name): (usize, &String)| *name == format!("column{}", n + 1);
                 if let Some(names) = names.filter(|names| !names.iter().enumerate().all(is_own)) {
-                    // Names need something that gives them.
+                    // VALUES cannot name its columns, so wrap it in a SELECT.
                     let columns = names.iter().enumerate();
                     let columns = columns.map(|(n, name)| {
                         format!("\"*VALUES*\".column{} AS {}", n + 1, quote_identifier(name))
@@ -213,9 +214,9 @@ impl Printer<'_> {
                     self.push("SELECT ");
                     for (n, column) in columns.iter().enumerate() {
                         self.push(if n == 0 { "" } else { ", " });
-                        self.item(n > 0, false, |printer| printer.push(column));
+                        self.list_item(n > 0, false, |printer| printer.push(column));
                     }
-                    self.line(" FROM ", -STEP, STEP, 2);
+                    self.line(" FROM ", -INDENT_STEP, INDENT_STEP, 2);
                     self.push("(");
                     self.values(rows);
                     self.push(") \"*VALUES*\"");
@@ -224,7 +225,9 @@ impl Printer<'_> {
                 }
                 None
             }
-            QueryBody::Set { .. } | QueryBody::Nested(_) => unreachable!("the caller has looked"),
+            QueryBody::Set { .. } | QueryBody::Nested(_) => {
+                unreachable!("the caller handles set operations and nested queries")
+            }
         }
     }
 
@@ -237,19 +240,26 @@ impl Printer<'_> {
         });
     }
 
-    /// The operation of the last link over what is before it.
-    fn set(&mut self, first: &QueryBody, links: &[SetLink], names: Option<&[String]>, visible: bool) {
-        let Some((link, before)) = links.split_last() else { return self.side(first, names, visible) };
-        let left = if before.is_empty() { Side::of(first) } else { Side::Set(first, before) };
+    /// Prints the last link of a chain of set operations, with the preceding links as its left
+    /// operand.
+    fn set_operation(
+        &mut self,
+        first: &QueryBody,
+        links: &[SetLink],
+        names: Option<&[String]>,
+        visible: bool,
+    ) {
+        let Some((link, before)) = links.split_last() else { return self.set_operand(first, names, visible) };
+        let left = if before.is_empty() { SetOperand::of(first) } else { SetOperand::Set(first, before) };
         let is_other = left.operation().is_some_and(|operation| operation != (link.operator, link.all));
-        let step = if is_other { STEP } else { 0 };
+        let step = if is_other { INDENT_STEP } else { 0 };
         if is_other {
             self.push("(");
             self.line("", step, 0, 0);
         }
         match left {
-            Side::Set(first, links) => self.set(first, links, names, visible),
-            _ => self.side(first, names, visible),
+            SetOperand::Set(first, links) => self.set_operation(first, links, names, visible),
+            _ => self.set_operand(first, names, visible),
         }
         if is_other {
             self.line(") ", -step, 0, 0);
@@ -265,12 +275,12 @@ impl Printer<'_> {
             SetOperator::Except => "EXCEPT ",
         });
         self.push(if link.all { "ALL " } else { "" });
-        let right = Side::of(&link.body);
+        let right = SetOperand::of(&link.body);
         let is_set = right.operation().is_some();
-        let step = if is_set { STEP } else { 0 };
+        let step = if is_set { INDENT_STEP } else { 0 };
         self.push(if is_set { "(" } else { "" });
         self.line("", step, 0, 0);
-        self.side(&link.body, names, false);
+        self.set_operand(&link.body, names, false);
         if !self.is_stored() {
             self.indent -= step;
         }
@@ -279,27 +289,32 @@ impl Printer<'_> {
         }
     }
 
-    fn side(&mut self, body: &QueryBody, names: Option<&[String]>, visible: bool) {
-        match Side::of(body) {
-            Side::Set(first, links) => self.set(first, links, names, visible),
-            Side::Query(query) => {
+    fn set_operand(&mut self, body: &QueryBody, names: Option<&[String]>, visible: bool) {
+        match SetOperand::of(body) {
+            SetOperand::Set(first, links) => self.set_operation(first, links, names, visible),
+            SetOperand::Query(query) => {
                 self.push("(");
                 self.query(query, names, visible);
                 self.push(")");
             }
-            Side::Body(body) => {
-                let (indent, taken) = (self.indent, self.taken.len());
+            SetOperand::Body(body) => {
+                let (indent, used_count) = (self.indent, self.used_names.len());
                 if let QueryBody::Select(select) = body {
-                    self.call_relations(&select.from);
+                    self.assign_names(&select.from);
                 }
                 self.body(body, names, visible);
                 self.indent = indent;
-                self.taken.truncate(taken);
+                self.used_names.truncate(used_count);
             }
         }
     }
 
-    fn select<'q>(&mut self, select: &'q Select, names: Option<&[String]>, visible: bool) -> Vec<Output<'q>> {
+    fn select<'q>(
+        &mut self,
+        select: &'q Select,
+        names: Option<&[String]>,
+        visible: bool,
+    ) -> Vec<SelectColumn<'q>> {
         let outputs = self.outputs(&select.items);
         self.push("SELECT");
         match &select.distinct {
@@ -307,27 +322,27 @@ impl Printer<'_> {
             Distinct::Distinct => self.push(" DISTINCT"),
             Distinct::On(exprs) => {
                 self.push(" DISTINCT ON (");
-                self.list(exprs, ", ", |printer, expr| printer.sorted_by(expr, &outputs));
+                self.list(exprs, ", ", |printer, expr| printer.sort_expr(expr, &outputs));
                 self.push(")");
             }
         }
         self.output_list(&outputs, names, visible);
         self.from(" FROM ", &select.from);
         if let Some(filter) = &select.filter {
-            self.line(" WHERE ", -STEP, STEP, 1);
+            self.line(" WHERE ", -INDENT_STEP, INDENT_STEP, 1);
             self.expr(filter);
         }
         if !select.group_by.is_empty() {
-            self.line(" GROUP BY ", -STEP, STEP, 1);
+            self.line(" GROUP BY ", -INDENT_STEP, INDENT_STEP, 1);
             self.push(if select.group_distinct { "DISTINCT " } else { "" });
             self.list(&select.group_by, ", ", |printer, item| printer.group_item(item, &outputs, false));
         }
         if let Some(having) = &select.having {
-            self.line(" HAVING ", -STEP, STEP, 0);
+            self.line(" HAVING ", -INDENT_STEP, INDENT_STEP, 0);
             self.expr(having);
         }
         if !select.windows.is_empty() {
-            self.line(" WINDOW ", -STEP, STEP, 1);
+            self.line(" WINDOW ", -INDENT_STEP, INDENT_STEP, 1);
             self.list(&select.windows, ", ", |printer, (name, window)| {
                 printer.out += &format!("{} AS ", quote_identifier(&name.name));
                 printer.window(window);
@@ -337,17 +352,22 @@ impl Printer<'_> {
     }
 
     /// Prints a select list or a RETURNING list.
-    pub(super) fn output_list(&mut self, outputs: &[Output<'_>], names: Option<&[String]>, visible: bool) {
+    pub(super) fn output_list(
+        &mut self,
+        outputs: &[SelectColumn<'_>],
+        names: Option<&[String]>,
+        visible: bool,
+    ) {
         let mut is_long = false;
         for (n, output) in outputs.iter().enumerate() {
             self.push(if n == 0 { " " } else { ", " });
             let name = names.and_then(|names| names.get(n)).unwrap_or(&output.name);
-            is_long = self.item(n > 0, is_long, |printer| printer.output(output, name, visible));
+            is_long = self.list_item(n > 0, is_long, |printer| printer.output(output, name, visible));
         }
     }
 
-    /// An item of GROUP BY; `within`: of GROUPING SETS.
-    fn group_item(&mut self, item: &GroupItem, outputs: &[Output<'_>], within: bool) {
+    /// Prints a GROUP BY item. `within` is true inside GROUPING SETS.
+    fn group_item(&mut self, item: &GroupItem, outputs: &[SelectColumn<'_>], within: bool) {
         let word = match item {
             GroupItem::Exprs(exprs) => return self.grouped(exprs, outputs, within || exprs.is_empty()),
             GroupItem::Rollup(_) => "ROLLUP(",
@@ -367,43 +387,43 @@ impl Printer<'_> {
         self.push(")");
     }
 
-    /// What is grouped by together.
-    fn grouped(&mut self, exprs: &[Expr], outputs: &[Output<'_>], delimited: bool) {
+    /// Prints a list of grouping expressions, in parentheses if `delimited`.
+    fn grouped(&mut self, exprs: &[Expr], outputs: &[SelectColumn<'_>], delimited: bool) {
         self.push(if delimited { "(" } else { "" });
-        self.list(exprs, ", ", |printer, expr| printer.sorted_by(expr, outputs));
+        self.list(exprs, ", ", |printer, expr| printer.sort_expr(expr, outputs));
         self.push(if delimited { ")" } else { "" });
     }
 
-    /// What is shown of an expression: casts that change nothing are not.
-    fn without_idle_casts<'q>(&self, mut expr: &'q Expr) -> &'q Expr {
+    /// Strips the casts that do not change the type, which are not displayed.
+    fn strip_redundant_casts<'q>(&self, mut expr: &'q Expr) -> &'q Expr {
         while let ExprKind::Cast { operand, .. } = &expr.kind
-            && self.notes.idle_casts.contains(&expr.position)
+            && self.annotations.redundant_casts.contains(&expr.position)
         {
             expr = operand;
         }
         expr
     }
 
-    /// A column of the select list under a name.
-    fn output(&mut self, output: &Output<'_>, name: &str, visible: bool) {
+    /// Prints a select-list column, with an alias if it needs one.
+    fn output(&mut self, output: &SelectColumn<'_>, name: &str, visible: bool) {
         self.value(&output.value);
-        if let Value::Expr(expr) = &output.value
+        if let SelectValue::Expr(expr) = &output.value
             && let Expr { kind: ExprKind::Column(_) | ExprKind::Wildcard(_), position } =
-                self.without_idle_casts(expr)
-            && let Some((_, ty)) = self.notes.rows.get(position).filter(|_| !self.is_stored())
+                self.strip_redundant_casts(expr)
+            && let Some((_, ty)) = self.annotations.rows.get(position).filter(|_| !self.is_stored())
         {
-            // By itself it would be all of the columns.
+            // Without the cast, `t.*` would expand to all columns.
             self.out += &format!("::{}", self.type_name(*ty));
         }
         let own = match &output.value {
-            Value::Column(column) => Some(self.column_name(column)),
-            Value::Expr(expr) => match (&expr.kind, self.notes.columns.get(&expr.position)) {
-                (ExprKind::Column(_), Some(column)) if !self.is_converted(expr) => {
+            SelectValue::Column(column) => Some(self.column_name(column)),
+            SelectValue::Expr(expr) => match (&expr.kind, self.annotations.columns.get(&expr.position)) {
+                (ExprKind::Column(_), Some(column)) if !self.has_implicit_cast(expr) => {
                     Some(self.column_name(column))
                 }
                 _ => None,
             },
-            Value::Field(..) | Value::ParameterField(..) => None,
+            SelectValue::Field(..) | SelectValue::ParameterField(..) => None,
         };
         let own = own.or_else(|| (!visible).then(|| "?column?".to_owned()));
         if self.is_stored() || own.as_deref() != Some(name) {
@@ -411,12 +431,12 @@ impl Printer<'_> {
         }
     }
 
-    fn value(&mut self, value: &Value<'_>) {
+    fn value(&mut self, value: &SelectValue<'_>) {
         match value {
-            Value::Expr(expr) => self.expr(expr),
-            Value::Column(column) => self.column(column),
-            Value::ParameterField(slot, field) => self.parameter_field(*slot, Some(field.as_str())),
-            Value::Field(operand, field) => {
+            SelectValue::Expr(expr) => self.expr(expr),
+            SelectValue::Column(column) => self.column(column),
+            SelectValue::ParameterField(slot, field) => self.parameter_field(*slot, Some(field.as_str())),
+            SelectValue::Field(operand, field) => {
                 self.push("(");
                 self.expr(operand);
                 self.out += &format!(").{}", quote_identifier(field));
@@ -424,31 +444,32 @@ impl Printer<'_> {
         }
     }
 
-    pub(super) fn outputs<'q>(&self, items: &'q [SelectItem]) -> Vec<Output<'q>> {
+    pub(super) fn outputs<'q>(&self, items: &'q [SelectItem]) -> Vec<SelectColumn<'q>> {
         let mut outputs = Vec::with_capacity(items.len());
         let star = |position: &usize| {
-            let columns = self.notes.stars.get(position).into_iter().flatten().cloned();
-            columns.map(|column| Output { name: column.name.clone(), value: Value::Column(column) })
+            let columns = self.annotations.stars.get(position).into_iter().flatten().cloned();
+            columns
+                .map(|column| SelectColumn { name: column.name.clone(), value: SelectValue::Column(column) })
         };
         for item in items {
             match item {
                 SelectItem::Star(position) => outputs.extend(star(position)),
                 SelectItem::Expr { expr, alias } => match &expr.kind {
-                    ExprKind::Wildcard(_) => match self.notes.parameters.get(&expr.position) {
+                    ExprKind::Wildcard(_) => match self.annotations.parameters.get(&expr.position) {
                         None => outputs.extend(star(&expr.position)),
                         Some((slot, _)) => {
-                            let fields = self.notes.fields.get(&expr.position).into_iter().flatten();
-                            outputs.extend(fields.map(|name| Output {
+                            let fields = self.annotations.fields.get(&expr.position).into_iter().flatten();
+                            outputs.extend(fields.map(|name| SelectColumn {
                                 name: name.clone(),
-                                value: Value::ParameterField(*slot, name.clone()),
+                                value: SelectValue::ParameterField(*slot, name.clone()),
                             }));
                         }
                     },
                     ExprKind::Fields(operand) => {
-                        let fields = self.notes.fields.get(&expr.position).into_iter().flatten();
-                        outputs.extend(fields.map(|name| Output {
+                        let fields = self.annotations.fields.get(&expr.position).into_iter().flatten();
+                        outputs.extend(fields.map(|name| SelectColumn {
                             name: name.clone(),
-                            value: Value::Field(operand, name.clone()),
+                            value: SelectValue::Field(operand, name.clone()),
                         }));
                     }
                     _ => {
@@ -456,7 +477,7 @@ impl Printer<'_> {
                             Some(alias) => alias.name.clone(),
                             None => figure_name(expr).unwrap_or_else(|| "?column?".into()),
                         };
-                        outputs.push(Output { value: Value::Expr(expr), name });
+                        outputs.push(SelectColumn { value: SelectValue::Expr(expr), name });
                     }
                 },
             }
@@ -464,15 +485,15 @@ impl Printer<'_> {
         outputs
     }
 
-    /// ORDER BY of a SELECT.
-    pub(super) fn order(&mut self, items: &[OrderItem], outputs: &[Output<'_>]) {
+    /// Prints the ORDER BY items of a SELECT.
+    pub(super) fn order(&mut self, items: &[OrderItem], outputs: &[SelectColumn<'_>]) {
         self.list(items, ", ", |printer, item| {
-            printer.sorted_by(&item.expr, outputs);
+            printer.sort_expr(&item.expr, outputs);
             printer.direction(item);
         });
     }
 
-    /// ORDER BY of a set operation, which names columns by their numbers.
+    /// Prints the ORDER BY items of a set operation. The display form refers to columns by number.
     fn order_of_set(&mut self, items: &[OrderItem], body: &QueryBody, names: Option<&[String]>) {
         let own: Vec<String> = match names {
             Some(names) => names.to_vec(),
@@ -480,23 +501,23 @@ impl Printer<'_> {
         };
         let named = self.names_of(body);
         self.list(items, ", ", |printer, item| {
-            let place = match &item.expr.kind {
+            let index = match &item.expr.kind {
                 ExprKind::Column(parts) => {
                     let name = parts.last().map(|part| &part.name);
-                    let place = named.iter().position(|other| Some(other) == name);
-                    place.or_else(|| own.iter().position(|other| Some(other) == name))
+                    let index = named.iter().position(|other| Some(other) == name);
+                    index.or_else(|| own.iter().position(|other| Some(other) == name))
                 }
                 _ => None,
             };
-            match place.filter(|_| !printer.is_stored()) {
-                Some(place) => printer.out += &(place + 1).to_string(),
+            match index.filter(|_| !printer.is_stored()) {
+                Some(index) => printer.out += &(index + 1).to_string(),
                 None => printer.expr(&item.expr),
             }
             printer.direction(item);
         });
     }
 
-    /// The names of a body's columns.
+    /// Returns the names of a body's output columns.
     fn names_of(&self, body: &QueryBody) -> Vec<String> {
         match body {
             QueryBody::Select(select) => {
@@ -522,8 +543,9 @@ impl Printer<'_> {
         });
     }
 
-    /// What rows are sorted or grouped by: an expression, or a column of the select list by name or number.
-    pub(super) fn sorted_by(&mut self, expr: &Expr, outputs: &[Output<'_>]) {
+    /// Prints a sort or grouping key. A reference to a select-list column, by name or number, is
+    /// displayed as that column's expression.
+    pub(super) fn sort_expr(&mut self, expr: &Expr, outputs: &[SelectColumn<'_>]) {
         if self.is_stored() {
             return self.expr(expr);
         }
@@ -531,19 +553,19 @@ impl Printer<'_> {
             ExprKind::Literal(Literal::Integer(digits)) => {
                 digits.parse::<usize>().ok().and_then(|n| outputs.get(n.checked_sub(1)?))
             }
-            ExprKind::Column(parts) if !self.notes.columns.contains_key(&expr.position) => {
+            ExprKind::Column(parts) if !self.annotations.columns.contains_key(&expr.position) => {
                 parts.last().and_then(|name| outputs.iter().find(|output| output.name == name.name))
             }
             _ => None,
         };
-        let own = Value::Expr(expr);
+        let own = SelectValue::Expr(expr);
         let value = output.map_or(&own, |output| &output.value);
-        let needs = match value {
-            Value::Expr(expr) => !self.is_word(expr) && (self.is_pretty() || self.is_call(expr)),
-            Value::Column(_) | Value::Field(..) | Value::ParameterField(..) => false,
+        let needs_parens = match value {
+            SelectValue::Expr(expr) => !self.is_atom(expr) && (self.is_pretty() || self.is_call(expr)),
+            SelectValue::Column(_) | SelectValue::Field(..) | SelectValue::ParameterField(..) => false,
         };
-        self.push(if needs { "(" } else { "" });
+        self.push(if needs_parens { "(" } else { "" });
         self.value(value);
-        self.push(if needs { ")" } else { "" });
+        self.push(if needs_parens { ")" } else { "" });
     }
 }

@@ -1,13 +1,13 @@
 //! Statements of routine bodies and rules: INSERT, UPDATE, DELETE, MERGE and RETURN.
 
-use super::{Layout, Printer, STEP};
+use super::{INDENT_STEP, Layout, Printer};
 use crate::ast::{
     Alias, Assignment, ConflictTarget, Delete, Expr, ExprKind, Ident, Insert, Merge, MergeAction, ObjectName,
     OnConflict, Overriding, QueryBody, SelectItem, Statement, TableRef, Update,
 };
-use crate::bind::{NotedColumn, Notes, RULE_ROWS};
+use crate::bind::{Annotations, ColumnAnnotation, RULE_ROWS};
 use crate::catalog::{CatalogReader, TableDesc};
-use crate::plpgsql::sql::value_of;
+use crate::plpgsql::sql::as_simple_expression;
 use crate::types::TextContext;
 
 /// The condition or one action of a rule.
@@ -19,16 +19,16 @@ pub enum RuleClause {
 }
 
 /// Prints a routine body for the catalog. With `is_return`, it consists of one `SELECT expression`.
-pub fn stored_body(statements: &[Statement], is_return: bool, notes: &Notes) -> String {
+pub fn stored_body(statements: &[Statement], is_return: bool, notes: &Annotations) -> String {
     Printer::new(notes, &TextContext::default(), None).routine_body(statements, is_return)
 }
 
 /// Prints the body of `routine` with current object names, in PostgreSQL's layout.
-pub fn shown_body(
+pub fn display_body(
     routine: &TableDesc,
     statements: &[Statement],
     is_return: bool,
-    notes: &Notes,
+    notes: &Annotations,
     catalog: &dyn CatalogReader,
     context: &TextContext,
 ) -> String {
@@ -37,14 +37,14 @@ pub fn shown_body(
 }
 
 /// Prints a clause of a rule for the catalog.
-pub fn stored_rule_clause(clause: &RuleClause, notes: &Notes) -> String {
+pub fn stored_rule_clause(clause: &RuleClause, notes: &Annotations) -> String {
     Printer::new(notes, &TextContext::default(), None).rule_clause(clause)
 }
 
 /// Prints a clause of a rule with current object names, in PostgreSQL's layout.
-pub fn shown_rule_clause(
+pub fn display_rule_clause(
     clause: &RuleClause,
-    notes: &Notes,
+    notes: &Annotations,
     catalog: &dyn CatalogReader,
     context: &TextContext,
     layout: Layout,
@@ -54,7 +54,7 @@ pub fn shown_rule_clause(
 
 impl Printer<'_> {
     fn routine_body(mut self, statements: &[Statement], is_return: bool) -> String {
-        if let Some(value) = statements.first().and_then(value_of).filter(|_| is_return) {
+        if let Some(value) = statements.first().and_then(as_simple_expression).filter(|_| is_return) {
             self.push("RETURN ");
             self.expr(value);
             return self.out;
@@ -83,11 +83,11 @@ impl Printer<'_> {
             let routine = desc.routine.as_ref()?;
             let name = &routine.inputs().nth(slot)?.name;
             let is_shadowed =
-                self.taken.contains(&desc.name) || routine.inputs().any(|arg| arg.name == desc.name);
+                self.used_names.contains(&desc.name) || routine.inputs().any(|arg| arg.name == desc.name);
             (!name.is_empty() && !is_shadowed).then_some((&desc.name, name))
         });
         let Some((routine, name)) = named else { return self.push(&format!("${}", slot + 1)) };
-        if !self.taken.is_empty() {
+        if !self.used_names.is_empty() {
             self.name(routine);
             self.push(".");
         }
@@ -105,7 +105,7 @@ impl Printer<'_> {
 
     /// Prints a query or a data-modifying statement. `visible`: its output column names matter.
     pub(super) fn statement(&mut self, statement: &Statement, visible: bool) {
-        let (indent, taken) = (self.indent, self.taken.len());
+        let (indent, taken) = (self.indent, self.used_names.len());
         match statement {
             Statement::Query(query) => self.query(query, None, visible),
             Statement::Insert(insert) => self.insert(insert, visible),
@@ -115,32 +115,32 @@ impl Printer<'_> {
             _ => unreachable!("the binder rejects utility statements in stored text"),
         }
         self.indent = indent;
-        self.taken.truncate(taken);
+        self.used_names.truncate(taken);
     }
 
     /// Declares OLD, NEW or EXCLUDED, which keep their names whatever else is in scope.
     fn declare_row(&mut self, name: &str, position: usize) {
-        let taken = std::mem::take(&mut self.taken);
+        let taken = std::mem::take(&mut self.used_names);
         let alias = Alias { name: Ident { name: name.to_owned(), position }, columns: Vec::new() };
         self.declare_target(&ObjectName { position, ..ObjectName::default() }, Some(alias));
-        self.taken = taken;
-        self.taken.push(name.to_owned());
+        self.used_names = taken;
+        self.used_names.push(name.to_owned());
     }
 
     fn declare_target(&mut self, table: &ObjectName, alias: Option<Alias>) -> TableRef {
         let target = TableRef::Table { name: table.clone(), alias };
-        self.call_relations(std::slice::from_ref(&target));
+        self.assign_names(std::slice::from_ref(&target));
         target
     }
 
     fn begin_change(&mut self, verb: &str) {
-        self.indent += STEP;
+        self.indent += INDENT_STEP;
         self.push(verb);
     }
 
     /// Prints an unqualified column of the target table at text position `target`.
     pub(super) fn target_column(&mut self, target: usize, name: &str) {
-        let name = self.column_name(&NotedColumn { relation: Some(target), name: name.to_owned() });
+        let name = self.column_name(&ColumnAnnotation { relation: Some(target), name: name.to_owned() });
         self.name(&name);
     }
 
@@ -155,15 +155,15 @@ impl Printer<'_> {
             ExprKind::Subscript { array, index } => {
                 self.indirection(array);
                 self.push("[");
-                self.plain(index);
+                self.expr_uncast(index);
                 self.push("]");
             }
             ExprKind::Slice { array, low, high } => {
                 self.indirection(array);
                 self.push("[");
-                low.iter().for_each(|low| self.plain(low));
+                low.iter().for_each(|low| self.expr_uncast(low));
                 self.push(":");
-                high.iter().for_each(|high| self.plain(high));
+                high.iter().for_each(|high| self.expr_uncast(high));
                 self.push("]");
             }
             _ => {}
@@ -173,7 +173,7 @@ impl Printer<'_> {
     /// Prints an INSERT's column list. An omitted list stands for the first `width` columns.
     fn insert_columns(&mut self, target: usize, columns: &[Ident], parts: &[Option<Expr>], width: usize) {
         let mut names: Vec<String> = columns.iter().map(|column| column.name.clone()).collect();
-        if let Some(relation) = self.notes.relations.get(&target).filter(|_| columns.is_empty()) {
+        if let Some(relation) = self.annotations.relations.get(&target).filter(|_| columns.is_empty()) {
             names.extend(relation.columns.iter().take(width).map(|(name, _)| name.clone()));
         }
         for (n, name) in names.iter().enumerate() {
@@ -198,7 +198,7 @@ impl Printer<'_> {
     /// truncate a value that the assignment rejects.
     fn assigned_row(&mut self, row: &[Expr], separator: &str) {
         self.push("(");
-        self.list(row, separator, |printer, value| printer.plain(value));
+        self.list(row, separator, |printer, value| printer.expr_uncast(value));
         self.push(")");
     }
 
@@ -211,20 +211,20 @@ impl Printer<'_> {
         self.with(&insert.with);
         self.begin_change(" INSERT INTO ");
         let own = self.table_name(&insert.table);
-        let alias = self.called.get(&target).map(|called| called.name.clone());
+        let alias = self.relation_names.get(&target).map(|called| called.name.clone());
         if let Some(alias) = alias.filter(|alias| insert.alias.is_some() || *alias != own) {
             self.push(" AS ");
             self.name(&alias);
         }
-        let width = self.notes.insert_widths.get(&target).copied().unwrap_or(0);
-        self.insert_columns(target, &insert.columns, &insert.parts, width);
+        let width = self.annotations.insert_widths.get(&target).copied().unwrap_or(0);
+        self.insert_columns(target, &insert.columns, &insert.indirections, width);
         self.overriding(insert.overriding);
         self.push(" ");
         match insert.source.as_deref().map(|query| (query, &query.body)) {
             None => self.push("DEFAULT VALUES"),
             Some((query, QueryBody::Values(rows))) if !super::query::has_clauses(query) => match &rows[..] {
                 [row] => {
-                    self.line("VALUES ", -STEP, STEP, 2);
+                    self.line("VALUES ", -INDENT_STEP, INDENT_STEP, 2);
                     self.assigned_row(row, ", ");
                 }
                 rows => {
@@ -250,7 +250,7 @@ impl Printer<'_> {
                 self.conflict_target = Some(target);
                 self.push("(");
                 self.list(items, ", ", |printer, item| match item.order.expr.kind {
-                    ExprKind::Column(_) | ExprKind::Function(_) => printer.plain(&item.order.expr),
+                    ExprKind::Column(_) | ExprKind::Function(_) => printer.expr_uncast(&item.order.expr),
                     _ => printer.assigned_row(std::slice::from_ref(&item.order.expr), ""),
                 });
                 self.push(")");
@@ -267,35 +267,35 @@ impl Printer<'_> {
 
     fn assignments(&mut self, target: usize, assignments: &[Assignment]) {
         self.push(" SET ");
-        self.list(assignments, ", ", |printer, Assignment { columns, part, value }| {
+        self.list(assignments, ", ", |printer, Assignment { columns, indirection, value }| {
             let is_multiple = columns.len() > 1;
             printer.push(if is_multiple { "(" } else { "" });
             printer.list(columns, ", ", |printer, column| printer.target_column(target, &column.name));
-            part.iter().for_each(|part| printer.indirection(part));
+            indirection.iter().for_each(|indirection| printer.indirection(indirection));
             printer.push(if is_multiple { ") = " } else { " = " });
             match &value.kind {
                 ExprKind::Row(items) if is_multiple => {
                     printer.push("ROW");
                     printer.assigned_row(items, ", ");
                 }
-                _ => printer.plain(value),
+                _ => printer.expr_uncast(value),
             }
         });
     }
 
     fn where_clause(&mut self, filter: Option<&Expr>, cursor: Option<&Ident>) {
         if let Some(filter) = filter {
-            self.line(" WHERE ", -STEP, STEP, 1);
+            self.line(" WHERE ", -INDENT_STEP, INDENT_STEP, 1);
             self.expr(filter);
         } else if let Some(cursor) = cursor {
-            self.line(" WHERE CURRENT OF ", -STEP, STEP, 1);
+            self.line(" WHERE CURRENT OF ", -INDENT_STEP, INDENT_STEP, 1);
             self.name(&cursor.name);
         }
     }
 
     fn returning(&mut self, items: &[SelectItem], visible: bool) {
         if !items.is_empty() {
-            self.line(" RETURNING", -STEP, STEP, 1);
+            self.line(" RETURNING", -INDENT_STEP, INDENT_STEP, 1);
             let outputs = self.outputs(items);
             self.output_list(&outputs, None, visible);
         }
@@ -303,10 +303,10 @@ impl Printer<'_> {
 
     fn update(&mut self, update: &Update, visible: bool) {
         let target = self.declare_target(&update.table, update.alias.clone());
-        self.call_relations(&update.from);
+        self.assign_names(&update.from);
         self.with(&update.with);
         self.begin_change(" UPDATE ");
-        self.item_of_from(&target);
+        self.table_ref(&target);
         self.assignments(update.table.position, &update.assignments);
         self.from(" FROM ", &update.from);
         self.where_clause(update.filter.as_ref(), update.current_of.as_ref());
@@ -315,10 +315,10 @@ impl Printer<'_> {
 
     fn delete(&mut self, delete: &Delete, visible: bool) {
         let target = self.declare_target(&delete.table, delete.alias.clone());
-        self.call_relations(&delete.using);
+        self.assign_names(&delete.using);
         self.with(&delete.with);
         self.begin_change(" DELETE FROM ");
-        self.item_of_from(&target);
+        self.table_ref(&target);
         self.from(" USING ", &delete.using);
         self.where_clause(delete.filter.as_ref(), delete.current_of.as_ref());
         self.returning(&delete.returning, visible);
@@ -327,20 +327,25 @@ impl Printer<'_> {
     fn merge(&mut self, merge: &Merge) {
         let target = self.declare_target(&merge.table, merge.alias.clone());
         let source = std::slice::from_ref(&merge.source);
-        self.call_relations(source);
+        self.assign_names(source);
         self.with(&merge.with);
         self.begin_change(" MERGE INTO ");
-        self.item_of_from(&target);
+        self.table_ref(&target);
         self.from(" USING ", source);
-        self.line(" ON ", -STEP, STEP, 2);
+        self.line(" ON ", -INDENT_STEP, INDENT_STEP, 2);
         self.expr(&merge.condition);
         for clause in &merge.clauses {
-            self.line(if clause.matched { " WHEN MATCHED" } else { " WHEN NOT MATCHED" }, -STEP, STEP, 2);
+            self.line(
+                if clause.matched { " WHEN MATCHED" } else { " WHEN NOT MATCHED" },
+                -INDENT_STEP,
+                INDENT_STEP,
+                2,
+            );
             if let Some(condition) = &clause.condition {
-                self.line(" AND ", -STEP, STEP, 3);
+                self.line(" AND ", -INDENT_STEP, INDENT_STEP, 3);
                 self.expr(condition);
             }
-            self.line(" THEN ", -STEP, STEP, 3);
+            self.line(" THEN ", -INDENT_STEP, INDENT_STEP, 3);
             self.merge_action(merge.table.position, &clause.action);
         }
     }
@@ -358,7 +363,7 @@ impl Printer<'_> {
                 self.push("INSERT");
                 self.insert_columns(target, columns, &[], row.len());
                 self.overriding(*overriding);
-                self.line(" VALUES ", -STEP, STEP, 4);
+                self.line(" VALUES ", -INDENT_STEP, INDENT_STEP, 4);
                 self.assigned_row(row, ", ");
             }
         }

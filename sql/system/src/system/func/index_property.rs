@@ -1,4 +1,5 @@
-//! What indexes can do, for clients that ask for it by name. A name that nobody knows is answered by NULL, as PostgreSQL does.
+//! `pg_indexam_has_property`, `pg_index_has_property` and `pg_index_column_has_property`. An
+//! unknown property name yields NULL, as in PostgreSQL.
 
 use crate::catalog::session::CatalogSession;
 use crate::catalog::{IndexDesc, IndexMethod};
@@ -10,8 +11,7 @@ use crate::types::Datum;
 use crate::types::builtin::{Bool, Int4, Oid, Regclass, Text};
 use crate::{Result, SqlError};
 
-/// Of an access method.
-fn of_method(method: IndexMethod, property: &str) -> Option<bool> {
+fn method_property(method: IndexMethod, property: &str) -> Option<bool> {
     use IndexMethod::{BTree, Brin, Gin, Gist, Hash, SpGist};
     Some(match property {
         "can_order" | "can_unique" => method == BTree,
@@ -22,8 +22,7 @@ fn of_method(method: IndexMethod, property: &str) -> Option<bool> {
     })
 }
 
-/// Of an index as a whole.
-fn of_index(method: IndexMethod, property: &str) -> Option<bool> {
+fn index_property(method: IndexMethod, property: &str) -> Option<bool> {
     Some(match property {
         "clusterable" => matches!(method, IndexMethod::BTree | IndexMethod::Gist),
         "backward_scan" => method == IndexMethod::BTree,
@@ -33,14 +32,14 @@ fn of_index(method: IndexMethod, property: &str) -> Option<bool> {
     })
 }
 
-/// Of one of its columns, from 1.
-fn of_column(index: &IndexDesc, number: usize, property: &str) -> Option<bool> {
+/// Returns a property of the index column with the 1-based position `number`.
+fn column_property(index: &IndexDesc, number: usize, property: &str) -> Option<bool> {
     let is_ordered = index.method == IndexMethod::BTree;
     let Some(part) = index.columns.get(number.checked_sub(1)?) else {
-        // One that is only included can be returned, and nothing else.
+        // An `INCLUDE` column is returnable but not orderable. Its other properties are NULL.
         let is_known = matches!(property, "returnable" | "orderable" | "distance_orderable");
-        let is_there = number <= index.columns.len() + index.included.len();
-        return (is_there && is_known).then_some(property == "returnable");
+        let exists = number <= index.columns.len() + index.included.len();
+        return (exists && is_known).then_some(property == "returnable");
     };
     Some(match property {
         "asc" => is_ordered && !part.descending,
@@ -54,17 +53,22 @@ fn of_column(index: &IndexDesc, number: usize, property: &str) -> Option<bool> {
     })
 }
 
-fn shown(property: Option<bool>) -> Datum {
+fn bool_or_null(property: Option<bool>) -> Datum {
     property.map_or(Datum::Null, Datum::Bool)
 }
 
-/// What `read` says of an index; NULL: there is none.
-fn index(c: &EvalContext, index: &Datum, read: impl FnOnce(&IndexDesc) -> Option<bool>) -> Result<Datum> {
-    let source = c.session.catalog().ok_or_else(|| SqlError::unsupported("a catalog function here"))?;
+/// Looks up an index by OID and applies `read` to it. Returns NULL if there is no such index.
+fn with_index(
+    c: &EvalContext,
+    index: &Datum,
+    read: impl FnOnce(&IndexDesc) -> Option<bool>,
+) -> Result<Datum> {
+    let source =
+        c.session.catalog().ok_or_else(|| SqlError::unsupported("a catalog function in this context"))?;
     let Some(Relation::Index(table, at)) = find_relation(&*source, oid(index)) else {
         return Ok(Datum::Null);
     };
-    Ok(shown(read(&table.indexes[at])))
+    Ok(bool_or_null(read(&table.indexes[at])))
 }
 
 static FUNCTIONS: &[Builtin] = &[
@@ -74,7 +78,9 @@ static FUNCTIONS: &[Builtin] = &[
         Bool,
         Body::Plain(|a| {
             let found = IndexMethod::ALL.into_iter().find(|method| method.oid() == oid(&a[0]));
-            Ok(shown(found.and_then(|method| of_method(method, &text(&a[1]).to_ascii_lowercase()))))
+            Ok(bool_or_null(
+                found.and_then(|method| method_property(method, &text(&a[1]).to_ascii_lowercase())),
+            ))
         }),
     )
     .stable(),
@@ -83,7 +89,7 @@ static FUNCTIONS: &[Builtin] = &[
         &[Regclass, Text],
         Bool,
         Body::Context(|c, a| {
-            index(c, &a[0], |index| of_index(index.method, &text(&a[1]).to_ascii_lowercase()))
+            with_index(c, &a[0], |index| index_property(index.method, &text(&a[1]).to_ascii_lowercase()))
         }),
     )
     .stable(),
@@ -93,7 +99,7 @@ static FUNCTIONS: &[Builtin] = &[
         Bool,
         Body::Context(|c, a| {
             let number = usize::try_from(int4(&a[1])).unwrap_or(0);
-            index(c, &a[0], |index| of_column(index, number, &text(&a[2]).to_ascii_lowercase()))
+            with_index(c, &a[0], |index| column_property(index, number, &text(&a[2]).to_ascii_lowercase()))
         }),
     )
     .stable(),

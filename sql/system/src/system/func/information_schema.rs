@@ -1,10 +1,10 @@
 //! The helper functions in `information_schema`. PostgreSQL defines its views with them, and schema
 //! inspection tools call them directly.
 
-use super::catalog::source;
+use super::catalog::catalog_source;
 use crate::Result;
 use crate::catalog::IndexKey;
-use crate::catalog::system::described;
+use crate::catalog::system::descriptor;
 use crate::expr::EvalContext;
 use crate::func::args::{int2, int4, oid};
 use crate::func::{Body, Builtin};
@@ -12,8 +12,8 @@ use crate::system::{Relation, find_relation, type_property};
 use crate::types::builtin::{Int2, Int4, Oid, Text};
 use crate::types::{Datum, Type, TypeKind};
 
-const PG_ATTRIBUTE: TypeKind = TypeKind::of_rows(1249);
-const PG_TYPE: TypeKind = TypeKind::of_rows(1247);
+const PG_ATTRIBUTE: TypeKind = TypeKind::row_type(1249);
+const PG_TYPE: TypeKind = TypeKind::row_type(1247);
 
 /// Defines a function of a type OID and modifier that computes a column of `columns`.
 macro_rules! property {
@@ -64,13 +64,13 @@ fn underlying(args: &[Datum], attribute_field: &str, domain_field: &str) -> Datu
 
 fn field(row: &Datum, catalog: TypeKind, name: &str) -> Option<Datum> {
     let Datum::Record(row) = row else { return None };
-    let position = described(catalog.oid())?.columns.iter().position(|column| column.name == name)?;
+    let position = descriptor(catalog.oid())?.columns.iter().position(|column| column.name == name)?;
     row.fields.get(position).map(|(_, value)| value.clone())
 }
 
 /// Returns the position, from 1, of an attribute number in an index's `indkey`.
 fn index_position(context: &EvalContext, args: &[Datum]) -> Result<Datum> {
-    let Some(Relation::Index(table, index)) = find_relation(&*source(context)?, oid(&args[0])) else {
+    let Some(Relation::Index(table, index)) = find_relation(&*catalog_source(context)?, oid(&args[0])) else {
         return Ok(Datum::Null);
     };
     let index = &table.indexes[index];

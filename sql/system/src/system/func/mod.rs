@@ -3,7 +3,7 @@
 mod catalog;
 mod index_property;
 mod information_schema;
-mod rights;
+mod privileges;
 mod session;
 mod table_activity;
 
@@ -13,18 +13,18 @@ pub(super) static FUNCTIONS: SystemFunctions = SystemFunctions {
     scalar: &[
         session::LISTS,
         catalog::LISTS,
-        rights::LISTS,
+        privileges::LISTS,
         index_property::LISTS,
         table_activity::LISTS,
         information_schema::LISTS,
     ],
-    table: &[catalog::SETS, rights::SETS],
+    table: &[catalog::SETS, privileges::SETS],
 };
 
 #[cfg(test)]
 mod tests {
     use crate::func::all_functions;
-    use crate::types::procedure::FIRST_OID;
+    use crate::types::regproc::FIRST_CAIRN_OID;
 
     #[test]
     fn signatures_are_unique() {
@@ -32,7 +32,7 @@ mod tests {
         let mut known = std::collections::BTreeSet::new();
         let mut oids = std::collections::BTreeSet::new();
         for (oid, function) in all_functions() {
-            assert!(oid < FIRST_OID || oids.insert(oid), "list {} in oids.txt", function.name);
+            assert!(oid < FIRST_CAIRN_OID || oids.insert(oid), "list {} in oids.txt", function.name);
             assert!(known.insert((function.name, function.args)), "{}{:?}", function.name, function.args);
         }
     }

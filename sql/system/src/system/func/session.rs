@@ -1,4 +1,5 @@
-//! Functions about the session and the node.
+//! Session and server information functions, configuration functions, sequence functions and the
+//! `to_reg*` lookups.
 
 use crate::catalog::session::CatalogSession;
 use crate::expr::{ConnectionInfo, EvalContext};
@@ -9,14 +10,15 @@ use crate::types::TypeKind;
 use crate::types::builtin::{
     Bool, Float8, Inet, Int4, Int8, Name, NameArray, PgLsn, Text, TimestampTz, Void, Xid8,
 };
-use crate::types::word::from_unsigned;
+use crate::types::packed64::from_unsigned;
 use crate::types::{Datum, Type, parse_text};
 use crate::{Result, SqlError, SqlState};
 
-/// What `version()` says; it begins as clients expect of a PostgreSQL 15.
+/// The result of `version()`. It starts like that of PostgreSQL 15, because clients parse the
+/// prefix.
 pub const VERSION: &str = concat!("PostgreSQL 15.0 (Cairn ", env!("CARGO_PKG_VERSION"), ")");
 
-fn schemas(c: &EvalContext, implicit: bool) -> Datum {
+fn current_schemas(c: &EvalContext, implicit: bool) -> Datum {
     let mut names = c.session.search_path();
     if implicit && !names.iter().any(|n| n == "pg_catalog") {
         names.insert(0, "pg_catalog".into());
@@ -24,32 +26,32 @@ fn schemas(c: &EvalContext, implicit: bool) -> Datum {
     Datum::array(Name, names.into_iter().map(Datum::text).collect())
 }
 
-/// Something of the client's connection, where there is one.
-fn of_connection(c: &EvalContext, part: fn(&ConnectionInfo) -> Datum) -> Result<Datum> {
-    Ok(c.session.connection().map_or(Datum::Null, |connection| part(&connection)))
+/// Returns a property of the client connection, or NULL if the session has none.
+fn connection_property(c: &EvalContext, property: fn(&ConnectionInfo) -> Datum) -> Result<Datum> {
+    Ok(c.session.connection().map_or(Datum::Null, |connection| property(&connection)))
 }
 
-/// An argument, where NULL is the empty text.
+/// Returns a text argument, treating NULL as the empty string.
 fn text_or_empty(argument: &Datum) -> &str {
     if argument.is_null() { "" } else { text(argument) }
 }
 
-/// Where the log ends.
-fn log_end(c: &EvalContext) -> Result<Datum> {
-    if is_stopped(c) {
+/// Returns the current end of the log as a `pg_lsn`.
+fn current_wal_lsn(c: &EvalContext) -> Result<Datum> {
+    if is_in_recovery(c) {
         return Err(SqlError::new(SqlState::OBJECT_NOT_IN_STATE, "recovery is in progress")
             .hint("WAL control functions cannot be executed during recovery."));
     }
     Ok(Datum::Int8(from_unsigned(c.session.log_end())))
 }
 
-/// When the node was started.
-fn node_start(c: &EvalContext) -> Datum {
+/// Returns the start time of this node.
+fn node_start_time(c: &EvalContext) -> Datum {
     Datum::Timestamp(c.session.node_start_micros() as i64 - crate::types::datetime::EPOCH_UNIX_MICROS)
 }
 
-/// Whether the node is one that can only be read.
-fn is_stopped(c: &EvalContext) -> bool {
+/// Returns whether the node is read-only, which it reports as `in_hot_standby`.
+fn is_in_recovery(c: &EvalContext) -> bool {
     c.session.setting("in_hot_standby").as_deref() == Some("on")
 }
 
@@ -57,12 +59,13 @@ fn current_setting(c: &EvalContext, name: &str, missing_ok: bool) -> Result<Datu
     match c.session.setting(name) {
         Some(value) => Ok(Datum::text(value)),
         None if missing_ok => Ok(Datum::Null),
-        None => Err(settings::unknown(name)),
+        None => Err(settings::unknown_setting(name)),
     }
 }
 
-/// The object that a name stands for; NULL: there is none, or more than one.
-fn named(c: &EvalContext, name: &str, kind: TypeKind) -> Result<Datum> {
+/// Implements `to_regclass` and related functions. Returns NULL if the name is unknown or
+/// ambiguous.
+fn lookup_object(c: &EvalContext, name: &str, kind: TypeKind) -> Result<Datum> {
     const MISSING: [SqlState; 5] = [
         SqlState::UNDEFINED_TABLE,
         SqlState::UNDEFINED_OBJECT,
@@ -82,18 +85,18 @@ macro_rules! to {
             $name,
             &[Text],
             TypeKind::$kind,
-            Body::Context(|c, a| named(c, text(&a[0]), TypeKind::$kind)),
+            Body::Context(|c, a| lookup_object(c, text(&a[0]), TypeKind::$kind)),
         )
         .stable()
     };
 }
 
-/// The text that the client has sent, and that is being run.
+/// Returns the query text that the session is executing.
 fn current_query(c: &EvalContext) -> Datum {
     let pid = c.session.backend_pid();
     let sessions = c.session.catalog().map_or_else(Vec::new, |source| source.sessions());
-    let own = sessions.into_iter().find(|session| session.pid == pid);
-    own.map_or(Datum::Null, |session| Datum::text(session.query))
+    let current = sessions.into_iter().find(|session| session.pid == pid);
+    current.map_or(Datum::Null, |session| Datum::text(session.query))
 }
 
 static FUNCTIONS: &[Builtin] = &[
@@ -115,8 +118,13 @@ static FUNCTIONS: &[Builtin] = &[
         Body::Context(|c, _| Ok(c.session.search_path().into_iter().next().map_or(Datum::Null, Datum::text))),
     )
     .stable(),
-    Builtin::new("current_schemas", &[Bool], NameArray, Body::Context(|c, a| Ok(schemas(c, boolean(&a[0])))))
-        .stable(),
+    Builtin::new(
+        "current_schemas",
+        &[Bool],
+        NameArray,
+        Body::Context(|c, a| Ok(current_schemas(c, boolean(&a[0])))),
+    )
+    .stable(),
     Builtin::new("version", &[], Text, Body::Plain(|_| Ok(Datum::text(VERSION)))).stable(),
     Builtin::new(
         "pg_trigger_depth",
@@ -138,28 +146,28 @@ static FUNCTIONS: &[Builtin] = &[
         "inet_client_addr",
         &[],
         Inet,
-        Body::Context(|c, _| of_connection(c, |connection| Datum::Inet(connection.client.0))),
+        Body::Context(|c, _| connection_property(c, |connection| Datum::Inet(connection.client.0))),
     )
     .stable(),
     Builtin::new(
         "inet_client_port",
         &[],
         Int4,
-        Body::Context(|c, _| of_connection(c, |connection| Datum::Int4(connection.client.1.into()))),
+        Body::Context(|c, _| connection_property(c, |connection| Datum::Int4(connection.client.1.into()))),
     )
     .stable(),
     Builtin::new(
         "inet_server_addr",
         &[],
         Inet,
-        Body::Context(|c, _| of_connection(c, |connection| Datum::Inet(connection.server.0))),
+        Body::Context(|c, _| connection_property(c, |connection| Datum::Inet(connection.server.0))),
     )
     .stable(),
     Builtin::new(
         "inet_server_port",
         &[],
         Int4,
-        Body::Context(|c, _| of_connection(c, |connection| Datum::Int4(connection.server.1.into()))),
+        Body::Context(|c, _| connection_property(c, |connection| Datum::Int4(connection.server.1.into()))),
     )
     .stable(),
     Builtin::new(
@@ -190,17 +198,17 @@ static FUNCTIONS: &[Builtin] = &[
         }),
     )
     .volatile()
-    .sees_null(),
+    .non_strict(),
     Builtin::new(
         "pg_notify",
         &[Text, Text],
         Void,
         Body::Context(|c, a| {
-            c.session.announce(text_or_empty(&a[0]), text_or_empty(&a[1])).map(|()| Datum::text(""))
+            c.session.notify(text_or_empty(&a[0]), text_or_empty(&a[1])).map(|()| Datum::text(""))
         }),
     )
     .volatile()
-    .sees_null(),
+    .non_strict(),
     Builtin::new(
         "pg_notification_queue_usage",
         &[],
@@ -208,19 +216,21 @@ static FUNCTIONS: &[Builtin] = &[
         Body::Context(|c, _| Ok(Datum::Float8(c.session.notification_queue_usage()))),
     )
     .volatile(),
-    // Settings of the node are read once.
-    Builtin::new("pg_conf_load_time", &[], TimestampTz, Body::Context(|c, _| Ok(node_start(c)))).stable(),
-    Builtin::new("pg_postmaster_start_time", &[], TimestampTz, Body::Context(|c, _| Ok(node_start(c))))
+    // Reported as the node's start time, when its configuration is first read.
+    Builtin::new("pg_conf_load_time", &[], TimestampTz, Body::Context(|c, _| Ok(node_start_time(c))))
         .stable(),
-    // Statistics are read anew each time.
+    Builtin::new("pg_postmaster_start_time", &[], TimestampTz, Body::Context(|c, _| Ok(node_start_time(c))))
+        .stable(),
+    // Statistics are read afresh on every access, so there is no snapshot to clear.
     Builtin::new("pg_stat_clear_snapshot", &[], Void, Body::Plain(|_| Ok(Datum::text("")))).volatile(),
-    Builtin::new("pg_is_in_recovery", &[], Bool, Body::Context(|c, _| Ok(Datum::Bool(is_stopped(c)))))
+    Builtin::new("pg_is_in_recovery", &[], Bool, Body::Context(|c, _| Ok(Datum::Bool(is_in_recovery(c)))))
         .stable(),
-    // What is written is synced before anybody hears of it.
-    Builtin::new("pg_current_wal_lsn", &[], PgLsn, Body::Context(|c, _| log_end(c))).volatile(),
-    Builtin::new("pg_current_wal_insert_lsn", &[], PgLsn, Body::Context(|c, _| log_end(c))).volatile(),
-    Builtin::new("pg_current_wal_flush_lsn", &[], PgLsn, Body::Context(|c, _| log_end(c))).volatile(),
-    // No node follows another one as PostgreSQL's standbys do.
+    // Writes are synced before they become visible, so the three positions are the same.
+    Builtin::new("pg_current_wal_lsn", &[], PgLsn, Body::Context(|c, _| current_wal_lsn(c))).volatile(),
+    Builtin::new("pg_current_wal_insert_lsn", &[], PgLsn, Body::Context(|c, _| current_wal_lsn(c)))
+        .volatile(),
+    Builtin::new("pg_current_wal_flush_lsn", &[], PgLsn, Body::Context(|c, _| current_wal_lsn(c))).volatile(),
+    // No node is a standby that replays another node's WAL.
     Builtin::new("pg_last_wal_receive_lsn", &[], PgLsn, Body::Plain(|_| Ok(Datum::Null))).volatile(),
     Builtin::new("pg_last_wal_replay_lsn", &[], PgLsn, Body::Plain(|_| Ok(Datum::Null))).volatile(),
     Builtin::new("pg_last_xact_replay_timestamp", &[], TimestampTz, Body::Plain(|_| Ok(Datum::Null)))
@@ -251,7 +261,7 @@ static FUNCTIONS: &[Builtin] = &[
     to!("to_regrole" Regrole),
     Builtin::new("current_query", &[], Text, Body::Context(|c, _| Ok(current_query(c))))
         .volatile()
-        .sees_null(),
+        .non_strict(),
     Builtin::new("pg_jit_available", &[], Bool, Body::Plain(|_| Ok(Datum::Bool(false)))).volatile(),
 ];
 
@@ -263,12 +273,12 @@ macro_rules! reset {
     };
 }
 
-// PostgreSQL has one, whose arguments have defaults.
+// PostgreSQL has a single function with default arguments.
 reset!([], [TypeKind::Oid], [TypeKind::Oid, TypeKind::Oid], [TypeKind::Oid, TypeKind::Oid, Int8]);
 
 fn reset_statements(c: &EvalContext, a: &[Datum]) -> Result<Datum> {
-    let [role, database] = [0, 1].map(|place| a.get(place).map_or(0, oid));
-    c.session.forget_figures(role, database, a.get(2).map_or(0, int8))?;
+    let [role, database] = [0, 1].map(|i| a.get(i).map_or(0, oid));
+    c.session.reset_statement_stats(role, database, a.get(2).map_or(0, int8))?;
     Ok(Datum::text(""))
 }
 

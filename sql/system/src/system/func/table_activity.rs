@@ -1,6 +1,6 @@
 //! The `pg_stat_get_*` functions that return the columns of `pg_stat_all_tables`.
 
-use super::catalog::source;
+use super::catalog::catalog_source;
 use crate::Result;
 use crate::expr::EvalContext;
 use crate::func::args::oid;
@@ -9,7 +9,7 @@ use crate::types::{Datum, TypeKind};
 
 /// Returns a counter of a table. As in PostgreSQL, an unknown OID has no activity.
 fn counter(context: &EvalContext, table: &Datum, column: &str) -> Result<Datum> {
-    let source = source(context)?;
+    let source = catalog_source(context)?;
     Ok(source.relation(oid(table)).map(|table| source.activity(&table)).unwrap_or_default().column(column))
 }
 

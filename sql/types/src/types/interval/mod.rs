@@ -1,7 +1,8 @@
-//! Intervals: arithmetic, order and text form.
+//! Interval arithmetic and ordering, after PostgreSQL's `timestamp.c`. Input and output are in the
+//! submodules.
 
+mod format;
 mod parse;
-mod show;
 
 use super::datetime::{
     self, MICROS_PER_DAY, check_timestamp, civil_from_days, days_from_civil, days_in_month,
@@ -11,26 +12,26 @@ use crate::{Result, SqlError, SqlState};
 
 pub use parse::parse;
 
-/// Fields that an interval's type may be restricted to, as PostgreSQL numbers them.
+/// Bits of the field mask in an interval typmod, with PostgreSQL's values.
 pub mod field {
-    #![expect(missing_docs, reason = "their names say all")]
+    #![expect(missing_docs, reason = "self-explanatory")]
     pub const MONTH: i32 = 1 << 1;
     pub const YEAR: i32 = 1 << 2;
     pub const DAY: i32 = 1 << 3;
     pub const HOUR: i32 = 1 << 10;
     pub const MINUTE: i32 = 1 << 11;
     pub const SECOND: i32 = 1 << 12;
-    /// There is no restriction.
+    /// No field restriction.
     pub const ALL: i32 = 0x7fff;
 }
 
 /// Appends the text form, in the session's style.
 pub fn write(interval: &Interval, context: &TextContext, out: &mut Vec<u8>) {
     match context.interval_style {
-        IntervalStyle::Postgres => show::write_text(interval, out),
-        IntervalStyle::Verbose => show::write_verbose(interval, out),
-        IntervalStyle::Iso => show::write_iso(interval, out),
-        IntervalStyle::Sql => show::write_sql(interval, out),
+        IntervalStyle::Postgres => format::write_text(interval, out),
+        IntervalStyle::Verbose => format::write_verbose(interval, out),
+        IntervalStyle::Iso => format::write_iso(interval, out),
+        IntervalStyle::Sql => format::write_sql(interval, out),
     }
 }
 
@@ -39,20 +40,19 @@ fn out_of_range() -> SqlError {
 }
 
 impl Interval {
-    /// The length in microseconds that orders intervals: months of 30 days, days of 24 hours.
+    /// Returns the length in microseconds by which intervals are compared. A month counts as 30
+    /// days and a day as 24 hours.
     pub fn span(&self) -> i128 {
         (i128::from(self.months) * 30 + i128::from(self.days)) * i128::from(MICROS_PER_DAY)
             + i128::from(self.micros)
     }
 
-    /// Negation.
     pub fn negate(self) -> Result<Interval> {
         let fields = (self.months.checked_neg(), self.days.checked_neg(), self.micros.checked_neg());
         let (Some(months), Some(days), Some(micros)) = fields else { return Err(out_of_range()) };
         Ok(Interval { months, days, micros })
     }
 
-    /// Sum.
     pub fn plus(self, other: Interval) -> Result<Interval> {
         let fields = (
             self.months.checked_add(other.months),
@@ -63,7 +63,7 @@ impl Interval {
         Ok(Interval { months, days, micros })
     }
 
-    /// Product; fractions of months and days spill into smaller units.
+    /// Multiplies by `factor`. Fractional months and days carry into the smaller units.
     pub fn multiply(self, factor: f64) -> Result<Interval> {
         self.scale(|v| v * factor)
     }
@@ -79,7 +79,8 @@ impl Interval {
         let months = whole(exact_months)?;
         let exact_days = scaled(f64::from(self.days));
         let mut days = whole(exact_days)?;
-        // What is left of months counts as days, of days as seconds, at microsecond precision.
+        // Convert fractional months to days and fractional days to seconds, at microsecond
+        // precision.
         let month_days = (exact_months - f64::from(months)) * 30.0;
         let month_days = round_micro(month_days);
         let mut seconds =
@@ -96,13 +97,13 @@ impl Interval {
         Ok(Interval { months, days, micros: micros as i64 })
     }
 
-    /// Quotient by a number other than zero.
+    /// Divides by a nonzero `divisor`.
     pub fn divide(self, divisor: f64) -> Result<Interval> {
         self.scale(|v| v / divisor)
     }
 
-    /// Moves whole days out of the time and whole months out of the days, as `justify_interval` does
-    /// for the parts asked for.
+    /// Implements `justify_hours` (`hours`), `justify_days` (`days`) and `justify_interval` (both):
+    /// carries 24-hour periods into days and 30-day periods into months.
     pub fn justify(self, hours: bool, days: bool) -> Result<Interval> {
         let mut i = self;
         if hours {
@@ -113,7 +114,8 @@ impl Interval {
         if days {
             i.months = i.months.checked_add(i.days / 30).ok_or_else(out_of_range)?;
             i.days %= 30;
-            // Days take the months' sign; together with hours, a rest of zero days takes the time's.
+            // Give the days the same sign as the months. If hours are justified too and there are
+            // no days, the sign of the time decides.
             let rest = if i.days != 0 || !hours { i64::from(i.days) } else { i.micros };
             if i.months > 0 && rest < 0 {
                 i.days += 30;
@@ -138,14 +140,15 @@ fn round_micro(v: f64) -> f64 {
     (v * 1e6).round_ties_even() / 1e6
 }
 
-/// A local timestamp plus an interval: months keep the day of the month where it exists.
+/// Adds an interval to a local timestamp. Adding months clamps the day to the end of the resulting
+/// month.
 pub fn add_to_timestamp(local: i64, interval: Interval) -> Result<i64> {
     let shifted = add_months_days(local, interval)?;
     check_timestamp(i128::from(shifted) + i128::from(interval.micros))
 }
 
-/// The months and days of [`add_to_timestamp`] alone, for instants: the time of day of their zone
-/// stays, the time part is added to the instant afterwards.
+/// Adds only the months and days of an interval, keeping the local time of day. For timestamptz,
+/// the caller converts the result to UTC and then adds the time part.
 pub fn add_months_days(local: i64, interval: Interval) -> Result<i64> {
     let mut days = local.div_euclid(MICROS_PER_DAY);
     let time = local.rem_euclid(MICROS_PER_DAY);
@@ -160,7 +163,7 @@ pub fn add_months_days(local: i64, interval: Interval) -> Result<i64> {
     check_timestamp(i128::from(days) * i128::from(MICROS_PER_DAY) + i128::from(time))
 }
 
-/// `age(a, b)`: the difference in years, months and days by the calendar.
+/// Computes `age(a, b)`: the calendar difference in years, months, days and time.
 pub fn age(a: i64, b: i64) -> Interval {
     let (negative, later, earlier) = if a >= b { (false, a, b) } else { (true, b, a) };
     let (y1, m1, d1) = civil_from_days(later.div_euclid(MICROS_PER_DAY));

@@ -1,17 +1,18 @@
-//! `jsonb`: documents in a form in which a member is found without reading the others.
+//! The `jsonb` storage format, in which a member can be accessed without decoding the others.
 //!
 //! | value | bytes |
 //! |---|---|
-//! | null, false, true | 0, 1, 2 |
-//! | string | 3, UTF-8 to the end |
-//! | number | 4, scale (two bytes), digits as a signed integer to the end, little-endian |
-//! | array | 5, height (two bytes), count, the end of each element, the elements |
-//! | object | 6, height, twice the count, the end of each key, then of each value, keys and values |
+//! | null, false, true | tag 0, 1, 2 |
+//! | string | tag 3, UTF-8 |
+//! | number | tag 4, scale (2 bytes), unscaled value as a little-endian signed integer |
+//! | array | tag 5, height (2 bytes), count, end offset of each element, elements |
+//! | object | tag 6, height, 2 × count, end offset of each key and then of each value, keys, values |
 //!
-//! Counts and ends take two bytes, four where the tag has the bit [`WIDE`]. A document begins with [`FORMAT`]. Keys are in
-//! PostgreSQL's order, by length, then bytes, each once. So a key is found by halving, and what stands for a
-//! value is the same wherever it stands: documents are changed by copying those that stay ([`Builder`]). The height says
-//! how many containers are within each other: it bounds every recursion.
+//! Counts and offsets take 2 bytes, or 4 if the tag has the [`WIDE`] bit. A document starts with
+//! the [`FORMAT_VERSION`] byte. Keys are unique and in PostgreSQL's order (by length, then
+//! bytewise), so lookup is a binary search. The encoding of a value does not depend on its
+//! position, so an update copies unchanged values as they are (see [`JsonbBuilder`]). The height is
+//! the nesting depth of a container, which bounds all recursion.
 
 mod build;
 mod order;
@@ -28,11 +29,10 @@ use super::numeric::{self, Numeric};
 use crate::Result;
 use crate::interrupt;
 
-pub use build::Builder;
+pub use build::JsonbBuilder;
 pub use order::{compare, compare_scalars, hash_into, put_key, take_key};
 
-/// Version of the format.
-const FORMAT: u8 = 1;
+const FORMAT_VERSION: u8 = 1;
 
 const NULL: u8 = 0;
 const FALSE: u8 = 1;
@@ -43,44 +43,41 @@ const ARRAY: u8 = 5;
 const OBJECT: u8 = 6;
 const WIDE: u8 = 0x80;
 
-/// Most containers within each other.
+/// Maximum nesting depth of arrays and objects.
 const MAX_HEIGHT: u16 = 1_000;
 
-/// A document.
+/// An encoded jsonb document.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Jsonb(Arc<[u8]>);
 
-/// A value in a document.
+/// A reference to an encoded value within a document.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub struct Node<'a>(&'a [u8]);
+pub struct JsonbRef<'a>(&'a [u8]);
 
-/// What a value is.
+/// A value decoded one level deep.
 #[derive(Clone, Copy)]
-#[expect(missing_docs, reason = "they are the kinds of JSON")]
-pub enum Value<'a> {
+#[expect(missing_docs, reason = "named after the JSON types")]
+pub enum JsonbValue<'a> {
     Null,
     Bool(bool),
     String(&'a str),
-    Number(Number<'a>),
-    Array(Array<'a>),
-    Object(Object<'a>),
+    Number(JsonbNumber<'a>),
+    Array(JsonbArray<'a>),
+    Object(JsonbObject<'a>),
 }
 
-/// A number.
 #[derive(Clone, Copy)]
-pub struct Number<'a>(&'a [u8]);
+pub struct JsonbNumber<'a>(&'a [u8]);
 
-/// The elements of an array.
 #[derive(Clone, Copy)]
-pub struct Array<'a>(Parts<'a>);
+pub struct JsonbArray<'a>(Container<'a>);
 
-/// The members of an object.
 #[derive(Clone, Copy)]
-pub struct Object<'a>(Parts<'a>);
+pub struct JsonbObject<'a>(Container<'a>);
 
-/// Byte strings with their ends before them.
+/// The body of an array or object: a table of end offsets, followed by the entries.
 #[derive(Clone, Copy)]
-struct Parts<'a> {
+struct Container<'a> {
     count: usize,
     is_wide: bool,
     ends: &'a [u8],
@@ -88,27 +85,28 @@ struct Parts<'a> {
 }
 
 impl Jsonb {
-    /// Reads a text.
+    /// Parses JSON text.
     pub fn parse(text: &str) -> Result<Jsonb> {
-        let mut builder = Builder::default();
-        super::json::read(text, &mut builder)?;
+        let mut builder = JsonbBuilder::default();
+        super::json::parse(text, &mut builder)?;
         Ok(builder.finish())
     }
 
-    /// A document from its stored bytes; `None`: they are none. What is found there later needs no checks.
+    /// Validates stored bytes and wraps them. Returns `None` if they are corrupt. Later accesses
+    /// rely on this validation.
     pub fn from_stored(bytes: &[u8]) -> Option<Jsonb> {
-        let (&FORMAT, root) = bytes.split_first()? else { return None };
+        let (&FORMAT_VERSION, root) = bytes.split_first()? else { return None };
         is_valid(root, MAX_HEIGHT).then(|| Jsonb(bytes.into()))
     }
 
-    /// The bytes that are stored.
+    /// Returns the stored form.
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
 
-    /// The whole.
-    pub fn root(&self) -> Node<'_> {
-        Node(&self.0[1..])
+    /// Returns the top-level value.
+    pub fn root(&self) -> JsonbRef<'_> {
+        JsonbRef(&self.0[1..])
     }
 }
 
@@ -118,7 +116,7 @@ impl fmt::Debug for Jsonb {
     }
 }
 
-/// Whether bytes are a value of at most this height.
+/// Returns true if `bytes` is a well-formed value nested at most `height` deep.
 fn is_valid(bytes: &[u8], height: u16) -> bool {
     let Some((tag, rest)) = bytes.split_first() else { return false };
     match *tag {
@@ -126,35 +124,35 @@ fn is_valid(bytes: &[u8], height: u16) -> bool {
         STRING => std::str::from_utf8(rest).is_ok(),
         NUMBER => rest.len() >= 3,
         _ => {
-            let Some(parts) = Parts::new(bytes) else { return false };
-            let own = u16::from_le_bytes([bytes[1], bytes[2]]);
-            if own == 0 || own > height || !parts.are_in_order() {
+            let Some(container) = Container::new(bytes) else { return false };
+            let stored_height = u16::from_le_bytes([bytes[1], bytes[2]]);
+            if stored_height == 0 || stored_height > height || !container.has_valid_offsets() {
                 return false;
             }
             let keys = match tag & !WIDE {
                 ARRAY => 0,
-                OBJECT if parts.count.is_multiple_of(2) => parts.count / 2,
+                OBJECT if container.count.is_multiple_of(2) => container.count / 2,
                 _ => return false,
             };
-            (0..keys).all(|i| std::str::from_utf8(parts.get(i)).is_ok())
-                && (keys..parts.count).all(|i| is_valid(parts.get(i), own - 1))
+            (0..keys).all(|i| std::str::from_utf8(container.get(i)).is_ok())
+                && (keys..container.count).all(|i| is_valid(container.get(i), stored_height - 1))
         }
     }
 }
 
-impl<'a> Parts<'a> {
-    fn new(container: &'a [u8]) -> Option<Parts<'a>> {
+impl<'a> Container<'a> {
+    fn new(container: &'a [u8]) -> Option<Container<'a>> {
         let is_wide = container[0] & WIDE != 0;
         let width = if is_wide { 4 } else { 2 };
         let rest = container.get(3..)?;
         let (count, rest) = rest.split_at_checked(width)?;
-        let count = number_at(count, 0, is_wide);
+        let count = read_offset(count, 0, is_wide);
         let (ends, data) = rest.split_at_checked(count.checked_mul(width)?)?;
-        Some(Parts { count, is_wide, ends, data })
+        Some(Container { count, is_wide, ends, data })
     }
 
-    fn are_in_order(&self) -> bool {
-        let mut ends = (0..self.count).map(|i| number_at(self.ends, i, self.is_wide));
+    fn has_valid_offsets(&self) -> bool {
+        let mut ends = (0..self.count).map(|i| read_offset(self.ends, i, self.is_wide));
         ends.clone().zip(ends.clone().skip(1)).all(|(end, next)| end <= next)
             && ends.next_back().unwrap_or(0) == self.data.len()
     }
@@ -162,113 +160,109 @@ impl<'a> Parts<'a> {
     #[inline]
     fn get(&self, i: usize) -> &'a [u8] {
         interrupt::checkpoint();
-        let from = if i == 0 { 0 } else { number_at(self.ends, i - 1, self.is_wide) };
-        &self.data[from..number_at(self.ends, i, self.is_wide)]
+        let from = if i == 0 { 0 } else { read_offset(self.ends, i - 1, self.is_wide) };
+        &self.data[from..read_offset(self.ends, i, self.is_wide)]
     }
 }
 
 #[inline]
-fn number_at(numbers: &[u8], i: usize, is_wide: bool) -> usize {
+fn read_offset(numbers: &[u8], i: usize, is_wide: bool) -> usize {
     if is_wide {
-        u32::from_le_bytes(numbers[i * 4..i * 4 + 4].try_into().expect("four bytes")) as usize
+        u32::from_le_bytes(numbers[i * 4..i * 4 + 4].try_into().expect("slice has 4 bytes")) as usize
     } else {
         u16::from_le_bytes([numbers[i * 2], numbers[i * 2 + 1]]).into()
     }
 }
 
-impl<'a> Node<'a> {
-    /// What it is.
+impl<'a> JsonbRef<'a> {
+    /// Decodes the outermost level of the value.
     #[inline]
-    pub fn value(self) -> Value<'a> {
-        let parts = || Parts::new(self.0).expect("it was looked at, or made here");
+    pub fn value(self) -> JsonbValue<'a> {
+        let container = || Container::new(self.0).expect("document was validated or built locally");
         match self.0[0] {
-            NULL => Value::Null,
-            FALSE => Value::Bool(false),
-            TRUE => Value::Bool(true),
-            STRING => Value::String(utf8(&self.0[1..])),
-            NUMBER => Value::Number(Number(&self.0[1..])),
-            tag if tag & !WIDE == ARRAY => Value::Array(Array(parts())),
-            _ => Value::Object(Object(parts())),
+            NULL => JsonbValue::Null,
+            FALSE => JsonbValue::Bool(false),
+            TRUE => JsonbValue::Bool(true),
+            STRING => JsonbValue::String(utf8(&self.0[1..])),
+            NUMBER => JsonbValue::Number(JsonbNumber(&self.0[1..])),
+            tag if tag & !WIDE == ARRAY => JsonbValue::Array(JsonbArray(container())),
+            _ => JsonbValue::Object(JsonbObject(container())),
         }
     }
 
-    /// The value as a document of its own.
+    /// Copies the value into a new document.
     pub fn to_jsonb(self) -> Jsonb {
         let mut bytes = Vec::with_capacity(self.0.len() + 1);
-        bytes.push(FORMAT);
+        bytes.push(FORMAT_VERSION);
         bytes.extend_from_slice(self.0);
         Jsonb(bytes.into())
     }
 
-    /// Where it begins in a document that it is a part of.
-    pub fn offset_in(self, document: Node<'_>) -> usize {
+    /// Returns the byte offset of this value within the enclosing `document`.
+    pub fn offset_in(self, document: JsonbRef<'_>) -> usize {
         (self.0.as_ptr() as usize).wrapping_sub(document.0.as_ptr() as usize)
     }
 
-    /// Bytes that it takes.
+    /// Returns the encoded size in bytes.
     pub fn size(self) -> usize {
         self.0.len()
     }
 
-    /// Containers within each other.
+    /// Returns the nesting depth, which is 0 for a scalar.
     fn height(self) -> u16 {
         if self.is_scalar() { 0 } else { u16::from_le_bytes([self.0[1], self.0[2]]) }
     }
 
-    /// Whether it is neither array nor object.
     pub fn is_scalar(self) -> bool {
         self.0[0] & !WIDE < ARRAY
     }
 
-    /// Whether it is `null`.
+    /// Returns true for JSON `null`.
     pub fn is_null(self) -> bool {
         self.0[0] == NULL
     }
 
-    /// The elements, of an array.
-    pub fn as_array(self) -> Option<Array<'a>> {
+    pub fn as_array(self) -> Option<JsonbArray<'a>> {
         match self.value() {
-            Value::Array(array) => Some(array),
+            JsonbValue::Array(array) => Some(array),
             _ => None,
         }
     }
 
-    /// The members, of an object.
-    pub fn as_object(self) -> Option<Object<'a>> {
+    pub fn as_object(self) -> Option<JsonbObject<'a>> {
         match self.value() {
-            Value::Object(object) => Some(object),
+            JsonbValue::Object(object) => Some(object),
             _ => None,
         }
     }
 
-    /// The text, of a string.
     pub fn as_str(self) -> Option<&'a str> {
         match self.value() {
-            Value::String(text) => Some(text),
+            JsonbValue::String(text) => Some(text),
             _ => None,
         }
     }
 
-    /// `jsonb_typeof`
+    /// Returns the result of `jsonb_typeof`.
     pub fn type_name(self) -> &'static str {
         match self.value() {
-            Value::Null => "null",
-            Value::Bool(_) => "boolean",
-            Value::String(_) => "string",
-            Value::Number(_) => "number",
-            Value::Array(_) => "array",
-            Value::Object(_) => "object",
+            JsonbValue::Null => "null",
+            JsonbValue::Bool(_) => "boolean",
+            JsonbValue::String(_) => "string",
+            JsonbValue::Number(_) => "number",
+            JsonbValue::Array(_) => "array",
+            JsonbValue::Object(_) => "object",
         }
     }
 
-    /// Appends the text of JSON.
+    /// Appends the value as JSON text.
     pub fn write(self, out: &mut Vec<u8>) {
         match self.value() {
-            Value::Null => out.extend_from_slice(b"null"),
-            Value::Bool(value) => out.extend_from_slice(if value { b"true" } else { b"false" }),
-            Value::String(text) => write_string(text, out),
-            Value::Number(number) => number.write(out),
-            Value::Array(array) => {
+            JsonbValue::Null => out.extend_from_slice(b"null"),
+            JsonbValue::Bool(value) => out.extend_from_slice(if value { b"true" } else { b"false" }),
+            JsonbValue::String(text) => write_string(text, out),
+            JsonbValue::Number(number) => number.write(out),
+            JsonbValue::Array(array) => {
                 out.push(b'[');
                 for (i, element) in array.iter().enumerate() {
                     out.extend_from_slice(if i > 0 { b", " } else { b"" });
@@ -276,7 +270,7 @@ impl<'a> Node<'a> {
                 }
                 out.push(b']');
             }
-            Value::Object(object) => {
+            JsonbValue::Object(object) => {
                 out.push(b'{');
                 for (i, (key, value)) in object.iter().enumerate() {
                     out.extend_from_slice(if i > 0 { b", " } else { b"" });
@@ -289,51 +283,52 @@ impl<'a> Node<'a> {
         }
     }
 
-    /// The text of JSON.
+    /// Returns the value as JSON text.
     pub fn to_text(self) -> String {
         let mut out = Vec::new();
         self.write(&mut out);
         String::from_utf8(out).expect("JSON is UTF-8")
     }
 
-    /// What `->>` gives: strings without quotes, nothing for null.
+    /// Converts the value to text as `->>` does. Strings are unquoted, and `null` yields `None`.
     pub fn to_plain_text(self) -> Option<String> {
         match self.value() {
-            Value::Null => None,
-            Value::String(text) => Some(text.to_owned()),
+            JsonbValue::Null => None,
+            JsonbValue::String(text) => Some(text.to_owned()),
             _ => Some(self.to_text()),
         }
     }
 
-    /// The elements of an array, or the values of an object.
-    pub fn parts(self) -> impl Iterator<Item = Node<'a>> {
-        let (parts, keys) = match self.value() {
-            Value::Array(array) => (Some(array.0), 0),
-            Value::Object(object) => (Some(object.0), object.len()),
+    /// Iterates over the elements of an array or the values of an object.
+    pub fn children(self) -> impl Iterator<Item = JsonbRef<'a>> {
+        let (container, keys) = match self.value() {
+            JsonbValue::Array(array) => (Some(array.0), 0),
+            JsonbValue::Object(object) => (Some(object.0), object.len()),
             _ => (None, 0),
         };
-        parts.into_iter().flat_map(move |parts| (keys..parts.count).map(move |i| Node(parts.get(i))))
+        container
+            .into_iter()
+            .flat_map(move |container| (keys..container.count).map(move |i| JsonbRef(container.get(i))))
     }
 }
 
-impl fmt::Debug for Node<'_> {
+impl fmt::Debug for JsonbRef<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.to_text())
     }
 }
 
-/// The number of an array's element, as a step of a path has it.
-pub fn index_of(step: &str) -> Option<i64> {
+/// Parses a path element as an array index.
+pub fn parse_path_index(step: &str) -> Option<i64> {
     let digits = step.trim_start_matches([' ', '\t', '\n', '\r', '\x0b', '\x0c']);
     digits.parse::<i32>().ok().map(i64::from)
 }
 
 fn utf8(bytes: &[u8]) -> &str {
-    std::str::from_utf8(bytes).expect("strings were looked at, or made here")
+    std::str::from_utf8(bytes).expect("document was validated or built locally")
 }
 
-impl Number<'_> {
-    /// As a numeric.
+impl JsonbNumber<'_> {
     pub fn to_numeric(self) -> Numeric {
         let scale = i64::from(u16::from_le_bytes([self.0[0], self.0[1]]));
         Numeric::Finite(BigDecimal::new(BigInt::from_signed_bytes_le(&self.0[2..]), scale))
@@ -344,54 +339,49 @@ impl Number<'_> {
     }
 }
 
-impl<'a> Array<'a> {
-    /// Number of elements.
+impl<'a> JsonbArray<'a> {
     pub fn len(self) -> usize {
         self.0.count
     }
 
-    /// Whether there are none.
     pub fn is_empty(self) -> bool {
         self.0.count == 0
     }
 
-    /// The elements.
-    pub fn iter(self) -> impl ExactSizeIterator<Item = Node<'a>> + Clone {
-        (0..self.0.count).map(move |i| Node(self.0.get(i)))
+    pub fn iter(self) -> impl ExactSizeIterator<Item = JsonbRef<'a>> + Clone {
+        (0..self.0.count).map(move |i| JsonbRef(self.0.get(i)))
     }
 
-    /// An element; negative numbers count from the end.
-    pub fn at(self, at: i64) -> Option<Node<'a>> {
+    /// Returns an element. A negative index counts from the end.
+    pub fn at(self, at: i64) -> Option<JsonbRef<'a>> {
         let at = if at < 0 { at + self.0.count as i64 } else { at };
-        usize::try_from(at).ok().filter(|at| *at < self.0.count).map(|at| Node(self.0.get(at)))
+        usize::try_from(at).ok().filter(|at| *at < self.0.count).map(|at| JsonbRef(self.0.get(at)))
     }
 }
 
-impl<'a> Object<'a> {
-    /// Number of members.
+impl<'a> JsonbObject<'a> {
     pub fn len(self) -> usize {
         self.0.count / 2
     }
 
-    /// Whether there are none.
     pub fn is_empty(self) -> bool {
         self.0.count == 0
     }
 
-    /// Keys and values.
-    pub fn iter(self) -> impl ExactSizeIterator<Item = (&'a str, Node<'a>)> + Clone {
+    /// Iterates over the keys and values in key order.
+    pub fn iter(self) -> impl ExactSizeIterator<Item = (&'a str, JsonbRef<'a>)> + Clone {
         let count = self.len();
-        (0..count).map(move |i| (utf8(self.0.get(i)), Node(self.0.get(count + i))))
+        (0..count).map(move |i| (utf8(self.0.get(i)), JsonbRef(self.0.get(count + i))))
     }
 
-    /// The value of a key.
-    pub fn get(self, key: &str) -> Option<Node<'a>> {
+    /// Looks up a key by binary search.
+    pub fn get(self, key: &str) -> Option<JsonbRef<'a>> {
         let key = key.as_bytes();
         let (mut low, mut high) = (0, self.len());
         while low < high {
             let middle = usize::midpoint(low, high);
             match key_order(self.0.get(middle), key) {
-                std::cmp::Ordering::Equal => return Some(Node(self.0.get(self.len() + middle))),
+                std::cmp::Ordering::Equal => return Some(JsonbRef(self.0.get(self.len() + middle))),
                 std::cmp::Ordering::Less => low = middle + 1,
                 std::cmp::Ordering::Greater => high = middle,
             }
@@ -400,48 +390,50 @@ impl<'a> Object<'a> {
     }
 }
 
-/// PostgreSQL's order of keys: by length, then by bytes.
+/// Compares keys in PostgreSQL's order: by length, then bytewise.
 fn key_order(a: &[u8], b: &[u8]) -> std::cmp::Ordering {
     interrupt::checkpoint();
     a.len().cmp(&b.len()).then_with(|| a.cmp(b))
 }
 
-/// Whether a document contains another one (`@>`).
-pub fn contains(whole: Node<'_>, part: Node<'_>) -> bool {
+/// Returns true if `whole` contains `part` (`@>`).
+pub fn contains(whole: JsonbRef<'_>, part: JsonbRef<'_>) -> bool {
     match (whole.value(), part.value()) {
-        (Value::Array(whole), Value::Array(part)) => array_contains(whole, part),
-        // An array contains each of its scalars; that holds at the top only.
-        (Value::Array(whole), _) if part.is_scalar() => {
+        (JsonbValue::Array(whole), JsonbValue::Array(part)) => array_contains(whole, part),
+        // As a special case, a top-level array contains each of its scalar elements.
+        (JsonbValue::Array(whole), _) if part.is_scalar() => {
             whole.iter().any(|element| is_same_scalar(element, part))
         }
-        _ => is_within(whole, part),
+        _ => deep_contains(whole, part),
     }
 }
 
-fn is_within(whole: Node<'_>, part: Node<'_>) -> bool {
+fn deep_contains(whole: JsonbRef<'_>, part: JsonbRef<'_>) -> bool {
     match (whole.value(), part.value()) {
-        (Value::Object(whole), Value::Object(part)) => {
+        (JsonbValue::Object(whole), JsonbValue::Object(part)) => {
             part.len() <= whole.len()
-                && part.iter().all(|(key, value)| whole.get(key).is_some_and(|found| is_within(found, value)))
+                && part
+                    .iter()
+                    .all(|(key, value)| whole.get(key).is_some_and(|found| deep_contains(found, value)))
         }
-        (Value::Array(whole), Value::Array(part)) => array_contains(whole, part),
+        (JsonbValue::Array(whole), JsonbValue::Array(part)) => array_contains(whole, part),
         _ => is_same_scalar(whole, part),
     }
 }
 
-fn array_contains(whole: Array<'_>, part: Array<'_>) -> bool {
-    part.iter().all(|wanted| {
+fn array_contains(whole: JsonbArray<'_>, part: JsonbArray<'_>) -> bool {
+    part.iter().all(|needle| {
         whole.iter().any(|element| {
-            if wanted.is_scalar() { is_same_scalar(element, wanted) } else { is_within(element, wanted) }
+            if needle.is_scalar() { is_same_scalar(element, needle) } else { deep_contains(element, needle) }
         })
     })
 }
 
-fn is_same_scalar(a: Node<'_>, b: Node<'_>) -> bool {
+fn is_same_scalar(a: JsonbRef<'_>, b: JsonbRef<'_>) -> bool {
     a.is_scalar() && b.is_scalar() && compare_scalars(a, b).is_some_and(std::cmp::Ordering::is_eq)
 }
 
-/// Digits and scale as a number is stored.
+/// Appends an encoded number. Returns `None` and appends nothing for NaN and infinities.
 fn put_number(value: &Numeric, out: &mut Vec<u8>) -> Option<()> {
     let Numeric::Finite(value) = value else { return None };
     let (digits, scale) = value.as_bigint_and_scale();
@@ -449,7 +441,7 @@ fn put_number(value: &Numeric, out: &mut Vec<u8>) -> Option<()> {
     out.extend_from_slice(&u16::try_from(scale).ok()?.to_le_bytes());
     match digits.to_i64() {
         Some(small) => {
-            // Only the bytes that the sign does not tell.
+            // Omit the high bytes that are only sign extension.
             let bytes = small.to_le_bytes();
             let unused = if small < 0 { small.leading_ones() } else { small.leading_zeros() };
             let length = 8 - (unused.max(1) as usize - 1) / 8;

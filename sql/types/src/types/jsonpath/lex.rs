@@ -1,4 +1,4 @@
-//! Words and signs of `jsonpath`.
+//! Lexer for `jsonpath`, with the error messages of PostgreSQL's `jsonpath_scan.l`.
 
 use std::iter::Peekable;
 use std::str::CharIndices;
@@ -7,26 +7,25 @@ use crate::interrupt;
 use crate::types::numeric::{self, Numeric};
 use crate::{Result, SqlError, SqlState};
 
-/// A token.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Token {
     End,
-    /// In quotes.
+    /// A quoted string.
     String(String),
-    /// Without quotes: a key, or a word of the language.
+    /// An unquoted key or a keyword.
     Word(String),
     /// `$name`
     Variable(String),
-    /// Digits alone.
+    /// A number without a decimal point or exponent.
     Integer(String),
     /// Any other number.
     Number(String),
-    /// An operator of one or two characters, a bracket, a point, `$` or `@`.
-    Sign(&'static str),
+    /// An operator or punctuation, including `$` and `@`.
+    Symbol(&'static str),
 }
 
 impl Token {
-    /// The number that a token is.
+    /// Returns the value of a numeric token, or `None` for other tokens.
     pub(super) fn number(&self) -> Result<Option<Numeric>> {
         match self {
             Token::Integer(digits) | Token::Number(digits) => numeric::parse(digits),
@@ -35,8 +34,8 @@ impl Token {
     }
 }
 
-/// Signs, longer ones before those that begin them.
-const SIGNS: [&str; 32] = [
+/// All symbols. Longer ones precede their prefixes, so the first match is the longest.
+const SYMBOLS: [&str; 32] = [
     "&&", "||", "**", "==", "!=", "<>", "<=", ">=", "!", "<", ">", "?", "%", "$", ".", "[", "]", "{", "}",
     "(", ")", "|", "&", "=", "@", "#", ",", "*", ":", "-", "+", "/",
 ];
@@ -45,8 +44,8 @@ fn is_blank(c: char) -> bool {
     matches!(c, ' ' | '\t' | '\n' | '\r' | '\x0c')
 }
 
-/// Whether a character may stand in a word.
-fn is_letter(c: char) -> bool {
+/// Returns true if `c` may appear in an unquoted word.
+fn is_word_char(c: char) -> bool {
     !is_blank(c)
         && !matches!(c, '?' | '%' | '$' | '.' | '[' | ']' | '{' | '}' | '(' | ')' | '|' | '&' | '!' | '=')
         && !matches!(c, '<' | '>' | '@' | '#' | ',' | '*' | ':' | '-' | '+' | '/' | '\\' | '"')
@@ -54,38 +53,38 @@ fn is_letter(c: char) -> bool {
 
 pub(super) struct Lexer<'a> {
     input: &'a str,
-    at: usize,
-    /// What an error about the present token shows: nothing at the end.
-    pub(super) shown: String,
+    pos: usize,
+    /// The text that an error at the current token quotes. If empty, the error says "at end".
+    pub(super) error_text: String,
 }
 
 impl<'a> Lexer<'a> {
     pub(super) fn new(input: &'a str) -> Lexer<'a> {
-        Lexer { input, at: 0, shown: String::new() }
+        Lexer { input, pos: 0, error_text: String::new() }
     }
 
-    /// A syntax error at the present token.
+    /// Builds a syntax error at the current token.
     pub(super) fn error(&self, what: &str) -> SqlError {
-        let place = match self.shown.as_str() {
+        let location = match self.error_text.as_str() {
             "" => "at end".to_owned(),
-            shown => format!("at or near \"{shown}\""),
+            near => format!("at or near \"{near}\""),
         };
-        SqlError::new(SqlState::SYNTAX_ERROR, format!("{what} {place} of jsonpath input"))
+        SqlError::new(SqlState::SYNTAX_ERROR, format!("{what} {location} of jsonpath input"))
     }
 
     pub(super) fn next(&mut self) -> Result<Token> {
         loop {
             interrupt::checkpoint();
-            self.at += self.rest().len() - self.rest().trim_start_matches(is_blank).len();
+            self.pos += self.rest().len() - self.rest().trim_start_matches(is_blank).len();
             let Some(comment) = self.rest().strip_prefix("/*") else { break };
             let Some(end) = comment.find("*/") else {
-                self.shown.clear();
+                self.error_text.clear();
                 return Err(self.error("unexpected end of comment"));
             };
-            self.at += end + 4;
+            self.pos += end + 4;
         }
         let rest = self.rest();
-        self.shown.clear();
+        self.error_text.clear();
         let Some(first) = rest.chars().next() else { return Ok(Token::End) };
         if first.is_ascii_digit() || first == '.' && rest[1..].starts_with(|c: char| c.is_ascii_digit()) {
             if let Some(number) = self.number()? {
@@ -94,34 +93,34 @@ impl<'a> Lexer<'a> {
             return self.word().map(Token::Word);
         }
         if first == '"' {
-            self.at += 1;
+            self.pos += 1;
             return self.quoted().map(Token::String);
         }
         if let Some(name) = rest.strip_prefix('$') {
             if name.starts_with('"') {
-                self.at += 2;
+                self.pos += 2;
                 return self.quoted().map(Token::Variable);
             }
-            let length = name.find(|c| !is_letter(c)).unwrap_or(name.len());
+            let length = name.find(|c| !is_word_char(c)).unwrap_or(name.len());
             if length > 0 {
-                self.at += 1 + length;
-                self.shown = format!("${}", &name[..length]);
+                self.pos += 1 + length;
+                self.error_text = format!("${}", &name[..length]);
                 return Ok(Token::Variable(name[..length].to_owned()));
             }
         }
-        if let Some(sign) = SIGNS.into_iter().find(|sign| rest.starts_with(sign)) {
-            self.at += sign.len();
-            self.shown = sign.to_owned();
-            return Ok(Token::Sign(sign));
+        if let Some(sign) = SYMBOLS.into_iter().find(|sign| rest.starts_with(sign)) {
+            self.pos += sign.len();
+            self.error_text = sign.to_owned();
+            return Ok(Token::Symbol(sign));
         }
         self.word().map(Token::Word)
     }
 
     fn rest(&self) -> &'a str {
-        &self.input[self.at..]
+        &self.input[self.pos..]
     }
 
-    /// A number, unless a word is longer.
+    /// Scans a number. Returns `None` if an unquoted word is a longer match.
     fn number(&mut self) -> Result<Option<Token>> {
         let rest = self.rest();
         let bytes = rest.as_bytes();
@@ -143,71 +142,71 @@ impl<'a> Lexer<'a> {
                 exponent => end += 1 + sign + exponent,
             }
         }
-        let junk = rest[end..].chars().next().filter(|c| is_letter(*c)).map_or(0, char::len_utf8);
-        let word = rest.find(|c| !is_letter(c)).unwrap_or(rest.len());
+        let junk = rest[end..].chars().next().filter(|c| is_word_char(*c)).map_or(0, char::len_utf8);
+        let word = rest.find(|c| !is_word_char(c)).unwrap_or(rest.len());
         if word > end + junk {
             return Ok(None);
         }
-        self.shown = rest[..end + junk].to_owned();
+        self.error_text = rest[..end + junk].to_owned();
         if has_bad_exponent {
-            self.shown = rest[..end].to_owned();
+            self.error_text = rest[..end].to_owned();
             return Err(self.error("invalid numeric literal"));
         }
         if junk > 0 {
             return Err(self.error("trailing junk after numeric literal"));
         }
-        self.at += end;
+        self.pos += end;
         let text = rest[..end].to_owned();
         Ok(Some(if end == whole { Token::Integer(text) } else { Token::Number(text) }))
     }
 
-    /// A word without quotes.
+    /// Scans an unquoted word.
     fn word(&mut self) -> Result<String> {
         let mut text = String::new();
         loop {
             interrupt::checkpoint();
             let rest = self.rest();
-            let length = rest.find(|c| !is_letter(c)).unwrap_or(rest.len());
+            let length = rest.find(|c| !is_word_char(c)).unwrap_or(rest.len());
             text.push_str(&rest[..length]);
-            self.at += length;
+            self.pos += length;
             if !self.rest().starts_with('\\') {
                 break;
             }
-            self.at += 1;
+            self.pos += 1;
             self.escape(&mut text)?;
         }
         let blanks = self.rest().len() - self.rest().trim_start_matches(is_blank).len();
-        self.shown = self.rest()[..blanks].to_owned();
-        self.at += blanks;
+        self.error_text = self.rest()[..blanks].to_owned();
+        self.pos += blanks;
         Ok(text)
     }
 
-    /// The rest of a string behind its first quote.
+    /// Scans a quoted string. The caller has consumed the opening quote.
     fn quoted(&mut self) -> Result<String> {
         let mut text = String::new();
         loop {
             interrupt::checkpoint();
             let rest = self.rest();
             let Some(length) = rest.find(['"', '\\']) else {
-                self.shown.clear();
+                self.error_text.clear();
                 return Err(self.error("unexpected end of quoted string"));
             };
             text.push_str(&rest[..length]);
-            self.at += length + 1;
+            self.pos += length + 1;
             if rest[length..].starts_with('"') {
-                self.shown = "\"".to_owned();
+                self.error_text = "\"".to_owned();
                 return Ok(text);
             }
             self.escape(&mut text)?;
         }
     }
 
-    /// What a backslash stands for together with what follows it.
+    /// Decodes an escape sequence into `text`. The caller has consumed the backslash.
     fn escape(&mut self, text: &mut String) -> Result<()> {
-        let begin = self.at - 1;
+        let begin = self.pos - 1;
         let mut rest = self.rest().char_indices().peekable();
         let Some((_, c)) = rest.next() else {
-            self.shown = "\\".to_owned();
+            self.error_text = "\\".to_owned();
             return Err(self.error("unexpected end after backslash"));
         };
         let character = match c {
@@ -219,23 +218,23 @@ impl<'a> Lexer<'a> {
             'v' => '\x0b',
             'x' => {
                 let code = self.hexadecimal(&mut rest, 2, 2, begin, "hex character")?;
-                self.at += 3;
+                self.pos += 3;
                 return add_character(code, text);
             }
             'u' => return self.unicode(text),
             c => c,
         };
-        self.at += c.len_utf8();
+        self.pos += c.len_utf8();
         text.push(character);
         Ok(())
     }
 
-    /// `\uXXXX` or `\u{X…}`, or two of them that stand for one character.
+    /// Decodes `\uXXXX` or `\u{X...}`, or a surrogate pair of such escapes.
     fn unicode(&mut self, text: &mut String) -> Result<()> {
         let mut high = None;
         loop {
             interrupt::checkpoint();
-            let begin = self.at - 1;
+            let begin = self.pos - 1;
             let mut rest = self.rest().char_indices().peekable();
             rest.next();
             let in_braces = rest.next_if(|(_, c)| *c == '{').is_some();
@@ -248,52 +247,52 @@ impl<'a> Lexer<'a> {
             } else {
                 self.hexadecimal(&mut rest, 4, 4, begin, "unicode")?
             };
-            self.at += rest.peek().map_or(self.rest().len(), |(at, _)| *at);
-            let refused = |detail: &str| {
+            self.pos += rest.peek().map_or(self.rest().len(), |(at, _)| *at);
+            let invalid = |detail: &str| {
                 Err(SqlError::new(SqlState::INVALID_TEXT, "invalid input syntax for type jsonpath")
                     .detail(detail))
             };
             match (high, code) {
                 (Some(_), 0xd800..0xdc00) => {
-                    return refused("Unicode high surrogate must not follow a high surrogate.");
+                    return invalid("Unicode high surrogate must not follow a high surrogate.");
                 }
                 (None, 0xd800..0xdc00) if self.rest().starts_with("\\u") => {
                     high = Some(code);
-                    self.at += 1;
+                    self.pos += 1;
                 }
                 (Some(high), 0xdc00..0xe000) => {
                     return add_character(0x10000 + ((high - 0xd800) << 10) + (code - 0xdc00), text);
                 }
                 (Some(_), _) | (None, 0xd800..0xe000) => {
-                    return refused("Unicode low surrogate must follow a high surrogate.");
+                    return invalid("Unicode low surrogate must follow a high surrogate.");
                 }
                 (None, code) => return add_character(code, text),
             }
         }
     }
 
-    /// Between `least` and `most` hexadecimal digits.
+    /// Scans between `min_digits` and `max_digits` hexadecimal digits.
     fn hexadecimal(
         &mut self,
         rest: &mut Peekable<CharIndices<'_>>,
-        least: usize,
-        most: usize,
+        min_digits: usize,
+        max_digits: usize,
         begin: usize,
         what: &str,
     ) -> Result<u32> {
         let (mut code, mut count) = (0, 0);
-        while count < most
+        while count < max_digits
             && let Some((_, digit)) = rest.next_if(|(_, c)| c.is_ascii_hexdigit())
         {
-            code = code << 4 | digit.to_digit(16).expect("it is one");
+            code = code << 4 | digit.to_digit(16).expect("character is a hex digit");
             count += 1;
         }
-        if count < least { Err(self.bad_escape(rest, begin, what)) } else { Ok(code) }
+        if count < min_digits { Err(self.bad_escape(rest, begin, what)) } else { Ok(code) }
     }
 
     fn bad_escape(&mut self, rest: &mut Peekable<CharIndices<'_>>, begin: usize, what: &str) -> SqlError {
-        let end = rest.peek().map_or(self.input.len(), |(at, _)| self.at + at);
-        self.shown = self.input[begin..end].to_owned();
+        let end = rest.peek().map_or(self.input.len(), |(at, _)| self.pos + at);
+        self.error_text = self.input[begin..end].to_owned();
         self.error(&format!("invalid {what} sequence"))
     }
 }
@@ -303,7 +302,7 @@ fn add_character(code: u32, text: &mut String) -> Result<()> {
         return Err(SqlError::new(SqlState(*b"22P05"), "unsupported Unicode escape sequence")
             .detail("\\u0000 cannot be converted to text."));
     }
-    let refused = || SqlError::new(SqlState::SYNTAX_ERROR, "invalid Unicode escape value");
-    text.push(char::from_u32(code).ok_or_else(refused)?);
+    let invalid = || SqlError::new(SqlState::SYNTAX_ERROR, "invalid Unicode escape value");
+    text.push(char::from_u32(code).ok_or_else(invalid)?);
     Ok(())
 }

@@ -1,5 +1,7 @@
-//! `jsonpath`: the language in which documents are asked (SQL/JSON). Values are kept as the text that PostgreSQL prints,
-//! and read again where they are used; [`crate::func`] evaluates them.
+//! The `jsonpath` type: syntax tree and output of the SQL/JSON path language.
+//!
+//! A value is held as its canonical text, as PostgreSQL prints it, and is parsed again when used.
+//! Evaluation is in [`crate::func`].
 
 mod lex;
 mod parse;
@@ -8,35 +10,34 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use super::json::write_string;
-use super::jsonb::{Jsonb, Value};
+use super::jsonb::{Jsonb, JsonbValue};
 use crate::Result;
 use crate::interrupt;
 
 pub use parse::parse;
 
-/// A path.
+/// A parsed path.
 #[derive(Debug)]
 pub struct JsonPath {
-    /// Whether what is not there is an error.
+    /// In strict mode, structural errors such as a missing key are reported. Lax mode suppresses
+    /// them.
     pub is_strict: bool,
-    /// What it finds.
-    pub root: Expression,
+    pub root: PathExpr,
 }
 
-/// An expression: a value, and the steps from there.
+/// A path expression: a primary or an operation, followed by accessors.
 #[derive(Debug)]
-pub struct Expression {
-    /// Where it begins.
-    pub head: Head,
-    /// The steps from there.
-    pub steps: Vec<Step>,
-    /// How deep it is, which bounds recursions.
+pub struct PathExpr {
+    pub head: PathHead,
+    /// The accessors, applied in order.
+    pub steps: Vec<PathStep>,
+    /// Height of the expression tree, which bounds recursion.
     height: usize,
 }
 
-/// What an expression begins with.
+/// The part of an expression before its accessors.
 #[derive(Debug)]
-pub enum Head {
+pub enum PathHead {
     /// `$`
     Root,
     /// `@`
@@ -45,33 +46,31 @@ pub enum Head {
     Last,
     /// `$name`
     Variable(String),
-    /// A scalar.
+    /// A scalar literal.
     Literal(Jsonb),
-    /// An operator between two operands.
-    Binary(Operator, Box<Expression>, Box<Expression>),
-    /// `+x` or (true) `-x`
-    Signed(bool, Box<Expression>),
+    Binary(PathOperator, Box<PathExpr>, Box<PathExpr>),
+    /// `-x` if the flag is true, otherwise `+x`.
+    Signed(bool, Box<PathExpr>),
     /// `!(x)`
-    Not(Box<Expression>),
+    Not(Box<PathExpr>),
     /// `(x) is unknown`
-    IsUnknown(Box<Expression>),
+    IsUnknown(Box<PathExpr>),
     /// `exists (x)`
-    Exists(Box<Expression>),
+    Exists(Box<PathExpr>),
     /// `x like_regex "pattern" flag "flags"`
-    LikeRegex(Box<Expression>, Regex),
+    LikeRegex(Box<PathExpr>, PathRegex),
 }
 
-/// The right side of `like_regex`.
+/// The pattern and flags of `like_regex`.
 #[derive(Debug)]
-pub struct Regex {
-    /// As it is written.
+pub struct PathRegex {
     pub pattern: String,
-    /// Of `ismq`, in this order.
+    /// A subset of `ismxq`, in that order.
     pub flags: String,
 }
 
-impl Regex {
-    /// The flags as PostgreSQL's functions of regular expressions take them.
+impl PathRegex {
+    /// Translates the XQuery flags to those of PostgreSQL's regular expression functions.
     pub fn options(&self) -> String {
         let has = |flag| self.flags.contains(flag);
         let mut options = String::new();
@@ -91,10 +90,10 @@ impl Regex {
     }
 }
 
-/// An operator.
+/// A binary operator of the path language.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(missing_docs, reason = "they are named for what they do")]
-pub enum Operator {
+#[expect(missing_docs, reason = "self-explanatory")]
+pub enum PathOperator {
     Or,
     And,
     Equal,
@@ -111,46 +110,44 @@ pub enum Operator {
     Modulo,
 }
 
-impl Operator {
-    /// As it is written.
+impl PathOperator {
     pub fn symbol(self) -> &'static str {
         match self {
-            Operator::Or => "||",
-            Operator::And => "&&",
-            Operator::Equal => "==",
-            Operator::NotEqual => "!=",
-            Operator::Less => "<",
-            Operator::Greater => ">",
-            Operator::LessOrEqual => "<=",
-            Operator::GreaterOrEqual => ">=",
-            Operator::StartsWith => "starts with",
-            Operator::Add => "+",
-            Operator::Subtract => "-",
-            Operator::Multiply => "*",
-            Operator::Divide => "/",
-            Operator::Modulo => "%",
+            PathOperator::Or => "||",
+            PathOperator::And => "&&",
+            PathOperator::Equal => "==",
+            PathOperator::NotEqual => "!=",
+            PathOperator::Less => "<",
+            PathOperator::Greater => ">",
+            PathOperator::LessOrEqual => "<=",
+            PathOperator::GreaterOrEqual => ">=",
+            PathOperator::StartsWith => "starts with",
+            PathOperator::Add => "+",
+            PathOperator::Subtract => "-",
+            PathOperator::Multiply => "*",
+            PathOperator::Divide => "/",
+            PathOperator::Modulo => "%",
         }
     }
 
-    fn priority(self) -> u8 {
+    fn precedence(self) -> u8 {
         match self {
-            Operator::Or => 0,
-            Operator::And => 1,
-            Operator::Add | Operator::Subtract => 3,
-            Operator::Multiply | Operator::Divide | Operator::Modulo => 4,
+            PathOperator::Or => 0,
+            PathOperator::And => 1,
+            PathOperator::Add | PathOperator::Subtract => 3,
+            PathOperator::Multiply | PathOperator::Divide | PathOperator::Modulo => 4,
             _ => 2,
         }
     }
 
-    /// Whether it makes a number of two.
     pub fn is_arithmetic(self) -> bool {
-        self.priority() > 2
+        self.precedence() > 2
     }
 }
 
-/// A step from a value to others.
+/// An accessor, filter or item method.
 #[derive(Debug)]
-pub enum Step {
+pub enum PathStep {
     /// `.key`
     Key(String),
     /// `.*`
@@ -158,26 +155,26 @@ pub enum Step {
     /// `[*]`
     AnyElement,
     /// `[from to to, …]`
-    Elements(Vec<(Expression, Option<Expression>)>),
+    Elements(Vec<(PathExpr, Option<PathExpr>)>),
     /// `.**{first to last}`
     Any {
-        /// Least level.
+        /// Minimum nesting level.
         first: u32,
-        /// Greatest level.
+        /// Maximum nesting level. `u32::MAX` stands for `last`.
         last: u32,
     },
     /// `?(condition)`
-    Filter(Expression),
+    Filter(PathExpr),
     /// `.method()`
-    Method(Method),
+    Method(PathMethod),
     /// `.datetime(template)`
     DateTime(Option<String>),
 }
 
-/// A method without arguments.
+/// An item method without arguments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "named as in PostgreSQL's documentation")]
-pub enum Method {
+pub enum PathMethod {
     Type,
     Size,
     Double,
@@ -187,41 +184,41 @@ pub enum Method {
     KeyValue,
 }
 
-impl Method {
-    const ALL: [Method; 7] = [
-        Method::Type,
-        Method::Size,
-        Method::Double,
-        Method::Ceiling,
-        Method::Floor,
-        Method::Abs,
-        Method::KeyValue,
+impl PathMethod {
+    const ALL: [PathMethod; 7] = [
+        PathMethod::Type,
+        PathMethod::Size,
+        PathMethod::Double,
+        PathMethod::Ceiling,
+        PathMethod::Floor,
+        PathMethod::Abs,
+        PathMethod::KeyValue,
     ];
 
-    /// Its name.
     pub fn name(self) -> &'static str {
         match self {
-            Method::Type => "type",
-            Method::Size => "size",
-            Method::Double => "double",
-            Method::Ceiling => "ceiling",
-            Method::Floor => "floor",
-            Method::Abs => "abs",
-            Method::KeyValue => "keyvalue",
+            PathMethod::Type => "type",
+            PathMethod::Size => "size",
+            PathMethod::Double => "double",
+            PathMethod::Ceiling => "ceiling",
+            PathMethod::Floor => "floor",
+            PathMethod::Abs => "abs",
+            PathMethod::KeyValue => "keyvalue",
         }
     }
 }
 
 thread_local! {
-    /// The path used last on this thread: an expression usually repeats one.
+    /// The most recently parsed path on this thread. A query usually applies the same path to every
+    /// row.
     static LAST: RefCell<Option<(String, Rc<JsonPath>)>> = const { RefCell::new(None) };
 }
 
-/// A stored path, read.
-pub fn known(text: &str) -> Result<Rc<JsonPath>> {
+/// Parses a stored path, using a one-entry cache per thread.
+pub fn parse_cached(text: &str) -> Result<Rc<JsonPath>> {
     LAST.with_borrow_mut(|last| {
-        if let Some((known, path)) = last
-            && known == text
+        if let Some((cached_text, path)) = last
+            && cached_text == text
         {
             return Ok(path.clone());
         }
@@ -231,66 +228,69 @@ pub fn known(text: &str) -> Result<Rc<JsonPath>> {
     })
 }
 
-impl Expression {
-    /// Whether it is a condition rather than a path to values.
-    pub fn is_condition(&self) -> bool {
+impl PathExpr {
+    /// Returns true if the expression is a predicate, as opposed to a sequence of values.
+    pub fn is_predicate(&self) -> bool {
         self.steps.is_empty()
             && match &self.head {
-                Head::Binary(operator, ..) => !operator.is_arithmetic(),
-                Head::Not(_) | Head::IsUnknown(_) | Head::Exists(_) | Head::LikeRegex(..) => true,
+                PathHead::Binary(operator, ..) => !operator.is_arithmetic(),
+                PathHead::Not(_) | PathHead::IsUnknown(_) | PathHead::Exists(_) | PathHead::LikeRegex(..) => {
+                    true
+                }
                 _ => false,
             }
     }
 
-    fn priority(&self) -> u8 {
+    fn precedence(&self) -> u8 {
         match &self.head {
-            Head::Binary(operator, ..) => operator.priority(),
-            Head::Signed(..) => 5,
+            PathHead::Binary(operator, ..) => operator.precedence(),
+            PathHead::Signed(..) => 5,
             _ => 6,
         }
     }
 
-    fn write(&self, bracketed: bool, out: &mut Vec<u8>) {
-        let open = |out: &mut Vec<u8>| out.extend(bracketed.then_some(b'('));
-        let close = |out: &mut Vec<u8>| out.extend(bracketed.then_some(b')'));
-        let within = |before: &str, inner: &Expression, after: &str, out: &mut Vec<u8>| {
+    fn write(&self, parenthesize: bool, out: &mut Vec<u8>) {
+        let open = |out: &mut Vec<u8>| out.extend(parenthesize.then_some(b'('));
+        let close = |out: &mut Vec<u8>| out.extend(parenthesize.then_some(b')'));
+        let write_wrapped = |before: &str, inner: &PathExpr, after: &str, out: &mut Vec<u8>| {
             out.extend_from_slice(before.as_bytes());
             inner.write(false, out);
             out.extend_from_slice(after.as_bytes());
         };
         match &self.head {
-            Head::Root => out.push(b'$'),
-            Head::Current => out.push(b'@'),
-            Head::Last => out.extend_from_slice(b"last"),
-            Head::Variable(name) => {
+            PathHead::Root => out.push(b'$'),
+            PathHead::Current => out.push(b'@'),
+            PathHead::Last => out.extend_from_slice(b"last"),
+            PathHead::Variable(name) => {
                 out.push(b'$');
                 write_string(name, out);
             }
-            Head::Literal(value) => {
-                let is_apart = !self.steps.is_empty() && matches!(value.root().value(), Value::Number(_));
-                out.extend(is_apart.then_some(b'('));
+            PathHead::Literal(value) => {
+                let needs_parens =
+                    !self.steps.is_empty() && matches!(value.root().value(), JsonbValue::Number(_));
+                out.extend(needs_parens.then_some(b'('));
                 value.root().write(out);
-                out.extend(is_apart.then_some(b')'));
+                out.extend(needs_parens.then_some(b')'));
             }
-            Head::Binary(operator, left, right) => {
+            PathHead::Binary(operator, left, right) => {
                 open(out);
-                left.write(left.priority() <= operator.priority(), out);
+                left.write(left.precedence() <= operator.precedence(), out);
                 out.extend_from_slice(format!(" {} ", operator.symbol()).as_bytes());
-                right.write(right.priority() <= operator.priority(), out);
+                right.write(right.precedence() <= operator.precedence(), out);
                 close(out);
             }
-            Head::Signed(is_negative, operand) => {
+            PathHead::Signed(is_negative, operand) => {
                 open(out);
                 out.push(if *is_negative { b'-' } else { b'+' });
-                operand.write(operand.priority() <= 5, out);
+                operand.write(operand.precedence() <= 5, out);
                 close(out);
             }
-            Head::Not(operand) => within("!(", operand, ")", out),
-            Head::IsUnknown(operand) => within("(", operand, ") is unknown", out),
-            Head::Exists(operand) => within("exists (", operand, ")", out),
-            Head::LikeRegex(operand, regex) => {
+            PathHead::Not(operand) => write_wrapped("!(", operand, ")", out),
+            PathHead::IsUnknown(operand) => write_wrapped("(", operand, ") is unknown", out),
+            PathHead::Exists(operand) => write_wrapped("exists (", operand, ")", out),
+            PathHead::LikeRegex(operand, regex) => {
                 open(out);
-                operand.write(operand.priority() <= 6, out);
+                operand.write(operand.precedence() <= 6, out);
                 out.extend_from_slice(b" like_regex ");
                 write_string(&regex.pattern, out);
                 if !regex.flags.is_empty() {
@@ -303,16 +303,16 @@ impl Expression {
     }
 }
 
-impl Step {
+impl PathStep {
     fn write(&self, out: &mut Vec<u8>) {
         match self {
-            Step::Key(key) => {
+            PathStep::Key(key) => {
                 out.push(b'.');
                 write_string(key, out);
             }
-            Step::AnyKey => out.extend_from_slice(b".*"),
-            Step::AnyElement => out.extend_from_slice(b"[*]"),
-            Step::Elements(elements) => {
+            PathStep::AnyKey => out.extend_from_slice(b".*"),
+            PathStep::AnyElement => out.extend_from_slice(b"[*]"),
+            PathStep::Elements(elements) => {
                 out.push(b'[');
                 for (i, (from, to)) in elements.iter().enumerate() {
                     interrupt::checkpoint();
@@ -325,7 +325,7 @@ impl Step {
                 }
                 out.push(b']');
             }
-            Step::Any { first, last } => {
+            PathStep::Any { first, last } => {
                 let level =
                     |level: u32| if level == u32::MAX { "last".to_owned() } else { level.to_string() };
                 out.extend_from_slice(b".**");
@@ -337,13 +337,13 @@ impl Step {
                     out.push(b'}');
                 }
             }
-            Step::Filter(condition) => {
+            PathStep::Filter(condition) => {
                 out.extend_from_slice(b"?(");
                 condition.write(false, out);
                 out.push(b')');
             }
-            Step::Method(method) => out.extend_from_slice(format!(".{}()", method.name()).as_bytes()),
-            Step::DateTime(template) => {
+            PathStep::Method(method) => out.extend_from_slice(format!(".{}()", method.name()).as_bytes()),
+            PathStep::DateTime(template) => {
                 out.extend_from_slice(b".datetime(");
                 if let Some(template) = template {
                     write_string(template, out);
@@ -358,6 +358,6 @@ impl std::fmt::Display for JsonPath {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let mut out = if self.is_strict { b"strict ".to_vec() } else { Vec::new() };
         self.root.write(true, &mut out);
-        f.write_str(&String::from_utf8(out).expect("it was made of text"))
+        f.write_str(&String::from_utf8(out).expect("jsonpath output is UTF-8"))
     }
 }

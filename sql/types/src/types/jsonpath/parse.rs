@@ -1,19 +1,18 @@
-//! The grammar of `jsonpath`.
+//! Recursive-descent parser for `jsonpath`. Accepts the grammar of PostgreSQL's `jsonpath_gram.y`.
 
 use super::lex::{Lexer, Token};
-use super::{Expression, Head, JsonPath, Method, Operator, Regex, Step};
+use super::{JsonPath, PathExpr, PathHead, PathMethod, PathOperator, PathRegex, PathStep};
 use crate::interrupt;
 use crate::types::json::too_deep;
-use crate::types::jsonb::{Builder, Jsonb};
+use crate::types::jsonb::{Jsonb, JsonbBuilder};
 use crate::types::numeric::Numeric;
 use crate::{Result, SqlError, SqlState};
 
-/// Greatest height of an expression.
+/// Maximum height of an expression tree.
 const MAX_HEIGHT: usize = 400;
-/// Brackets within each other.
+/// Maximum nesting of parentheses, subscripts, filters and unary operators.
 const MAX_NESTING: usize = 64;
 
-/// Reads a path.
 pub fn parse(input: &str) -> Result<JsonPath> {
     let mut parser = Parser {
         lexer: Lexer::new(input),
@@ -32,7 +31,7 @@ pub fn parse(input: &str) -> Result<JsonPath> {
     if is_strict || parser.is_word("lax") {
         parser.advance()?;
     }
-    let root = parser.any()?;
+    let root = parser.expr_or_predicate()?;
     if parser.token != Token::End {
         return Err(parser.unexpected());
     }
@@ -46,43 +45,44 @@ struct Parser<'a> {
     lexer: Lexer<'a>,
     token: Token,
     nesting: usize,
-    /// Filters and subscripts around the present token.
+    /// Number of filters and of subscripts that enclose the current token.
     filters: usize,
     subscripts: usize,
-    /// The first `@` or `last` that has nothing to stand for.
+    /// Error for the first `@` outside a filter or `last` outside a subscript. It is reported only
+    /// if there is no syntax error.
     misplaced: Option<SqlError>,
 }
 
-fn expression(head: Head, steps: Vec<Step>) -> Result<Expression> {
-    let below = match &head {
-        Head::Binary(_, left, right) => left.height.max(right.height),
-        Head::Signed(_, one)
-        | Head::Not(one)
-        | Head::IsUnknown(one)
-        | Head::Exists(one)
-        | Head::LikeRegex(one, _) => one.height,
+fn expression(head: PathHead, steps: Vec<PathStep>) -> Result<PathExpr> {
+    let head_height = match &head {
+        PathHead::Binary(_, left, right) => left.height.max(right.height),
+        PathHead::Signed(_, operand)
+        | PathHead::Not(operand)
+        | PathHead::IsUnknown(operand)
+        | PathHead::Exists(operand)
+        | PathHead::LikeRegex(operand, _) => operand.height,
         _ => 0,
     };
-    let within = steps.iter().map(|step| match step {
-        Step::Filter(condition) => condition.height,
-        Step::Elements(elements) => {
+    let step_heights = steps.iter().map(|step| match step {
+        PathStep::Filter(condition) => condition.height,
+        PathStep::Elements(elements) => {
             let ends = elements.iter().flat_map(|(from, to)| std::iter::once(from).chain(to));
             ends.map(|end| end.height).max().unwrap_or(0)
         }
         _ => 0,
     });
-    let height = below.max(within.max().unwrap_or(0)) + 1 + steps.len();
-    if height > MAX_HEIGHT { Err(too_deep()) } else { Ok(Expression { head, steps, height }) }
+    let height = head_height.max(step_heights.max().unwrap_or(0)) + 1 + steps.len();
+    if height > MAX_HEIGHT { Err(too_deep()) } else { Ok(PathExpr { head, steps, height }) }
 }
 
-fn literal(put: impl FnOnce(&mut Builder)) -> Jsonb {
-    let mut builder = Builder::default();
+fn literal(put: impl FnOnce(&mut JsonbBuilder)) -> Jsonb {
+    let mut builder = JsonbBuilder::default();
     put(&mut builder);
     builder.finish()
 }
 
-fn number(value: &Numeric) -> Head {
-    Head::Literal(literal(|builder| builder.put_number(value)))
+fn number(value: &Numeric) -> PathHead {
+    PathHead::Literal(literal(|builder| builder.put_number(value)))
 }
 
 impl Parser<'_> {
@@ -95,16 +95,16 @@ impl Parser<'_> {
         self.lexer.error("syntax error")
     }
 
-    fn is(&self, sign: &str) -> bool {
-        matches!(&self.token, Token::Sign(found) if *found == sign)
+    fn is_symbol(&self, symbol: &str) -> bool {
+        matches!(&self.token, Token::Symbol(found) if *found == symbol)
     }
 
     fn is_word(&self, word: &str) -> bool {
         matches!(&self.token, Token::Word(found) if found.eq_ignore_ascii_case(word))
     }
 
-    fn eat(&mut self, sign: &str) -> Result<bool> {
-        let found = self.is(sign);
+    fn eat(&mut self, symbol: &str) -> Result<bool> {
+        let found = self.is_symbol(symbol);
         if found {
             self.advance()?;
         }
@@ -119,8 +119,8 @@ impl Parser<'_> {
         Ok(found)
     }
 
-    fn expect(&mut self, sign: &str) -> Result<()> {
-        if self.eat(sign)? { Ok(()) } else { Err(self.unexpected()) }
+    fn expect(&mut self, symbol: &str) -> Result<()> {
+        if self.eat(symbol)? { Ok(()) } else { Err(self.unexpected()) }
     }
 
     fn nested<T>(&mut self, parse: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
@@ -133,81 +133,81 @@ impl Parser<'_> {
         parsed
     }
 
-    /// A condition or a value.
-    fn any(&mut self) -> Result<Expression> {
-        self.joined(Operator::Or)
+    /// Parses a predicate or a value expression.
+    fn expr_or_predicate(&mut self) -> Result<PathExpr> {
+        self.logical(PathOperator::Or)
     }
 
-    fn condition(&mut self) -> Result<Expression> {
-        let found = self.any()?;
-        if found.is_condition() { Ok(found) } else { Err(self.unexpected()) }
+    fn predicate(&mut self) -> Result<PathExpr> {
+        let found = self.expr_or_predicate()?;
+        if found.is_predicate() { Ok(found) } else { Err(self.unexpected()) }
     }
 
-    fn value(&mut self) -> Result<Expression> {
+    fn value(&mut self) -> Result<PathExpr> {
         let found = self.sum()?;
-        if found.is_condition() { Err(self.unexpected()) } else { Ok(found) }
+        if found.is_predicate() { Err(self.unexpected()) } else { Ok(found) }
     }
 
-    /// Conditions with `||` or `&&` between them.
-    fn joined(&mut self, operator: Operator) -> Result<Expression> {
+    /// Parses predicates joined by `operator`, which is `||` or `&&`.
+    fn logical(&mut self, operator: PathOperator) -> Result<PathExpr> {
         let operand = |parser: &mut Self| match operator {
-            Operator::Or => parser.joined(Operator::And),
+            PathOperator::Or => parser.logical(PathOperator::And),
             _ => parser.comparison(),
         };
         let mut left = operand(self)?;
-        while self.is(operator.symbol()) {
+        while self.is_symbol(operator.symbol()) {
             interrupt::checkpoint();
-            if !left.is_condition() {
+            if !left.is_predicate() {
                 return Err(self.unexpected());
             }
             self.advance()?;
             let right = operand(self)?;
-            if !right.is_condition() {
+            if !right.is_predicate() {
                 return Err(self.unexpected());
             }
-            left = expression(Head::Binary(operator, Box::new(left), Box::new(right)), Vec::new())?;
+            left = expression(PathHead::Binary(operator, Box::new(left), Box::new(right)), Vec::new())?;
         }
         Ok(left)
     }
 
-    fn comparison(&mut self) -> Result<Expression> {
+    fn comparison(&mut self) -> Result<PathExpr> {
         if self.eat("!")? {
-            // What is denied stands in brackets, or is `exists`.
+            // The operand of `!` must be parenthesized or an `exists` predicate.
             let is_exists = self.is_word("exists");
-            if !is_exists && !self.is("(") {
+            if !is_exists && !self.is_symbol("(") {
                 return Err(self.unexpected());
             }
             let operand = self.primary()?;
-            if !operand.is_condition() {
+            if !operand.is_predicate() {
                 return Err(self.unexpected());
             }
-            return expression(Head::Not(Box::new(operand)), Vec::new());
+            return expression(PathHead::Not(Box::new(operand)), Vec::new());
         }
         let left = self.sum()?;
         let operator = match &self.token {
-            Token::Sign("==") => Operator::Equal,
-            Token::Sign("!=" | "<>") => Operator::NotEqual,
-            Token::Sign("<") => Operator::Less,
-            Token::Sign(">") => Operator::Greater,
-            Token::Sign("<=") => Operator::LessOrEqual,
-            Token::Sign(">=") => Operator::GreaterOrEqual,
-            Token::Word(word) if word.eq_ignore_ascii_case("starts") => Operator::StartsWith,
+            Token::Symbol("==") => PathOperator::Equal,
+            Token::Symbol("!=" | "<>") => PathOperator::NotEqual,
+            Token::Symbol("<") => PathOperator::Less,
+            Token::Symbol(">") => PathOperator::Greater,
+            Token::Symbol("<=") => PathOperator::LessOrEqual,
+            Token::Symbol(">=") => PathOperator::GreaterOrEqual,
+            Token::Word(word) if word.eq_ignore_ascii_case("starts") => PathOperator::StartsWith,
             Token::Word(word) if word.eq_ignore_ascii_case("like_regex") => {
                 return self.like_regex(left);
             }
             _ => return Ok(left),
         };
-        if left.is_condition() {
+        if left.is_predicate() {
             return Err(self.unexpected());
         }
         self.advance()?;
-        let right = if operator == Operator::StartsWith {
+        let right = if operator == PathOperator::StartsWith {
             if !self.eat_word("with")? {
                 return Err(self.unexpected());
             }
             let head = match std::mem::replace(&mut self.token, Token::End) {
-                Token::String(text) => Head::Literal(literal(|builder| builder.put_string(&text))),
-                Token::Variable(name) => Head::Variable(name),
+                Token::String(text) => PathHead::Literal(literal(|builder| builder.put_string(&text))),
+                Token::Variable(name) => PathHead::Variable(name),
                 _ => return Err(self.unexpected()),
             };
             self.advance()?;
@@ -215,11 +215,11 @@ impl Parser<'_> {
         } else {
             self.value()?
         };
-        expression(Head::Binary(operator, Box::new(left), Box::new(right)), Vec::new())
+        expression(PathHead::Binary(operator, Box::new(left), Box::new(right)), Vec::new())
     }
 
-    fn like_regex(&mut self, left: Expression) -> Result<Expression> {
-        if left.is_condition() {
+    fn like_regex(&mut self, left: PathExpr) -> Result<PathExpr> {
+        if left.is_predicate() {
             return Err(self.unexpected());
         }
         self.advance()?;
@@ -239,91 +239,93 @@ impl Parser<'_> {
             let message = "XQuery \"x\" flag (expanded regular expressions) is not implemented";
             return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));
         }
-        let regex = Regex { pattern, flags: "ismxq".chars().filter(|flag| given.contains(*flag)).collect() };
+        let regex =
+            PathRegex { pattern, flags: "ismxq".chars().filter(|flag| given.contains(*flag)).collect() };
         crate::types::regexp::check_regex(&regex.pattern, &regex.options())?;
-        expression(Head::LikeRegex(Box::new(left), regex), Vec::new())
+        expression(PathHead::LikeRegex(Box::new(left), regex), Vec::new())
     }
 
-    fn sum(&mut self) -> Result<Expression> {
-        self.arithmetic(&[("+", Operator::Add), ("-", Operator::Subtract)], |parser| {
-            let signs = [("*", Operator::Multiply), ("/", Operator::Divide), ("%", Operator::Modulo)];
-            parser.arithmetic(&signs, Parser::signed)
+    fn sum(&mut self) -> Result<PathExpr> {
+        self.arithmetic(&[("+", PathOperator::Add), ("-", PathOperator::Subtract)], |parser| {
+            let symbols =
+                [("*", PathOperator::Multiply), ("/", PathOperator::Divide), ("%", PathOperator::Modulo)];
+            parser.arithmetic(&symbols, Parser::signed)
         })
     }
 
     fn arithmetic(
         &mut self,
-        signs: &[(&str, Operator)],
-        operand: impl Fn(&mut Self) -> Result<Expression>,
-    ) -> Result<Expression> {
+        symbols: &[(&str, PathOperator)],
+        operand: impl Fn(&mut Self) -> Result<PathExpr>,
+    ) -> Result<PathExpr> {
         let mut left = operand(self)?;
-        while let Some((_, operator)) = signs.iter().find(|(sign, _)| self.is(sign)) {
+        while let Some((_, operator)) = symbols.iter().find(|(symbol, _)| self.is_symbol(symbol)) {
             interrupt::checkpoint();
-            if left.is_condition() {
+            if left.is_predicate() {
                 return Err(self.unexpected());
             }
             self.advance()?;
             let right = operand(self)?;
-            if right.is_condition() {
+            if right.is_predicate() {
                 return Err(self.unexpected());
             }
-            left = expression(Head::Binary(*operator, Box::new(left), Box::new(right)), Vec::new())?;
+            left = expression(PathHead::Binary(*operator, Box::new(left), Box::new(right)), Vec::new())?;
         }
         Ok(left)
     }
 
-    fn signed(&mut self) -> Result<Expression> {
-        let is_negative = self.is("-");
-        if !is_negative && !self.is("+") {
+    fn signed(&mut self) -> Result<PathExpr> {
+        let is_negative = self.is_symbol("-");
+        if !is_negative && !self.is_symbol("+") {
             return self.primary();
         }
         self.advance()?;
         let operand = self.nested(Parser::signed)?;
-        if operand.is_condition() {
+        if operand.is_predicate() {
             return Err(self.unexpected());
         }
         if operand.steps.is_empty()
-            && let Head::Literal(value) = &operand.head
-            && let crate::types::jsonb::Value::Number(value) = value.root().value()
+            && let PathHead::Literal(value) = &operand.head
+            && let crate::types::jsonb::JsonbValue::Number(value) = value.root().value()
         {
             let value = value.to_numeric();
             return expression(number(&if is_negative { value.neg() } else { value }), Vec::new());
         }
-        expression(Head::Signed(is_negative, Box::new(operand)), Vec::new())
+        expression(PathHead::Signed(is_negative, Box::new(operand)), Vec::new())
     }
 
-    /// A value with its steps, or a condition in brackets.
-    fn primary(&mut self) -> Result<Expression> {
+    /// Parses a primary with its accessors, or a parenthesized expression.
+    fn primary(&mut self) -> Result<PathExpr> {
         let token = self.token.clone();
         let head = match &token {
-            Token::Sign("(") => return self.nested(Parser::bracketed),
-            Token::Sign("$") => Head::Root,
-            Token::Sign("@") => {
+            Token::Symbol("(") => return self.nested(Parser::parenthesized),
+            Token::Symbol("$") => PathHead::Root,
+            Token::Symbol("@") => {
                 if self.filters == 0 {
-                    self.misplace("@ is not allowed in root expressions");
+                    self.record_misplaced("@ is not allowed in root expressions");
                 }
-                Head::Current
+                PathHead::Current
             }
-            Token::Variable(name) => Head::Variable(name.clone()),
-            Token::String(text) => Head::Literal(literal(|builder| builder.put_string(text))),
+            Token::Variable(name) => PathHead::Variable(name.clone()),
+            Token::String(text) => PathHead::Literal(literal(|builder| builder.put_string(text))),
             Token::Integer(_) | Token::Number(_) => {
-                number(&token.number()?.expect("its characters were looked at"))
+                number(&token.number()?.expect("lexer validated the number"))
             }
             Token::Word(word) => match word.as_str() {
-                "null" => Head::Literal(literal(Builder::put_null)),
-                "true" | "false" => Head::Literal(literal(|builder| builder.put_bool(word == "true"))),
+                "null" => PathHead::Literal(literal(JsonbBuilder::put_null)),
+                "true" | "false" => PathHead::Literal(literal(|builder| builder.put_bool(word == "true"))),
                 word if word.eq_ignore_ascii_case("last") => {
                     if self.subscripts == 0 {
-                        self.misplace("LAST is allowed only in array subscripts");
+                        self.record_misplaced("LAST is allowed only in array subscripts");
                     }
-                    Head::Last
+                    PathHead::Last
                 }
                 word if word.eq_ignore_ascii_case("exists") => {
                     self.advance()?;
                     self.expect("(")?;
                     let operand = self.nested(Parser::value)?;
                     self.expect(")")?;
-                    return expression(Head::Exists(Box::new(operand)), Vec::new());
+                    return expression(PathHead::Exists(Box::new(operand)), Vec::new());
                 }
                 _ => return Err(self.unexpected()),
             },
@@ -334,42 +336,42 @@ impl Parser<'_> {
         expression(head, steps)
     }
 
-    fn misplace(&mut self, message: &'static str) {
+    fn record_misplaced(&mut self, message: &'static str) {
         self.misplaced.get_or_insert_with(|| SqlError::new(SqlState::SYNTAX_ERROR, message));
     }
 
-    fn bracketed(&mut self) -> Result<Expression> {
+    fn parenthesized(&mut self) -> Result<PathExpr> {
         self.advance()?;
-        let inner = self.any()?;
+        let inner = self.expr_or_predicate()?;
         self.expect(")")?;
-        if inner.is_condition() && self.eat_word("is")? {
+        if inner.is_predicate() && self.eat_word("is")? {
             if !self.eat_word("unknown")? {
                 return Err(self.unexpected());
             }
-            return expression(Head::IsUnknown(Box::new(inner)), Vec::new());
+            return expression(PathHead::IsUnknown(Box::new(inner)), Vec::new());
         }
         let mut steps = inner.steps;
         steps.extend(self.steps()?);
         expression(inner.head, steps)
     }
 
-    fn steps(&mut self) -> Result<Vec<Step>> {
+    fn steps(&mut self) -> Result<Vec<PathStep>> {
         let mut steps = Vec::new();
         loop {
             interrupt::checkpoint();
             steps.push(if self.eat(".")? {
                 self.member()?
             } else if self.eat("[")? {
-                let step = if self.eat("*")? { Step::AnyElement } else { self.elements()? };
+                let step = if self.eat("*")? { PathStep::AnyElement } else { self.elements()? };
                 self.expect("]")?;
                 step
             } else if self.eat("?")? {
                 self.expect("(")?;
                 self.filters += 1;
-                let condition = self.nested(Parser::condition)?;
+                let condition = self.nested(Parser::predicate)?;
                 self.filters -= 1;
                 self.expect(")")?;
-                Step::Filter(condition)
+                PathStep::Filter(condition)
             } else {
                 return Ok(steps);
             });
@@ -379,7 +381,7 @@ impl Parser<'_> {
         }
     }
 
-    fn elements(&mut self) -> Result<Step> {
+    fn elements(&mut self) -> Result<PathStep> {
         self.subscripts += 1;
         let mut elements = Vec::new();
         loop {
@@ -392,13 +394,13 @@ impl Parser<'_> {
             }
         }
         self.subscripts -= 1;
-        Ok(Step::Elements(elements))
+        Ok(PathStep::Elements(elements))
     }
 
-    /// What follows a point.
-    fn member(&mut self) -> Result<Step> {
+    /// Parses the accessor after a dot.
+    fn member(&mut self) -> Result<PathStep> {
         if self.eat("*")? {
-            return Ok(Step::AnyKey);
+            return Ok(PathStep::AnyKey);
         }
         if self.eat("**")? {
             return self.levels();
@@ -412,29 +414,29 @@ impl Parser<'_> {
             }
         };
         self.advance()?;
-        let method = Method::ALL.into_iter().find(|method| method.name().eq_ignore_ascii_case(&name));
-        let is_dated = name.eq_ignore_ascii_case("datetime");
-        if is_quoted || !self.is("(") || method.is_none() && !is_dated {
-            return Ok(Step::Key(name));
+        let method = PathMethod::ALL.into_iter().find(|method| method.name().eq_ignore_ascii_case(&name));
+        let is_datetime = name.eq_ignore_ascii_case("datetime");
+        if is_quoted || !self.is_symbol("(") || method.is_none() && !is_datetime {
+            return Ok(PathStep::Key(name));
         }
         self.advance()?;
         let mut template = None;
-        if is_dated && let Token::String(text) = &self.token {
+        if is_datetime && let Token::String(text) = &self.token {
             template = Some(text.clone());
             self.advance()?;
         }
         self.expect(")")?;
-        Ok(method.map_or(Step::DateTime(template), Step::Method))
+        Ok(method.map_or(PathStep::DateTime(template), PathStep::Method))
     }
 
-    fn levels(&mut self) -> Result<Step> {
+    fn levels(&mut self) -> Result<PathStep> {
         if !self.eat("{")? {
-            return Ok(Step::Any { first: 0, last: u32::MAX });
+            return Ok(PathStep::Any { first: 0, last: u32::MAX });
         }
         let first = self.level()?;
         let last = if self.eat_word("to")? { self.level()? } else { first };
         self.expect("}")?;
-        Ok(Step::Any { first, last })
+        Ok(PathStep::Any { first, last })
     }
 
     fn level(&mut self) -> Result<u32> {

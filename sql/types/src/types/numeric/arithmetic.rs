@@ -1,4 +1,5 @@
-//! Exact arithmetic, division and rounding.
+//! Addition, multiplication, division and rounding of `numeric` values, with PostgreSQL's rules for
+//! result scales, NaN and infinities.
 
 use bigdecimal::BigDecimal;
 use num_bigint::BigInt;
@@ -17,7 +18,7 @@ fn infinity(negative: bool) -> Numeric {
     if negative { NegInfinity } else { Infinity }
 }
 
-/// Brings two numbers to the larger of their scales.
+/// Rescales two numbers to the larger of their scales. Returns both unscaled values and that scale.
 fn align(a: &BigDecimal, b: &BigDecimal) -> (BigInt, BigInt, i64) {
     let ((x, s), (y, t)) = (a.as_bigint_and_scale(), b.as_bigint_and_scale());
     let scale = s.max(t);
@@ -27,7 +28,8 @@ fn align(a: &BigDecimal, b: &BigDecimal) -> (BigInt, BigInt, i64) {
     (raise(x, scale - s), raise(y, scale - t), scale)
 }
 
-/// Weight (power of 10,000) and value of the leading base-10,000 digit, as PostgreSQL stores numbers.
+/// Returns the weight (power of 10,000) and the value of the leading base-10,000 digit. PostgreSQL
+/// derives result scales from these.
 pub(super) fn leading_digit(digits: &BigInt, scale: i64) -> (i64, i64) {
     let count = digit_count(digits);
     if count == 0 {
@@ -35,17 +37,16 @@ pub(super) fn leading_digit(digits: &BigInt, scale: i64) -> (i64, i64) {
     }
     let magnitude = count - 1 - scale;
     let weight = magnitude.div_euclid(4);
-    let kept = magnitude - 4 * weight + 1;
-    let first = if count >= kept {
-        BigInt::from(digits.magnitude().clone()) / pow10(count - kept)
+    let lead_len = magnitude - 4 * weight + 1;
+    let first = if count >= lead_len {
+        BigInt::from(digits.magnitude().clone()) / pow10(count - lead_len)
     } else {
-        BigInt::from(digits.magnitude().clone()) * pow10(kept - count)
+        BigInt::from(digits.magnitude().clone()) * pow10(lead_len - count)
     };
     (weight, i64::try_from(first).expect("at most four digits"))
 }
 
 impl Numeric {
-    /// Sum.
     pub fn add(&self, other: &Numeric) -> Result<Numeric> {
         Ok(match (self, other) {
             (Finite(a), Finite(b)) => {
@@ -57,12 +58,10 @@ impl Numeric {
         })
     }
 
-    /// Difference.
     pub fn sub(&self, other: &Numeric) -> Result<Numeric> {
         self.add(&other.neg())
     }
 
-    /// Negation.
     pub fn neg(&self) -> Numeric {
         match self {
             NaN => NaN,
@@ -72,12 +71,10 @@ impl Numeric {
         }
     }
 
-    /// Absolute value.
     pub fn abs(&self) -> Numeric {
         if self.signum() < 0 { self.neg() } else { self.clone() }
     }
 
-    /// Product.
     pub fn mul(&self, other: &Numeric) -> Result<Numeric> {
         Ok(match (self, other) {
             (Finite(a), Finite(b)) => {
@@ -92,7 +89,7 @@ impl Numeric {
         })
     }
 
-    /// Quotient, with a scale that gives at least 16 significant digits.
+    /// Divides, choosing a scale that gives at least 16 significant digits.
     pub fn div(&self, other: &Numeric) -> Result<Numeric> {
         match (self, other) {
             (NaN, _) | (_, NaN) => Ok(NaN),
@@ -115,7 +112,7 @@ impl Numeric {
         }
     }
 
-    /// Quotient truncated to an integer.
+    /// Divides and truncates the quotient to an integer.
     pub fn div_trunc(&self, other: &Numeric) -> Result<Numeric> {
         match (self, other) {
             (Finite(a), Finite(b)) => {
@@ -129,7 +126,7 @@ impl Numeric {
         }
     }
 
-    /// Remainder, with the dividend's sign.
+    /// Returns the remainder, which has the sign of the dividend.
     pub fn rem(&self, other: &Numeric) -> Result<Numeric> {
         match (self, other) {
             (NaN, _) | (_, NaN) => Ok(NaN),
@@ -143,12 +140,13 @@ impl Numeric {
         }
     }
 
-    /// Rounds half away from zero to `scale` digits behind the point (before it, if negative).
+    /// Rounds half away from zero to `scale` fractional digits. A negative scale rounds to the left
+    /// of the decimal point.
     pub fn round(&self, scale: i64) -> Result<Numeric> {
         self.rescale(scale, drop_digits)
     }
 
-    /// Cuts to `scale` digits behind the point.
+    /// Truncates to `scale` fractional digits.
     pub fn trunc(&self, scale: i64) -> Result<Numeric> {
         self.rescale(scale, |digits, drop| digits / pow10(drop))
     }
@@ -166,19 +164,17 @@ impl Numeric {
         Numeric::new(cut(&digits, from - scale), scale)
     }
 
-    /// Smallest integer not below.
     pub fn ceil(&self) -> Result<Numeric> {
         let cut = self.trunc(0)?;
         if self.compare(&cut).is_gt() { cut.add(&Numeric::from(1i64)) } else { Ok(cut) }
     }
 
-    /// Largest integer not above.
     pub fn floor(&self) -> Result<Numeric> {
         let cut = self.trunc(0)?;
         if self.compare(&cut).is_lt() { cut.sub(&Numeric::from(1i64)) } else { Ok(cut) }
     }
 
-    /// Without trailing zeroes behind the point.
+    /// Removes trailing fractional zeros by reducing the scale.
     pub fn trim_scale(&self) -> Numeric {
         let Finite(d) = self else { return self.clone() };
         let (mut digits, mut scale) = {
@@ -192,7 +188,6 @@ impl Numeric {
         Finite(BigDecimal::new(digits, scale))
     }
 
-    /// Greatest common divisor.
     pub fn gcd(&self, other: &Numeric) -> Result<Numeric> {
         let (Finite(a), Finite(b)) = (self, other) else { return Ok(NaN) };
         let (mut x, mut y, scale) = align(a, b);
@@ -206,7 +201,7 @@ impl Numeric {
 
 const MAX_WHOLE_DIGITS_ROUND: i64 = super::MAX_WHOLE_DIGITS + 1;
 
-/// `(x / 10^s) / (y / 10^t)` as digits at `scale`, rounded.
+/// Computes `(x / 10^s) / (y / 10^t)`, rounded to `scale`, and returns its unscaled digits.
 pub(super) fn quotient(x: &BigInt, s: i64, y: &BigInt, t: i64, scale: i64) -> BigInt {
     let shift = scale + t - s;
     if shift >= 0 { divide_rounded(&(x * pow10(shift)), y) } else { divide_rounded(x, &(y * pow10(-shift))) }

@@ -1,4 +1,4 @@
-//! Text and binary formats.
+//! Text and binary I/O of `numeric`.
 
 use num_bigint::{BigInt, Sign};
 use num_traits::{Signed, Zero};
@@ -13,7 +13,7 @@ const SIGN_NAN: u16 = 0xc000;
 const SIGN_INFINITY: u16 = 0xd000;
 const SIGN_NEG_INFINITY: u16 = 0xf000;
 
-/// Parses a number; `None`: it is none.
+/// Parses the text form. Returns `None` for invalid syntax, and an error on overflow.
 pub fn parse(input: &str) -> Result<Option<Numeric>> {
     let text = input.trim_matches(BLANKS);
     let (negative, unsigned) = match text.as_bytes().first() {
@@ -61,15 +61,16 @@ pub fn parse(input: &str) -> Result<Option<Numeric>> {
         return finish(BigInt::from(if negative { -small } else { small }), scale).map(Some);
     }
     let joined = [whole, fraction].concat();
-    let mut kept = joined.trim_start_matches('0');
-    if !kept.is_empty() && kept.len() as i64 - scale > MAX_WHOLE_DIGITS {
+    let mut significant = joined.trim_start_matches('0');
+    if !significant.is_empty() && significant.len() as i64 - scale > MAX_WHOLE_DIGITS {
         return Err(overflow());
     }
-    // Reading takes the square of their number: what would be cut off anyway is not read, but for one digit that rounds.
-    let needless = (scale - MAX_SCALE - 1).max(0);
-    kept = &kept[..kept.len().saturating_sub(needless as usize)];
-    let number = BigInt::parse_bytes(kept.as_bytes(), 10).unwrap_or_default();
-    finish(if negative { -number } else { number }, scale - needless).map(Some)
+    // Parsing is quadratic in the number of digits. Skip the digits beyond the maximum scale,
+    // except the one needed for rounding.
+    let excess = (scale - MAX_SCALE - 1).max(0);
+    significant = &significant[..significant.len().saturating_sub(excess as usize)];
+    let number = BigInt::parse_bytes(significant.as_bytes(), 10).unwrap_or_default();
+    finish(if negative { -number } else { number }, scale - excess).map(Some)
 }
 
 fn finish(digits: BigInt, scale: i64) -> Result<Numeric> {
@@ -99,7 +100,7 @@ pub fn write_text(value: &Numeric, out: &mut Vec<u8>) {
     }
     let mut buffer = [0u8; 20];
     let long;
-    let shown: &[u8] = match u64::try_from(digits.magnitude()) {
+    let digit_text: &[u8] = match u64::try_from(digits.magnitude()) {
         Ok(mut small) => {
             let mut at = buffer.len();
             loop {
@@ -119,16 +120,16 @@ pub fn write_text(value: &Numeric, out: &mut Vec<u8>) {
     };
     let scale = scale as usize;
     if scale == 0 {
-        out.extend_from_slice(shown);
-    } else if shown.len() > scale {
-        let (whole, fraction) = shown.split_at(shown.len() - scale);
+        out.extend_from_slice(digit_text);
+    } else if digit_text.len() > scale {
+        let (whole, fraction) = digit_text.split_at(digit_text.len() - scale);
         out.extend_from_slice(whole);
         out.push(b'.');
         out.extend_from_slice(fraction);
     } else {
         out.extend_from_slice(b"0.");
-        out.extend(std::iter::repeat_n(b'0', scale - shown.len()));
-        out.extend_from_slice(shown);
+        out.extend(std::iter::repeat_n(b'0', scale - digit_text.len()));
+        out.extend_from_slice(digit_text);
     }
 }
 
@@ -170,7 +171,7 @@ pub fn write_binary(value: &Numeric, out: &mut Vec<u8>) {
     }
 }
 
-/// Reads the binary form.
+/// Parses the binary form.
 pub fn read_binary(input: &[u8]) -> Result<Numeric> {
     let invalid = |what: &str| {
         SqlError::new(SqlState::INVALID_BINARY, format!("invalid {what} in external \"numeric\" value"))
@@ -217,7 +218,7 @@ pub fn read_binary(input: &[u8]) -> Result<Numeric> {
     let from = -4 * (i64::from(weight as i16) + 1 - i64::from(count));
     let to = i64::from(scale);
     if from > to {
-        // Digits beyond the scale are cut, as PostgreSQL does.
+        // Digits beyond the scale are truncated, as in PostgreSQL.
         let cut = number / pow10(from - to);
         return Numeric::new(cut, to);
     }

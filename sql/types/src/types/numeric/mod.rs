@@ -1,7 +1,8 @@
-//! `numeric`: arbitrary precision with a display scale, NaN and infinities.
+//! The `numeric` type: arbitrary-precision decimals with a display scale, NaN and infinities.
 //!
-//! Results have PostgreSQL's scales: exact operations keep all digits; division and the
-//! transcendental functions choose a scale that gives at least 16 significant digits.
+//! Results have the same scale as in PostgreSQL's `numeric.c`. Exact operations keep all digits.
+//! Division and the transcendental functions choose a scale that gives at least 16 significant
+//! digits.
 
 mod arithmetic;
 mod format;
@@ -20,21 +21,19 @@ use crate::{Result, SqlError, SqlState};
 
 pub use format::{parse, read_binary, write_binary, write_text};
 
-/// Most digits behind the decimal point.
+/// Maximum number of digits after the decimal point.
 pub const MAX_SCALE: i64 = 16_383;
-/// Most digits before the decimal point.
+/// Maximum number of digits before the decimal point.
 pub const MAX_WHOLE_DIGITS: i64 = 131_072;
-/// Most digits behind the point that division and the like choose themselves.
+/// Maximum scale that division and the transcendental functions choose for a result.
 pub(crate) const MAX_RESULT_SCALE: i64 = 1_000;
 
 /// A numeric value.
 #[derive(Clone, Debug)]
 pub enum Numeric {
-    /// NaN, which equals itself and sorts above all.
+    /// NaN, which equals itself and sorts after all other values.
     NaN,
-    /// Infinity.
     Infinity,
-    /// -Infinity.
     NegInfinity,
     /// A finite value; the scale of `BigDecimal` (never negative) is PostgreSQL's display scale.
     Finite(BigDecimal),
@@ -46,7 +45,7 @@ pub fn overflow() -> SqlError {
     SqlError::new(SqlState::NUMERIC_OUT_OF_RANGE, "value overflows numeric format")
 }
 
-/// 10 to a power.
+/// Returns 10^`exponent`, or 1 for a negative exponent.
 pub(crate) fn pow10(exponent: i64) -> BigInt {
     match u32::try_from(exponent) {
         Ok(e) if e <= 38 => BigInt::from(10u128.pow(e)),
@@ -58,7 +57,7 @@ pub(crate) fn pow10(exponent: i64) -> BigInt {
     }
 }
 
-/// Number of decimal digits of a non-negative integer; zero has none.
+/// Returns the number of decimal digits in the magnitude of `value`, or 0 for zero.
 pub(crate) fn digit_count(value: &BigInt) -> i64 {
     if value.is_zero() {
         return 0;
@@ -68,7 +67,8 @@ pub(crate) fn digit_count(value: &BigInt) -> i64 {
         let small = value.magnitude().to_u64().expect("64 bits");
         return i64::from(small.ilog10()) + 1;
     }
-    // log10(2^(bits-1)) ≤ log10(value) < log10(2^bits): one comparison decides.
+    // log10(2^(bits-1)) ≤ log10(value) < log10(2^bits), so the estimate needs only a small
+    // correction.
     let estimate = ((bits - 1) as f64 * std::f64::consts::LOG10_2).floor() as i64;
     let mut digits = estimate.max(1);
     while *value.magnitude() >= *pow10(digits).magnitude() {
@@ -77,12 +77,12 @@ pub(crate) fn digit_count(value: &BigInt) -> i64 {
     digits
 }
 
-/// `value / 10^digits`, rounded half away from zero.
+/// Returns `value / 10^digits`, rounded half away from zero.
 pub(crate) fn drop_digits(value: &BigInt, digits: i64) -> BigInt {
     divide_rounded(value, &pow10(digits))
 }
 
-/// A quotient rounded half away from zero.
+/// Divides and rounds half away from zero.
 pub(crate) fn divide_rounded(dividend: &BigInt, divisor: &BigInt) -> BigInt {
     let negative = dividend.is_negative() != divisor.is_negative();
     let (quotient, rest) =
@@ -113,7 +113,8 @@ impl From<i128> for Numeric {
 }
 
 impl Numeric {
-    /// `digits × 10^-scale`; fails above the type's limits.
+    /// Creates `digits × 10^-scale`, rounded to at most [`MAX_SCALE`] fractional digits. Fails on
+    /// overflow.
     pub fn new(digits: BigInt, scale: i64) -> Result<Numeric> {
         let (digits, scale) = if scale > MAX_SCALE {
             (drop_digits(&digits, scale - MAX_SCALE), MAX_SCALE)
@@ -129,17 +130,17 @@ impl Numeric {
         Ok(Finite(BigDecimal::new(digits, scale)))
     }
 
-    /// `digits × 10^-scale`.
+    /// Creates `digits × 10^-scale`.
     pub fn from_scaled(digits: i64, scale: u32) -> Numeric {
         Finite(BigDecimal::new(digits.into(), scale.into()))
     }
 
-    /// [`Numeric::from_scaled`] of more digits.
+    /// Like [`Numeric::from_scaled`], for 128-bit digits.
     pub fn from_scaled_wide(digits: i128, scale: u32) -> Numeric {
         Finite(BigDecimal::new(digits.into(), scale.into()))
     }
 
-    /// Digits and scale, where 64 bits hold the digits and the power of ten.
+    /// Returns the unscaled digits and the scale, if both the digits and 10^scale fit in 64 bits.
     #[inline]
     pub fn to_scaled(&self) -> Option<(i64, u32)> {
         let Finite(d) = self else { return None };
@@ -148,17 +149,15 @@ impl Numeric {
         Some((digits.to_i64()?, scale))
     }
 
-    /// Zero.
     pub fn zero() -> Numeric {
         Numeric::from(0i64)
     }
 
-    /// Whether the value is zero.
     pub fn is_zero(&self) -> bool {
         matches!(self, Finite(d) if d.sign() == Sign::NoSign)
     }
 
-    /// -1, 0 or 1; NaN counts as positive.
+    /// Returns -1, 0 or 1. NaN counts as positive.
     pub fn signum(&self) -> i32 {
         match self {
             NaN | Infinity => 1,
@@ -171,7 +170,7 @@ impl Numeric {
         }
     }
 
-    /// Digits behind the point that are shown.
+    /// Returns the display scale, or `None` for NaN and infinities.
     pub fn scale(&self) -> Option<i64> {
         match self {
             Finite(d) => Some(d.as_bigint_and_scale().1),
@@ -179,7 +178,7 @@ impl Numeric {
         }
     }
 
-    /// Bytes of the digits.
+    /// Returns the approximate heap size in bytes.
     pub fn heap_size(&self) -> usize {
         match self {
             Finite(d) => (d.as_bigint_and_scale().0.bits() / 8 + 8) as usize,
@@ -187,12 +186,12 @@ impl Numeric {
         }
     }
 
-    /// The nearest of PostgreSQL's conversions from float8: 15 significant digits.
+    /// Converts a float8 with 15 significant digits, as PostgreSQL does.
     pub fn from_f64(value: f64) -> Numeric {
         Numeric::from_float(value, 14)
     }
 
-    /// As [`Numeric::from_f64`] for float4: 6 significant digits.
+    /// Converts a float4 with 6 significant digits, as PostgreSQL does.
     pub fn from_f32(value: f32) -> Numeric {
         Numeric::from_float(value.into(), 5)
     }
@@ -204,13 +203,14 @@ impl Numeric {
         if value.is_infinite() {
             return if value > 0.0 { Infinity } else { NegInfinity };
         }
-        let shown = format!("{value:.digits$e}");
-        let (mantissa, exponent) = shown.split_once('e').expect("scientific format has an exponent");
+        let text = format!("{value:.digits$e}");
+        let (mantissa, exponent) = text.split_once('e').expect("scientific format has an exponent");
         let exponent: i64 = exponent.parse().expect("an exponent is an integer");
         let mut digits = mantissa.replace('.', "");
-        let kept = digits.trim_end_matches('0').len();
-        let mut scale = kept.saturating_sub(usize::from(digits.starts_with('-'))) as i64 - 1 - exponent;
-        digits.truncate(kept);
+        let significant_len = digits.trim_end_matches('0').len();
+        let mut scale =
+            significant_len.saturating_sub(usize::from(digits.starts_with('-'))) as i64 - 1 - exponent;
+        digits.truncate(significant_len);
         if digits.is_empty() || digits == "-" {
             return Numeric::zero();
         }
@@ -222,7 +222,7 @@ impl Numeric {
         Finite(BigDecimal::new(number, scale))
     }
 
-    /// The nearest float8.
+    /// Converts to the nearest float8.
     pub fn to_f64(&self) -> f64 {
         match self {
             NaN => f64::NAN,
@@ -239,7 +239,8 @@ impl Numeric {
         }
     }
 
-    /// The nearest integer (half away from zero), where it fits; `name` is the type's for errors.
+    /// Rounds half away from zero to an integer. Fails if the result is out of range or the value
+    /// is not finite. `name` is the target type's name for error messages.
     pub fn to_i64(&self, name: &str) -> Result<i64> {
         match self {
             NaN => {
@@ -259,7 +260,7 @@ impl Numeric {
         }
     }
 
-    /// Order of values: scale does not matter, NaN is above all.
+    /// Compares by value, ignoring the scale. NaN is greater than all other values.
     pub fn compare(&self, other: &Numeric) -> Ordering {
         let rank = |n: &Numeric| match n {
             NegInfinity => 0,
@@ -277,7 +278,7 @@ impl Numeric {
         }
     }
 
-    /// Feeds a hash so that equal values of different scales agree.
+    /// Feeds the value to a hasher. Equal values with different scales produce the same hash.
     pub fn hash_into<H: Hasher>(&self, state: &mut H) {
         match self {
             NaN => state.write_u8(1),
@@ -291,7 +292,8 @@ impl Numeric {
                 if let Some(small) = digits.to_i64() {
                     return hash_scaled(small, scale, state);
                 }
-                // By 10, 100, 10,000 and so on as long as that goes, and then back: there may be 100,000 zeroes.
+                // Strip trailing zeros by dividing by 10, 100, 10^4 and so on, then by the same
+                // powers in reverse. There may be 100,000 zeros, too many to remove one at a time.
                 let mut powers = vec![BigInt::from(10u8)];
                 while (digits.as_ref() % &powers[powers.len() - 1]).is_zero() {
                     let power = &powers[powers.len() - 1];
@@ -315,7 +317,7 @@ impl Numeric {
         }
     }
 
-    /// The value for key encoding.
+    /// Converts to the decimal form used by the key encoding.
     pub fn to_decimal(&self) -> cairn_kv::encoding::Decimal {
         use cairn_kv::encoding::Decimal;
         match self {
@@ -338,7 +340,7 @@ impl Numeric {
     }
 }
 
-/// What [`Numeric::hash_into`] does with `digits × 10^-scale`.
+/// Hashes `digits × 10^-scale` exactly as [`Numeric::hash_into`] would.
 #[inline]
 pub(crate) fn hash_scaled<H: Hasher>(mut digits: i64, mut scale: i64, state: &mut H) {
     if digits == 0 {
@@ -352,8 +354,8 @@ pub(crate) fn hash_scaled<H: Hasher>(mut digits: i64, mut scale: i64, state: &mu
     scale.hash(state);
 }
 
-/// Applies `numeric(precision, scale)`.
-pub fn fit(value: &Numeric, precision: i32, scale: i32) -> Result<Numeric> {
+/// Rounds to the scale of `numeric(precision, scale)`. Fails if the result exceeds the precision.
+pub fn apply_typmod(value: &Numeric, precision: i32, scale: i32) -> Result<Numeric> {
     let detail =
         |limit: String| SqlError::new(SqlState::NUMERIC_OUT_OF_RANGE, "numeric field overflow").detail(limit);
     let Finite(d) = value else {

@@ -1,5 +1,5 @@
-//! Square root, exponential, logarithm and power, by integer arithmetic at a working scale somewhat
-//! beyond the result's.
+//! Square root, exponential, logarithm and power for `numeric`. They use fixed-point integer
+//! arithmetic at a working scale that adds guard digits to the result scale.
 
 use std::f64::consts::LOG10_E;
 
@@ -13,8 +13,8 @@ use crate::interrupt;
 use crate::{Result, SqlError, SqlState};
 
 const MIN_SIGNIFICANT_DIGITS: i64 = 16;
-/// Digits carried beyond the result's.
-const GUARD: i64 = 12;
+/// Extra digits of working precision beyond the result scale.
+const GUARD_DIGITS: i64 = 12;
 
 fn invalid_logarithm(message: &'static str) -> SqlError {
     SqlError::new(SqlState::INVALID_LOGARITHM_ARGUMENT, message)
@@ -28,10 +28,11 @@ fn to_scale(digits: &BigInt, from: i64, to: i64) -> BigInt {
     if from <= to { digits * pow10(to - from) } else { drop_digits(digits, from - to) }
 }
 
-/// exp(x / 10^w) × 10^w.
+/// Computes exp(x / 10^w) × 10^w.
 fn exp_fixed(x: &BigInt, w: i64) -> BigInt {
     let one = pow10(w);
-    // Halve until small, sum the series, square back.
+    // Argument reduction: halve x until it is small, sum the Taylor series, then square once per
+    // halving.
     let mut halvings = 0u32;
     let mut bits = x.bits() as i64 - one.bits() as i64;
     while bits > -8 {
@@ -61,9 +62,9 @@ fn exp_fixed(x: &BigInt, w: i64) -> BigInt {
     drop_digits(&sum, extra)
 }
 
-/// ln(x / 10^w) × 10^w for positive x.
+/// Computes ln(x / 10^w) × 10^w for positive x.
 fn ln_fixed(x: &BigInt, w: i64) -> BigInt {
-    // Take roots until near one, then 2·artanh((x-1)/(x+1)).
+    // Take square roots until x is near 1, then use ln(x) = 2·artanh((x-1)/(x+1)).
     let extra = 8 + (x.bits() as i64 - pow10(w).bits() as i64).abs() / 3;
     let w2 = w + extra;
     let one = pow10(w2);
@@ -93,7 +94,8 @@ fn ln_fixed(x: &BigInt, w: i64) -> BigInt {
     drop_digits(&((sum * 2u8) << roots), extra)
 }
 
-/// Estimated decimal weight of a logarithm.
+/// Estimates the decimal weight of ln(`digits` / 10^`scale`), like PostgreSQL's
+/// `estimate_ln_dweight`.
 fn ln_weight(digits: &BigInt, scale: i64) -> i64 {
     let value = Finite(bigdecimal::BigDecimal::new(digits.clone(), scale)).to_f64();
     if (0.9..=1.1).contains(&value) {
@@ -115,22 +117,22 @@ fn result_scale(weight: i64, scales: &[i64]) -> i64 {
     scales.iter().fold(MIN_SIGNIFICANT_DIGITS - weight, |a, b| a.max(*b)).clamp(0, MAX_RESULT_SCALE)
 }
 
-/// ln of digits/10^scale at scale `to`.
+/// Computes ln(`digits` / 10^`scale`) and returns its unscaled digits at scale `to`.
 fn ln_at(digits: &BigInt, scale: i64, to: i64) -> BigInt {
     // The working precision below grows with the magnitude, so take out a large power of ten first:
-    // ln(m × 10^k) = ln(m) + k × ln(10). As k has at most 6 digits, the guard digits cover its error.
+    // ln(m × 10^k) = ln(m) + k × ln(10). As k has at most 6 digits, the guard digits cover its
+    // error.
     let count = digit_count(digits);
     if (count - scale).abs() > 100 {
-        let w = to + 2 * GUARD;
+        let w = to + 2 * GUARD_DIGITS;
         let sum = ln_at(&to_scale(digits, count, w), w, w) + ln_at(&BigInt::from(10), 0, w) * (count - scale);
         return drop_digits(&sum, w - to);
     }
-    let w = to + GUARD + digit_count(digits).saturating_sub(scale).max(scale.min(40));
+    let w = to + GUARD_DIGITS + digit_count(digits).saturating_sub(scale).max(scale.min(40));
     drop_digits(&ln_fixed(&to_scale(digits, scale, w.max(scale)), w.max(scale)), w.max(scale) - to)
 }
 
 impl Numeric {
-    /// Square root.
     pub fn sqrt(&self) -> Result<Numeric> {
         let Finite(d) = self else { return self.sqrt_to(0) };
         let (digits, scale) = d.as_bigint_and_scale();
@@ -139,7 +141,7 @@ impl Numeric {
         self.sqrt_to(result_scale(result_weight, &[scale]))
     }
 
-    /// The square root with `to` digits behind the point.
+    /// Returns the square root with `to` fractional digits.
     pub fn sqrt_to(&self, to: i64) -> Result<Numeric> {
         match self {
             NaN => Ok(NaN),
@@ -147,7 +149,8 @@ impl Numeric {
             _ if self.signum() < 0 => Err(invalid_power("cannot take square root of a negative number")),
             Finite(d) => {
                 let (digits, scale) = d.as_bigint_and_scale();
-                // One digit more, then round: the root of an integer is exact or irrational.
+                // Compute one extra digit, then round. Truncating at that digit cannot change the
+                // rounded result.
                 let shifted = digits.as_ref() * pow10(2 * (to + 1)) / pow10(scale);
                 Numeric::new(drop_digits(&shifted.sqrt(), 1), to)
             }
@@ -155,7 +158,6 @@ impl Numeric {
         }
     }
 
-    /// e to the power of the value.
     pub fn exp(&self) -> Result<Numeric> {
         let Finite(d) = self else {
             return Ok(match self {
@@ -173,7 +175,6 @@ impl Numeric {
         exp_at(&digits, scale, weight, to)
     }
 
-    /// Natural logarithm.
     pub fn ln(&self) -> Result<Numeric> {
         match self {
             NaN => Ok(NaN),
@@ -189,14 +190,14 @@ impl Numeric {
         }
     }
 
-    /// Logarithm of `self` to a base.
+    /// Returns the logarithm of `self` to the given base.
     pub fn log(&self, base: &Numeric) -> Result<Numeric> {
         let (Finite(n), Finite(b)) = (self, base) else {
             if matches!(self, NaN) || matches!(base, NaN) {
                 return Ok(NaN);
             }
-            let (over, under) = (self.ln()?, base.ln()?);
-            return over.div(&under);
+            let (numerator, denominator) = (self.ln()?, base.ln()?);
+            return numerator.div(&denominator);
         };
         let ((n, ns), (b, bs)) = (n.as_bigint_and_scale(), b.as_bigint_and_scale());
         for v in [&*b, &*n] {
@@ -209,15 +210,14 @@ impl Numeric {
         }
         let weight = ln_weight(&n, ns) - ln_weight(&b, bs);
         let to = result_scale(weight, &[ns, bs]);
-        let w = to + GUARD + ln_weight(&b, bs).abs() + weight.abs();
-        let under = ln_at(&b, bs, w);
-        if under.is_zero() {
+        let w = to + GUARD_DIGITS + ln_weight(&b, bs).abs() + weight.abs();
+        let denominator = ln_at(&b, bs, w);
+        if denominator.is_zero() {
             return Err(super::arithmetic::division_by_zero());
         }
-        Numeric::new(quotient(&ln_at(&n, ns, w), w, &under, w, to), to)
+        Numeric::new(quotient(&ln_at(&n, ns, w), w, &denominator, w, to), to)
     }
 
-    /// `self` to the power of `exponent`.
     pub fn power(&self, exponent: &Numeric) -> Result<Numeric> {
         let one = Numeric::from(1i64);
         match (self, exponent) {
@@ -246,7 +246,8 @@ impl Numeric {
         }
         let negative = b.is_negative() && exponent.rem(&Numeric::from(2i64))?.signum() != 0;
         let b = b.abs();
-        // A large exponent magnifies a logarithm close to 0, whose first digit is within the base's scale.
+        // A large exponent amplifies the error of a logarithm near 0, so add precision. The first
+        // significant digit of that logarithm lies within the base's scale.
         let precision = 20 + (digit_count(&e) - es).min(bs).max(0);
         let product = to_scale(&(ln_at(&b, bs, precision) * e.as_ref()), precision + es, 20);
         let estimate = Finite(bigdecimal::BigDecimal::new(product, 20)).to_f64();
@@ -259,7 +260,7 @@ impl Numeric {
         }
         let weight = (estimate * LOG10_E) as i64;
         let to = result_scale(weight, &[bs, es]);
-        let w = to + GUARD + weight.abs() + digit_count(&e).saturating_sub(es).max(0);
+        let w = to + GUARD_DIGITS + weight.abs() + digit_count(&e).saturating_sub(es).max(0);
         let ln = ln_at(&b, bs, w) * e.as_ref();
         let result = exp_at(&ln, w + es, weight, to)?;
         Ok(if negative { result.neg() } else { result })
@@ -302,7 +303,7 @@ impl Numeric {
 }
 
 fn exp_at(digits: &BigInt, scale: i64, weight: i64, to: i64) -> Result<Numeric> {
-    let w = to + weight.max(0) + GUARD;
+    let w = to + weight.max(0) + GUARD_DIGITS;
     let x = to_scale(digits, scale, w);
     Numeric::new(drop_digits(&exp_fixed(&x, w), w - to), to)
 }
@@ -328,8 +329,8 @@ fn power_integer(base: &BigInt, scale: i64, exponent: i32, to: i64) -> Result<Nu
     if weight + 1.0 < -(to as f64) {
         return Numeric::new(BigInt::zero(), to);
     }
-    // Exact by squaring, cut to the digits that can matter.
-    let significant = to + weight.abs() as i64 + GUARD + i64::from(n.ilog2()) + 4;
+    // Exponentiation by squaring, keeping only the digits that can affect the result.
+    let significant = to + weight.abs() as i64 + GUARD_DIGITS + i64::from(n.ilog2()) + 4;
     let trim = |(digits, scale): (BigInt, i64)| {
         let excess = digit_count(&digits) - significant;
         if excess > 0 { (drop_digits(&digits, excess), scale - excess) } else { (digits, scale) }

@@ -1,13 +1,13 @@
 //! Regular expression engine, used by the string functions and by `like_regex` in `jsonpath`.
 
-mod exact;
-pub mod posix;
-mod stepwise;
-mod tree;
+mod backtrack;
+mod interruptible;
+pub mod regex_engine;
+mod regex_parser;
 
 use crate::Result;
 
 /// Fails where a pattern is no regular expression.
 pub fn check_regex(pattern: &str, flags: &str) -> Result<()> {
-    posix::compiled(pattern, flags).map(|_| ())
+    regex_engine::compile_cached(pattern, flags).map(|_| ())
 }

@@ -1,11 +1,13 @@
-//! Abbreviations of time zones: PostgreSQL's set `Default`.
+//! Time zone abbreviations: PostgreSQL's `Default` set (`timezone_abbreviations`).
 //!
-//! Some mean the same always. Others have meant different offsets in the course of time: they go by a zone's rules.
+//! Most abbreviations have a fixed offset. The others have changed their meaning over time and are
+//! resolved through the history of a zone.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
-/// Minutes east of Greenwich; `d`: summer time.
+/// Fixed abbreviations with their offsets in minutes east of Greenwich. The suffix `d` marks
+/// daylight saving time.
 const FIXED: &str = "
 ACDT+630d ACSST+630d ACST+570 ACT-300 ACWST+525 ADT-180d AEDT+660d AESST+660d AEST+600 AFT+270 AKDT-480d
 AKST-540 ALMST+420d ALMT+360 AMT-240 AST-240 AWSST+540d AWST+480 AZOST+0d AZOT-60 BDST+120d BDT+360
@@ -21,7 +23,7 @@ TAHT-600 TFT+300 TJT+300 TOT+780 TRUT+600 TVT+720 UCT+0 ULAST+540d UT+0 UTC+0 UY
 UZST+360d UZT+300 VUT+660 WADT+480d WAKT+720 WAST+420 WAT+60 WDT+540d WET+0 WETDST+60d WFT+720 WGST-120d
 WGT-180 XJT+360 YAPT+600 YEKST+360d Z+0 ZULU+0";
 
-/// Each with the zone whose rules say what it has meant.
+/// Abbreviations whose offset has changed, each with the zone that defines it.
 const BY_RULES: &str = "
 AMST Asia/Yerevan, ANAST Asia/Anadyr, ANAT Asia/Anadyr, ARST America/Argentina/Buenos_Aires,
 ART America/Argentina/Buenos_Aires, AZST Asia/Baku, AZT Asia/Baku, CKT Pacific/Rarotonga, CLT America/Santiago,
@@ -34,40 +36,40 @@ PETST Asia/Kamchatka, PETT Asia/Kamchatka, PYT America/Asuncion, SGT Asia/Singap
 TMT Asia/Ashgabat, ULAT Asia/Ulaanbaatar, VET America/Caracas, VLAST Asia/Vladivostok, VLAT Asia/Vladivostok,
 VOLT Europe/Volgograd, YAKST Asia/Yakutsk, YAKT Asia/Yakutsk, YEKT Asia/Yekaterinburg";
 
-/// What an abbreviation means.
+/// The definition of an abbreviation.
 #[derive(Clone, Copy, Debug)]
 pub enum Abbreviation {
-    /// Seconds east of Greenwich, and whether that is summer time.
+    /// Seconds east of Greenwich, and whether this is daylight saving time.
     Fixed(i32, bool),
-    /// Whatever it has meant in this zone.
+    /// The offset depends on the history of the named zone.
     ByRules(&'static str),
 }
 
 static ALL: LazyLock<HashMap<&'static str, Abbreviation>> = LazyLock::new(|| {
     let fixed = FIXED.split_whitespace().map(|entry| {
-        let (name, offset) = entry.split_at(entry.find(['+', '-']).expect("it has an offset"));
+        let (name, offset) = entry.split_at(entry.find(['+', '-']).expect("entry has an offset"));
         let minutes: i32 = offset.trim_end_matches('d').parse().expect("minutes");
         (name, Abbreviation::Fixed(minutes * 60, offset.ends_with('d')))
     });
     let by_rules = BY_RULES.split(',').map(|entry| {
-        let (name, zone) = entry.trim().split_once(' ').expect("a name and a zone");
+        let (name, zone) = entry.trim().split_once(' ').expect("entry has a name and a zone");
         (name, Abbreviation::ByRules(zone))
     });
     fixed.chain(by_rules).collect()
 });
 
-/// The meaning of an abbreviation, in letters of any case.
+/// Looks up an abbreviation, ignoring case.
 pub fn find(name: &str) -> Option<Abbreviation> {
-    // Most words are longer than any.
+    // Fast path: no abbreviation is longer than 6 characters.
     if name.len() > 6 {
         return None;
     }
     ALL.get(name.to_ascii_uppercase().as_str()).copied()
 }
 
-/// All of them, sorted by name.
+/// Returns all abbreviations, sorted by name.
 pub fn all() -> Vec<(&'static str, Abbreviation)> {
-    let mut all: Vec<_> = ALL.iter().map(|(name, meaning)| (*name, *meaning)).collect();
+    let mut all: Vec<_> = ALL.iter().map(|(name, definition)| (*name, *definition)).collect();
     all.sort_by_key(|(name, _)| *name);
     all
 }

@@ -1,5 +1,8 @@
-//! Time zones: names, offsets and abbreviations, from the tables compiled into the program (so that
-//! every node agrees and nothing is read from the machine).
+//! Time zone lookup and offset calculation.
+//!
+//! The tz database is compiled into the binary instead of being read from the host, so that all
+//! nodes agree. Instants are microseconds since 2000-01-01 UTC, and offsets are seconds east of
+//! Greenwich.
 
 mod abbreviations;
 
@@ -15,87 +18,93 @@ use super::datetime::{EPOCH_UNIX_MICROS, MICROS_PER_SECOND, civil_from_days};
 
 static DATABASE: LazyLock<TimeZoneDatabase> = LazyLock::new(TimeZoneDatabase::bundled);
 
-/// What a text that names a time zone means.
+/// A time zone as specified in SQL input.
 #[derive(Clone, Debug)]
-pub enum Named {
-    /// A zone with its rules.
+pub enum ZoneSpec {
+    /// A zone with transition rules.
     Rules(TimeZone),
-    /// Seconds east of Greenwich, always.
+    /// A fixed offset in seconds east of Greenwich.
     Fixed(i32),
-    /// Whatever this abbreviation meant in a zone at that time.
+    /// An abbreviation whose offset depends on the history of the given zone.
     Abbreviation(&'static str, TimeZone),
 }
 
-impl Named {
-    /// By a name as SQL takes it: an abbreviation, or what [`by_name`] knows.
-    pub fn find(name: &str) -> Option<Named> {
-        Named::abbreviation(name).or_else(|| by_name(name).map(Named::Rules))
+impl ZoneSpec {
+    /// Looks up an abbreviation, or else any name that [`by_name`] accepts.
+    pub fn find(name: &str) -> Option<ZoneSpec> {
+        ZoneSpec::from_abbreviation(name).or_else(|| by_name(name).map(ZoneSpec::Rules))
     }
 
-    /// By an abbreviation.
-    pub fn abbreviation(name: &str) -> Option<Named> {
+    /// Looks up an abbreviation.
+    pub fn from_abbreviation(name: &str) -> Option<ZoneSpec> {
         Some(match abbreviations::find(name)? {
-            Abbreviation::Fixed(seconds, _) => Named::Fixed(seconds),
+            Abbreviation::Fixed(seconds, _) => ZoneSpec::Fixed(seconds),
             Abbreviation::ByRules(zone) => {
-                let (name, _) =
-                    abbreviations::all().into_iter().find(|(known, _)| known.eq_ignore_ascii_case(name))?;
-                Named::Abbreviation(name, DATABASE.get(zone).ok()?)
+                let (name, _) = abbreviations::all()
+                    .into_iter()
+                    .find(|(candidate, _)| candidate.eq_ignore_ascii_case(name))?;
+                ZoneSpec::Abbreviation(name, DATABASE.get(zone).ok()?)
             }
         })
     }
 
-    /// Seconds east of Greenwich at an instant (microseconds since 2000).
+    /// Returns the offset at an instant.
     pub fn offset_at(&self, instant: i64) -> i32 {
         match self {
-            Named::Rules(zone) => offset_at(zone, instant),
-            Named::Fixed(seconds) => *seconds,
-            Named::Abbreviation(name, zone) => {
-                meaning(zone, name, instant).unwrap_or_else(|| offset_at(zone, instant))
+            ZoneSpec::Rules(zone) => offset_at(zone, instant),
+            ZoneSpec::Fixed(seconds) => *seconds,
+            ZoneSpec::Abbreviation(name, zone) => {
+                abbreviation_offset(zone, name, instant).unwrap_or_else(|| offset_at(zone, instant))
             }
         }
     }
 
-    /// Seconds east of Greenwich that apply to a local time.
+    /// Returns the offset that applies to a local time.
     pub fn offset_of_local(&self, local: i64) -> i32 {
         match self {
-            Named::Rules(zone) => offset_of_local(zone, local),
-            Named::Fixed(seconds) => *seconds,
-            Named::Abbreviation(name, zone) => {
+            ZoneSpec::Rules(zone) => offset_of_local(zone, local),
+            ZoneSpec::Fixed(seconds) => *seconds,
+            ZoneSpec::Abbreviation(name, zone) => {
                 let offset = offset_of_local(zone, local);
-                meaning(zone, name, local - i64::from(offset) * MICROS_PER_SECOND).unwrap_or(offset)
+                abbreviation_offset(zone, name, local - i64::from(offset) * MICROS_PER_SECOND)
+                    .unwrap_or(offset)
             }
         }
     }
 }
 
-/// What an abbreviation meant in a zone when it was last in use there, as of an instant; else when it came up first.
-fn meaning(zone: &TimeZone, name: &str, instant: i64) -> Option<i32> {
-    let at = instant_of(instant);
+/// Returns the offset of an abbreviation at its most recent use in `zone` as of `instant`. If it
+/// had not been used by then, returns the offset at its first later use.
+fn abbreviation_offset(zone: &TimeZone, name: &str, instant: i64) -> Option<i32> {
+    let at = to_jiff_timestamp(instant);
     let now = zone.to_offset_info(at);
     if now.abbreviation() == name {
         return Some(now.offset().seconds());
     }
-    let before =
-        zone.preceding(at).find(|change| change.abbreviation() == name).map(|change| change.offset());
+    let before = zone
+        .preceding(at)
+        .find(|transition| transition.abbreviation() == name)
+        .map(|transition| transition.offset());
     let found = before.or_else(|| {
-        // Those to come go on for ever.
-        let mut behind = zone.following(at).take(500);
-        behind.find(|change| change.abbreviation() == name).map(|change| change.offset())
+        // Limit the search, because future transitions never end.
+        let mut later = zone.following(at).take(500);
+        later.find(|transition| transition.abbreviation() == name).map(|transition| transition.offset())
     });
     found.map(Offset::seconds)
 }
 
-/// A zone by its full name (`Europe/Berlin`, any case), or as POSIX writes them, with offsets west of Greenwich:
-/// `EST5EDT`, `UTC-5`, `<-03>3`, `+02`.
+/// Looks up a zone by its case-insensitive name (`Europe/Berlin`) or by a POSIX specification
+/// (`EST5EDT`, `UTC-5`, `<-03>3`, `+02`). POSIX offsets are positive west of Greenwich.
 pub fn by_name(name: &str) -> Option<TimeZone> {
     if name.eq_ignore_ascii_case("utc") {
         return Some(TimeZone::UTC);
     }
-    DATABASE.get(name).ok().or_else(|| offset_named(name)).or_else(|| posix(name))
+    DATABASE.get(name).ok().or_else(|| parse_shown_offset(name)).or_else(|| parse_posix(name))
 }
 
-/// `<-01:30>+01:30`: an offset as SHOW names it, which counts to the west behind the name.
-fn offset_named(name: &str) -> Option<TimeZone> {
+/// Parses a fixed offset as SHOW prints it: `<-01:30>+01:30`. The part after `>` is positive west
+/// of Greenwich.
+fn parse_shown_offset(name: &str) -> Option<TimeZone> {
     let (_, west) = name.strip_prefix('<')?.split_once('>')?;
     let (is_west, west) = match west.strip_prefix('-') {
         Some(east) => (false, east),
@@ -106,14 +115,14 @@ fn offset_named(name: &str) -> Option<TimeZone> {
     if parts.next().is_some() { None } else { fixed(if is_west { -seconds } else { seconds }) }
 }
 
-fn posix(name: &str) -> Option<TimeZone> {
+fn parse_posix(name: &str) -> Option<TimeZone> {
     let letters = name.find(|c: char| !c.is_ascii_alphabetic())?;
     if !name[letters..].starts_with(['+', '-', '<'])
         && !name[letters..].starts_with(|c: char| c.is_ascii_digit())
     {
         return None;
     }
-    // A zone needs a name there, of three letters and more.
+    // A POSIX specification must start with a name of at least three letters.
     let name = match letters {
         0 if !name.starts_with('<') => format!("<zone>{name}"),
         1..=2 => return None,
@@ -122,37 +131,38 @@ fn posix(name: &str) -> Option<TimeZone> {
     TimeZone::posix(&name).ok()
 }
 
-/// A zone with a fixed offset, in seconds east.
+/// Returns a zone with a fixed offset, or `None` if the offset is out of range.
 pub fn fixed(seconds: i32) -> Option<TimeZone> {
     Some(TimeZone::fixed(Offset::from_seconds(seconds).ok()?))
 }
 
-/// The offset of a zone that has never had another one.
+/// Returns the zone's offset if the zone has no transitions.
 pub fn fixed_offset(zone: &TimeZone) -> Option<i32> {
     let is_fixed = zone.preceding(Timestamp::MAX).next().is_none();
     is_fixed.then(|| offset_at(zone, 0))
 }
 
-/// Seconds east of UTC at an instant (microseconds since 2000).
+/// Returns the zone's offset at an instant.
 pub fn offset_at(zone: &TimeZone, micros: i64) -> i32 {
     if *zone == TimeZone::UTC {
         return 0;
     }
-    zone.to_offset(instant_of(micros)).seconds()
+    zone.to_offset(to_jiff_timestamp(micros)).seconds()
 }
 
-/// Abbreviation of a zone's time at an instant.
+/// Returns the zone's abbreviation at an instant.
 pub fn abbreviation_at(zone: &TimeZone, micros: i64) -> String {
-    zone.to_offset_info(instant_of(micros)).abbreviation().to_owned()
+    zone.to_offset_info(to_jiff_timestamp(micros)).abbreviation().to_owned()
 }
 
-/// Whether a zone has daylight saving time at an instant.
+/// Returns true if the zone observes daylight saving time at an instant.
 pub fn is_dst_at(zone: &TimeZone, micros: i64) -> bool {
-    zone.to_offset_info(instant_of(micros)).dst().is_dst()
+    zone.to_offset_info(to_jiff_timestamp(micros)).dst().is_dst()
 }
 
-/// The instant, moved into the years that jiff knows: the calendar repeats itself after 400.
-fn instant_of(micros: i64) -> Timestamp {
+/// Converts an instant to a jiff timestamp. Instants after jiff's range are moved back by whole
+/// 400-year Gregorian cycles, and those before it are clamped.
+fn to_jiff_timestamp(micros: i64) -> Timestamp {
     const CYCLE: i64 = 146_097 * 86_400;
     let seconds = micros.div_euclid(MICROS_PER_SECOND) + EPOCH_UNIX_MICROS / MICROS_PER_SECOND;
     let last = Timestamp::MAX.as_second() - 86_400;
@@ -161,8 +171,8 @@ fn instant_of(micros: i64) -> Timestamp {
     Timestamp::from_second(seconds).expect("clamped to the supported years")
 }
 
-/// Seconds east of UTC that apply to a local time (microseconds since 2000, local). In a gap the
-/// offset before it applies; in a repeated hour the later one, as in PostgreSQL.
+/// Returns the offset that applies to a local time. As in PostgreSQL, a time in a gap uses the
+/// offset before the transition, and a repeated time uses the offset after it.
 pub fn offset_of_local(zone: &TimeZone, local: i64) -> i32 {
     if *zone == TimeZone::UTC {
         return 0;
@@ -174,7 +184,7 @@ pub fn offset_of_local(zone: &TimeZone, local: i64) -> i32 {
     // A leap day of a year outside jiff's range falls back to the day before.
     let date = civil::Date::new(year, month as i8, day as i8)
         .or_else(|_| civil::Date::new(year, month as i8, day as i8 - 1))
-        .expect("a day of the calendar");
+        .expect("valid calendar date");
     let time = civil::time((second / 3600) as i8, (second / 60 % 60) as i8, (second % 60) as i8, 0);
     let ambiguous = zone.to_ambiguous_timestamp(date.to_datetime(time));
     match ambiguous.offset() {
@@ -184,7 +194,7 @@ pub fn offset_of_local(zone: &TimeZone, local: i64) -> i32 {
     }
 }
 
-/// Names of the zones, sorted.
+/// Returns the names of all zones in sorted order.
 pub fn names() -> Vec<String> {
     let mut names: Vec<String> = DATABASE.available().map(|n| n.as_str().to_owned()).collect();
     names.sort();

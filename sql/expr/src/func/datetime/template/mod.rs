@@ -1,140 +1,146 @@
-//! Templates of `to_char`, `to_date` and `to_timestamp`: how they are cut, and the functions.
+//! Date/time format templates for `to_char`, `to_date` and `to_timestamp` (PostgreSQL's
+//! `formatting.c`).
+//!
+//! This file tokenizes templates and declares the functions. Its submodules parse and format
+//! values.
 
-mod read;
-mod show;
+mod input;
+mod output;
 
-pub(in crate::func) use read::parse;
-pub(super) use show::{Shown, to_char};
+pub(in crate::func) use input::parse_datetime;
+pub(super) use output::{DateTimeParts, to_char};
 
 use super::super::args::*;
 use super::super::{Body, Builtin};
-use super::{INTERVAL, is_finite, to_instant};
+use super::{INTERVAL, is_finite, local_to_utc};
 use crate::interrupt;
 use crate::types::Datum;
 use crate::types::builtin::{Date, Text, Timestamp, TimestampTz};
 use crate::types::datetime::{END_DATE, MICROS_PER_DAY, MICROS_PER_SECOND, MIN_DATE, check_timestamp};
 use crate::{SqlError, SqlState};
 
-/// Patterns, longer ones first. They are written in capitals or in small letters.
-const NAMES: &[&str] = &[
+/// Template patterns, longest first so that the longest match wins. A template may spell them in
+/// upper or lower case.
+const PATTERNS: &[&str] = &[
     "Y,YYY", "SSSSS", "MONTH", "A.D.", "A.M.", "B.C.", "P.M.", "HH24", "HH12", "IDDD", "IYYY", "SSSS",
     "YYYY", "DAY", "DDD", "FF1", "FF2", "FF3", "FF4", "FF5", "FF6", "IYY", "MON", "TZH", "TZM", "YYY", "AD",
     "AM", "BC", "CC", "DD", "DY", "FX", "HH", "ID", "IW", "IY", "MI", "MM", "MS", "OF", "PM", "RM", "SS",
     "TZ", "US", "WW", "YY", "D", "I", "J", "Q", "W", "Y",
 ];
 
-/// How a pattern is written, which says how words are shown.
+/// The letter case in which a pattern is spelled, which determines the case of the output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Case {
+pub(super) enum LetterCase {
     Upper,
-    /// Only words are.
+    /// Only for month and day names.
     Title,
     Lower,
 }
 
-impl Case {
-    /// A word in this case, which is given with one capital.
+impl LetterCase {
+    /// Converts a capitalized word to this case.
     fn apply(self, word: &str) -> String {
         match self {
-            Case::Upper => word.to_uppercase(),
-            Case::Title => word.to_owned(),
-            Case::Lower => word.to_lowercase(),
+            LetterCase::Upper => word.to_uppercase(),
+            LetterCase::Title => word.to_owned(),
+            LetterCase::Lower => word.to_lowercase(),
         }
     }
 }
 
-/// A pattern of a template.
+/// One pattern in a template, with its modifiers.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Field {
-    /// In capitals.
+pub(super) struct TemplateField {
+    /// The pattern in upper case.
     name: &'static str,
-    case: Case,
-    /// `FM`: without blanks and zeroes that only fill.
-    is_bare: bool,
-    /// `TH` or `th` follows.
-    ordinal: Option<Case>,
+    case: LetterCase,
+    /// `FM` prefix: suppresses padding blanks and leading zeros.
+    fill_mode: bool,
+    /// `TH` or `th` suffix: appends an ordinal suffix in this case.
+    ordinal: Option<LetterCase>,
 }
 
-impl Field {
-    /// As it is written.
-    fn written(&self) -> String {
+impl TemplateField {
+    /// Returns the pattern as it is spelled in the template.
+    fn spelling(&self) -> String {
         let mut name = self.name.to_lowercase();
         match self.case {
-            Case::Upper => self.name.to_owned(),
-            Case::Title => self.name[..1].to_owned() + &name.split_off(1),
-            Case::Lower => name,
+            LetterCase::Upper => self.name.to_owned(),
+            LetterCase::Title => self.name[..1].to_owned() + &name.split_off(1),
+            LetterCase::Lower => name,
         }
     }
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Piece {
-    Field(Field),
-    /// A sign that is neither letter nor digit.
+pub(super) enum TemplateToken {
+    Field(TemplateField),
+    /// An ASCII punctuation character.
     Separator(char),
     Space(char),
     Text(char),
 }
 
-/// The pattern that a text begins with.
-fn field_at(text: &str) -> Option<(&'static str, Case)> {
-    let found = |name: &&'static str| {
-        let given = text.get(..name.len())?;
-        if given == *name {
-            return Some((*name, Case::Upper));
+/// Returns the pattern at the start of `text`, if any.
+fn match_pattern(text: &str) -> Option<(&'static str, LetterCase)> {
+    let try_match = |name: &&'static str| {
+        let candidate = text.get(..name.len())?;
+        if candidate == *name {
+            return Some((*name, LetterCase::Upper));
         }
-        if given == name.to_lowercase() {
-            return Some((*name, Case::Lower));
+        if candidate == name.to_lowercase() {
+            return Some((*name, LetterCase::Lower));
         }
         let is_word = matches!(*name, "MONTH" | "MON" | "DAY" | "DY");
-        (is_word && given.starts_with(&name[..1]) && given[1..] == name[1..].to_lowercase())
-            .then_some((*name, Case::Title))
+        (is_word && candidate.starts_with(&name[..1]) && candidate[1..] == name[1..].to_lowercase())
+            .then_some((*name, LetterCase::Title))
     };
-    NAMES.iter().find_map(found)
+    PATTERNS.iter().find_map(try_match)
 }
 
-/// Cuts a template into pieces.
-pub(super) fn pieces(template: &str) -> Vec<Piece> {
+/// Splits a template into tokens.
+pub(super) fn tokenize(template: &str) -> Vec<TemplateToken> {
     let mut out = Vec::new();
     let mut rest = template;
     while !rest.is_empty() {
         interrupt::checkpoint();
-        // FM and TM may stand before a pattern, of which the second one asks for names that have none but these here.
+        // A pattern may have the prefix `FM` or `TM`. `TM` requests localized names and has no
+        // effect, because only English names exist.
         let prefix = rest.get(..2).filter(|two| matches!(*two, "FM" | "fm" | "TM" | "tm"));
-        let behind = if prefix.is_some() { &rest[2..] } else { rest };
-        if let Some((name, case)) = field_at(behind) {
-            rest = &behind[name.len()..];
+        let after_prefix = if prefix.is_some() { &rest[2..] } else { rest };
+        if let Some((name, case)) = match_pattern(after_prefix) {
+            rest = &after_prefix[name.len()..];
             let ordinal = match rest.get(..2) {
-                Some("TH") => Some(Case::Upper),
-                Some("th") => Some(Case::Lower),
+                Some("TH") => Some(LetterCase::Upper),
+                Some("th") => Some(LetterCase::Lower),
                 _ => None,
             };
             rest = &rest[ordinal.map_or(0, |_| 2)..];
-            let is_bare = prefix.is_some_and(|prefix| prefix.eq_ignore_ascii_case("fm"));
-            out.push(Piece::Field(Field { name, case, is_bare, ordinal }));
+            let fill_mode = prefix.is_some_and(|prefix| prefix.eq_ignore_ascii_case("fm"));
+            out.push(TemplateToken::Field(TemplateField { name, case, fill_mode, ordinal }));
             continue;
         }
-        rest = behind;
+        rest = after_prefix;
         let mut characters = rest.chars();
         match characters.next() {
             Some('"') => {
                 while let Some(c) = characters.next().filter(|c| *c != '"') {
                     interrupt::checkpoint();
                     let escaped = if c == '\\' { characters.clone().next() } else { None };
-                    out.push(Piece::Text(escaped.unwrap_or(c)));
+                    out.push(TemplateToken::Text(escaped.unwrap_or(c)));
                     if escaped.is_some() {
                         characters.next();
                     }
                 }
             }
-            // Outside of quotes a backslash is one, but before a quote.
+            // Outside quotes, a backslash is literal unless it precedes a double quote.
             Some('\\') if characters.as_str().starts_with('"') => {
                 characters.next();
-                out.push(Piece::Separator('"'));
+                out.push(TemplateToken::Separator('"'));
             }
-            Some(c) if c.is_ascii_punctuation() => out.push(Piece::Separator(c)),
-            Some(c) if c.is_ascii_whitespace() => out.push(Piece::Space(c)),
-            Some(c) => out.push(Piece::Text(c)),
+            Some(c) if c.is_ascii_punctuation() => out.push(TemplateToken::Separator(c)),
+            Some(c) if c.is_ascii_whitespace() => out.push(TemplateToken::Space(c)),
+            Some(c) => out.push(TemplateToken::Text(c)),
             None => {}
         }
         rest = characters.as_str();
@@ -142,8 +148,8 @@ pub(super) fn pieces(template: &str) -> Vec<Piece> {
     out
 }
 
-/// `st`, `nd`, `rd` or `th` for a number.
-pub(in crate::func) fn ordinal(number: &str, is_upper: bool) -> &'static str {
+/// Returns the ordinal suffix of a number: `st`, `nd`, `rd` or `th`.
+pub(in crate::func) fn ordinal_suffix(number: &str, is_upper: bool) -> &'static str {
     let digits: Vec<u8> = number.bytes().filter(u8::is_ascii_digit).collect();
     let [.., last] = digits[..] else { return "" };
     let is_teen = digits.len() > 1 && digits[digits.len() - 2] == b'1';
@@ -165,7 +171,7 @@ pub(super) static FUNCTIONS: &[Builtin] = &[
         &[Timestamp, Text],
         Text,
         Body::Plain(|a| match timestamp(&a[0]) {
-            at if is_finite(at) => to_char(&Shown::local(at), text(&a[1])).map(Datum::text),
+            at if is_finite(at) => to_char(&DateTimeParts::from_timestamp(at), text(&a[1])).map(Datum::text),
             _ => Ok(Datum::Null),
         }),
     )
@@ -176,7 +182,7 @@ pub(super) static FUNCTIONS: &[Builtin] = &[
         Text,
         Body::Context(|c, a| match timestamp(&a[0]) {
             at if is_finite(at) => {
-                to_char(&Shown::zoned(at, &c.text.time_zone), text(&a[1])).map(Datum::text)
+                to_char(&DateTimeParts::from_timestamptz(at, &c.text.time_zone), text(&a[1])).map(Datum::text)
             }
             _ => Ok(Datum::Null),
         }),
@@ -186,7 +192,9 @@ pub(super) static FUNCTIONS: &[Builtin] = &[
         "to_char",
         &[INTERVAL, Text],
         Text,
-        Body::Plain(|a| to_char(&Shown::span(interval(&a[0])), text(&a[1])).map(Datum::text)),
+        Body::Plain(|a| {
+            to_char(&DateTimeParts::from_interval(interval(&a[0])), text(&a[1])).map(Datum::text)
+        }),
     )
     .stable(),
     Builtin::new(
@@ -194,7 +202,7 @@ pub(super) static FUNCTIONS: &[Builtin] = &[
         &[Text, Text],
         Date,
         Body::Plain(|a| {
-            let days = parse(text(&a[0]), text(&a[1]), false)?.days;
+            let days = parse_datetime(text(&a[0]), text(&a[1]), false)?.days;
             if (i64::from(MIN_DATE)..i64::from(END_DATE)).contains(&days) {
                 return Ok(Datum::Date(days as i32));
             }
@@ -208,11 +216,11 @@ pub(super) static FUNCTIONS: &[Builtin] = &[
         &[Text, Text],
         TimestampTz,
         Body::Context(|c, a| {
-            let read = parse(text(&a[0]), text(&a[1]), false)?;
-            let local = i128::from(read.days) * i128::from(MICROS_PER_DAY) + i128::from(read.micros);
-            match read.offset {
+            let parsed = parse_datetime(text(&a[0]), text(&a[1]), false)?;
+            let local = i128::from(parsed.days) * i128::from(MICROS_PER_DAY) + i128::from(parsed.micros);
+            match parsed.offset {
                 Some(offset) => check_timestamp(local - i128::from(offset) * i128::from(MICROS_PER_SECOND)),
-                None => to_instant(check_timestamp(local)?, &c.text.time_zone),
+                None => local_to_utc(check_timestamp(local)?, &c.text.time_zone),
             }
             .map(Datum::Timestamp)
         }),

@@ -1,0 +1,228 @@
+//! SQL across shards that different nodes lead, with faults targeted at the steps of commits.
+//!
+//! The tests verify that each fault is harmless, and that it exposes the bugs injected at that
+//! step. Fault schedules are explicit, so little depends on the seed.
+
+use cairn_jepsen::sim::cluster::schedule::{ClusterFault, FaultEvent};
+use cairn_jepsen::sim::cluster::targeted::{COMMIT_STEPS, CrossShardStats, TargetedFault};
+use cairn_jepsen::sim::cluster::{ClusterConfig, ClusterInjectedBug, run};
+use cairn_jepsen::workload::Workload;
+use cairn_txn::CommitPhase;
+
+/// Long enough for a dead leaseholder to be replaced.
+const FAILOVER_MS: u64 = 900;
+
+/// Long enough for a lease transfer.
+const TRANSFER_MS: u64 = 150;
+
+fn event(at_ms: u64, node: usize, fault: ClusterFault) -> FaultEvent {
+    FaultEvent { at_ms, node, fault, duration_ms: 0 }
+}
+
+/// Returns a run with 4 clients of one workload on 3 shards, each led by a different node. One of
+/// the faults is armed every `every_ms`. Parallel commit is off, and indexes stay in the catalog's
+/// shard.
+fn three_shard_config(
+    seed: u64,
+    workload: Workload,
+    faults: &[(TargetedFault, CommitPhase)],
+    every_ms: u64,
+) -> ClusterConfig {
+    let mut events = vec![
+        event(0, 0, ClusterFault::SplitAt { point: 0, new_shard: true }),
+        event(100, 0, ClusterFault::SplitAt { point: 1, new_shard: true }),
+    ];
+    events.extend((0..3).map(|node| event(200, node, ClusterFault::TakeLease(node as u64))));
+    let mut fault_ms = 300;
+    for (fault, step) in faults {
+        events.push(event(fault_ms, 0, ClusterFault::Targeted(*fault, *step)));
+        fault_ms += every_ms;
+    }
+    ClusterConfig {
+        fault_ms,
+        events: Some(events),
+        clients: vec![workload; 4],
+        parallel_commit: false,
+        by_index: false,
+        ..ClusterConfig::multi_shard(seed, 3)
+    }
+}
+
+fn assert_atomic_under_all_faults(parallel_commit: bool) {
+    let mut stats = CrossShardStats::default();
+    for seed in 0..30 {
+        let Some((fault, _)) = stats.missing() else { return };
+        let every_ms = if matches!(fault, TargetedFault::AnchorMoves | TargetedFault::OtherMoves) {
+            TRANSFER_MS
+        } else {
+            FAILOVER_MS
+        };
+        let config =
+            three_shard_config(seed, Workload::Bank, &COMMIT_STEPS.map(|step| (fault, step)), every_ms);
+        let report = run(&ClusterConfig { parallel_commit, ..config });
+        assert_eq!(report.failure, None, "seed {seed}, {fault:?}");
+        stats.add(&report.cross_shard);
+    }
+    panic!("not every fault and step was exercised: {stats}");
+}
+
+#[test]
+fn two_phase_commit_is_atomic() {
+    assert_atomic_under_all_faults(false);
+}
+
+#[test]
+fn parallel_commit_is_atomic() {
+    assert_atomic_under_all_faults(true);
+}
+
+/// With `by_index`, the second split point is in the index.
+#[test]
+fn index_in_its_own_shard_stays_consistent() {
+    for (seed, workload) in (1..).zip([Workload::Queue, Workload::Bank, Workload::Committed]) {
+        let report = run(&ClusterConfig {
+            by_index: true,
+            fault_ms: 1_500,
+            ..three_shard_config(seed, workload, &[], 0)
+        });
+        assert_eq!(report.failure, None, "{workload:?}");
+    }
+}
+
+/// Runs seeds until one detects the bug. The failure message must contain one of `words`.
+fn assert_detected(injected_bug: ClusterInjectedBug, config: impl Fn(u64) -> ClusterConfig, words: &[&str]) {
+    let fails = |seed| {
+        Some((seed, run(&ClusterConfig { injected_bug: Some(injected_bug), ..config(seed) }).failure?))
+    };
+    let (seed, failure) =
+        (1..=80).find_map(fails).unwrap_or_else(|| panic!("{injected_bug:?} was not detected"));
+    println!("{injected_bug:?}: seed {seed}: {failure}");
+    assert!(
+        words.iter().any(|word| failure.contains(word)),
+        "{injected_bug:?} was detected by an unexpected check: {failure}"
+    );
+}
+
+/// Messages with which the bank workload reports a partial transfer.
+const PARTIAL_TRANSFER_MESSAGES: [&str; 4] = ["sum to", "half a transaction", "is lost", "snapshot changed"];
+
+#[test]
+fn detects_aborting_intents_without_checking_the_record() {
+    let faults = [(TargetedFault::OtherMoves, CommitPhase::Validated); 5];
+    assert_detected(
+        ClusterInjectedBug::AbortUnasked,
+        |seed| three_shard_config(seed, Workload::Bank, &faults, TRANSFER_MS),
+        &PARTIAL_TRANSFER_MESSAGES,
+    );
+}
+
+#[test]
+fn detects_recovery_that_commits_an_aborted_transaction() {
+    let faults = [(TargetedFault::CoordinatorDies, CommitPhase::Validated); 2];
+    assert_detected(
+        ClusterInjectedBug::CommitUnasked,
+        |seed| three_shard_config(seed, Workload::Bank, &faults, FAILOVER_MS),
+        &PARTIAL_TRANSFER_MESSAGES,
+    );
+}
+
+#[test]
+fn detects_commit_after_the_anchor_reported_no_record() {
+    let faults = [(TargetedFault::OtherMoves, CommitPhase::Validated); 5];
+    assert_detected(
+        ClusterInjectedBug::AnswerUndecided,
+        |seed| three_shard_config(seed, Workload::Bank, &faults, TRANSFER_MS),
+        &PARTIAL_TRANSFER_MESSAGES,
+    );
+}
+
+#[test]
+fn detects_push_of_prepared_intents() {
+    let faults = [(TargetedFault::AnchorMoves, CommitPhase::Committed); 5];
+    assert_detected(
+        ClusterInjectedBug::PushPrepared,
+        |seed| three_shard_config(seed, Workload::Bank, &faults, TRANSFER_MS),
+        &PARTIAL_TRANSFER_MESSAGES,
+    );
+}
+
+#[test]
+fn detects_missing_cleanup_of_a_dead_coordinator() {
+    assert_detected(
+        ClusterInjectedBug::KeepTheDead,
+        |seed| three_shard_config(seed, Workload::Bank, &[], 0),
+        &["left behind"],
+    );
+}
+
+#[test]
+fn detects_snapshot_moving_across_shards_without_refresh() {
+    let with = |workload| {
+        move |seed| ClusterConfig { fault_ms: 1_500, ..three_shard_config(seed, workload, &[], 0) }
+    };
+    assert_detected(
+        ClusterInjectedBug::NoRefresh,
+        with(Workload::Monotonic),
+        &["given twice", "no serial order", "went back"],
+    );
+    assert_detected(
+        ClusterInjectedBug::NoRefresh,
+        with(Workload::Sequential),
+        &["out of sequence", "long fork"],
+    );
+    assert_detected(ClusterInjectedBug::NoRefresh, with(Workload::LongFork), &["long fork"]);
+}
+
+/// Runs seeds until any check detects the bug, then verifies that the same seed passes without it.
+fn assert_bug_causes_failure(injected_bug: ClusterInjectedBug, config: impl Fn(u64) -> ClusterConfig) {
+    let fails = |seed| {
+        Some((seed, run(&ClusterConfig { injected_bug: Some(injected_bug), ..config(seed) }).failure?))
+    };
+    let (seed, failure) =
+        (1..=80).find_map(fails).unwrap_or_else(|| panic!("{injected_bug:?} was not detected"));
+    println!("{injected_bug:?}: seed {seed}: {failure}");
+    assert_eq!(run(&config(seed)).failure, None, "seed {seed}");
+}
+
+#[test]
+fn detects_read_forgotten_on_savepoint_rollback() {
+    let catches = |seed| ClusterConfig {
+        by_index: true,
+        fault_ms: 1_500,
+        ..three_shard_config(seed, Workload::Catch, &[], 0)
+    };
+    assert_eq!(run(&catches(1)).failure, None);
+    assert_detected(ClusterInjectedBug::ForgetReleased, catches, &["no serial order"]);
+}
+
+#[test]
+fn detects_slot_version_from_an_earlier_lease() {
+    assert_bug_causes_failure(ClusterInjectedBug::OldStamps, |seed| {
+        let mut config =
+            ClusterConfig { fault_ms: 1_500, ..three_shard_config(seed, Workload::Sequential, &[], 0) };
+        let moves = (0..120)
+            .map(|index| event(300 + index * 10, (index / 3 % 3) as usize, ClusterFault::TakeLease(index)));
+        config.events.get_or_insert_default().extend(moves);
+        ClusterConfig { clients: vec![Workload::Sequential; 8], ..config }
+    });
+}
+
+#[test]
+fn detects_leaseholder_serving_keys_of_another_shard() {
+    assert_bug_causes_failure(ClusterInjectedBug::AnyKeys, |seed| {
+        let slow = ClusterFault::SlowDisk { sync_ms: [20, 60, 200][seed as usize % 3] };
+        let mut events = vec![
+            event(0, 0, ClusterFault::TakeLease(0)),
+            FaultEvent { duration_ms: 700, ..event(50, 2, slow) },
+        ];
+        for point in 0..3 {
+            events.push(event(100 + point * 200, 0, ClusterFault::SplitAt { point, new_shard: true }));
+        }
+        ClusterConfig {
+            fault_ms: 800,
+            events: Some(events),
+            clients: vec![Workload::Cells; 9],
+            ..ClusterConfig::multi_shard(seed, 3)
+        }
+    });
+}

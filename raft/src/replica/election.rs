@@ -1,0 +1,485 @@
+//! Elections and leadership transfer.
+//!
+//! A replica that follows a leader while its store supports the leader's store has promised not to
+//! campaign or vote for another store (invariant `liveness-support`, [`crate::fortification`]).
+//! This module enforces that promise. It also decides when to campaign, in place of the election
+//! timer of raft-rs.
+
+use std::time::Duration;
+
+use cairn_kv::env::NodeId;
+use cairn_kv::{Error, Result, injected};
+use raft::StateRole;
+use raft::eraftpb::Message;
+
+use super::{Replica, log_event};
+use crate::cluster::TICK;
+use crate::liveness::{ClockReading, StoreLiveness};
+use crate::range_log::FIRST_TERM;
+
+/// Maximum random delay before a first campaign, so that usually only one replica campaigns. It
+/// adds to every outage. If two campaign at once, one yields ([`Replica::on_vote_request`]).
+const FIRST_CAMPAIGN_JITTER: Duration = Duration::from_millis(40);
+
+/// Range of the random delay after a failed election.
+const RETRY_JITTER: Duration = Duration::from_millis(150);
+
+/// Initial retry interval of the preferred candidate, doubled after each attempt. Other stores may
+/// first have to learn that the range exists, and responses are slow when very many ranges elect at
+/// once.
+const RETRY_BACKOFF: Duration = Duration::from_millis(20);
+
+/// Cap on the number of attempts counted for backoff.
+const MAX_ATTEMPTS: u32 = 6;
+
+/// Additional delay for a replica that is not the preferred candidate.
+const LOW_PRIORITY_DELAY: Duration = Duration::from_millis(200);
+
+/// How long a leader waits for a leadership transfer to complete.
+const TRANSFER_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// Maximum number of times that the wait for an election is doubled.
+const MAX_ELECTION_BACKOFFS: u32 = 2;
+
+/// Number of log syncs to allow for an election: the candidate's, a voter's, and those already in
+/// progress when its messages arrive.
+const SYNCS_PER_ELECTION: u64 = 5;
+
+/// Time without a message from a leader after which a replica asks whether it is still a member.
+const MEMBERSHIP_QUERY_DELAY: Duration = Duration::from_secs(5);
+
+/// The context that raft-rs puts in vote requests caused by a leadership transfer.
+pub(crate) const TRANSFER_CONTEXT: &[u8] = b"CampaignTransfer";
+
+/// How soon an eligible replica campaigns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum CampaignPriority {
+    /// Immediately, because this store leads the shard's lease range.
+    Immediate,
+    /// After a short random delay.
+    Normal,
+    /// Only if the preferred candidate does not campaign.
+    Low,
+    /// Only if no other replica can win. The lease range has no leader yet, and this range would
+    /// have to be transferred to it.
+    Deferred,
+}
+
+/// A fortification promise to a leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct FollowedLeader {
+    store: NodeId,
+    /// The epoch in which this store supports the leader's store.
+    epoch: u64,
+    /// The leader's term.
+    term: u64,
+}
+
+/// A leadership transfer that this replica has started.
+#[derive(Clone, Copy)]
+struct LeadershipTransfer {
+    term: u64,
+    to: NodeId,
+    until_nanos: u64,
+}
+
+/// An election in which this replica has voted.
+#[derive(Clone, Copy)]
+struct OpenElection {
+    term: u64,
+    /// Number of preceding elections that failed.
+    failed: u32,
+}
+
+/// A replica's fortification promise and election timers.
+#[derive(Default)]
+pub(super) struct ElectionState {
+    /// The last leader that this replica followed while supporting its store. As long as that epoch
+    /// is supported, the replica neither campaigns nor votes for another store.
+    following: Option<FollowedLeader>,
+    /// Monotonic time of the last message from a leader.
+    heard_nanos: u64,
+    /// Monotonic time of the last membership query.
+    last_query_nanos: u64,
+    /// Monotonic time of the next planned campaign.
+    campaign_at: Option<u64>,
+    /// Monotonic time of the last campaign.
+    last_campaign_nanos: Option<u64>,
+    /// Number of campaigns since the range last had a leader or a store came back.
+    attempts: u32,
+    /// The last seen value of [`StoreLiveness::support_starts`].
+    support_starts: u64,
+    /// The last election in which this replica voted, for itself or another, since the range had a
+    /// leader.
+    open_election: Option<OpenElection>,
+    /// The last term in which this replica yielded to another candidate.
+    yielded: u64,
+    /// The replica does not campaign before this time, plus an allowance for slow disks, because an
+    /// election is in progress.
+    wait_until: Option<u64>,
+    /// True if this replica may be the only one that can win: it has seen a candidate with an older
+    /// log, or its own leadership transfer failed.
+    must_campaign: bool,
+    /// The most recent leadership transfer started by this replica.
+    transfer: Option<LeadershipTransfer>,
+}
+
+impl ElectionState {
+    /// Resets the state when this replica becomes leader.
+    pub(super) fn on_became_leader(&mut self) {
+        self.reset_timers();
+        // The previous leader either transferred leadership or could be voted against. If the
+        // promise to it outlasted this term, the two replicas could wait for each other forever.
+        self.following = None;
+    }
+
+    /// Resets the election timers once there is a leader.
+    fn reset_timers(&mut self) {
+        (self.campaign_at, self.attempts, self.must_campaign) = (None, 0, false);
+        (self.open_election, self.wait_until) = (None, None);
+    }
+
+    /// Carries over the promise from the instance of this replica that a snapshot replaces.
+    pub(super) fn inherit_from(&mut self, previous: &ElectionState) {
+        (self.following, self.heard_nanos) = (previous.following, previous.heard_nanos);
+    }
+}
+
+impl Replica {
+    /// Returns whether this replica has started a leadership transfer in the current term. The
+    /// transfer request may arrive late and win votes despite all promises, so the replica must
+    /// never serve again in this term.
+    pub(super) fn has_started_transfer(&self) -> bool {
+        self.election.transfer.is_some_and(|transfer| transfer.term == self.raw.raft.term)
+            && !injected!(self.faults, serve_after_ceding)
+    }
+
+    /// Returns the target of the leadership transfer in progress, if any.
+    pub(crate) fn transfer_target(&self) -> Option<NodeId> {
+        let transfer = self
+            .election
+            .transfer
+            .filter(|transfer| transfer.term == self.raw.raft.term && self.is_leader())?;
+        Some(transfer.to)
+    }
+
+    /// Steps down if a leadership transfer has timed out. Returns whether it did.
+    pub(super) fn check_transfer_timeout(&mut self, now: ClockReading, sync_nanos: u64) -> bool {
+        let is_late = |transfer: LeadershipTransfer| {
+            now.nanos >= transfer.until_nanos + SYNCS_PER_ELECTION * sync_nanos
+        };
+        let timed_out = self.transfer_target().is_some() && self.election.transfer.is_some_and(is_late);
+        if timed_out {
+            self.raw.raft.become_follower(self.raw.raft.term, raft::INVALID_ID);
+            // The other replicas remain bound by their promises until this one campaigns.
+            self.election.must_campaign = true;
+        }
+        timed_out
+    }
+
+    /// Transfers leadership, and with it the lease, to the replica on `store`, which must have all
+    /// committed entries. Proposals in flight are not lost: either the target has them or this
+    /// replica continues with them.
+    pub(crate) fn transfer_leadership(
+        &mut self,
+        store: NodeId,
+        now: ClockReading,
+    ) -> std::result::Result<(), String> {
+        let range = self.range;
+        if !self.is_leader() || self.has_started_transfer() {
+            return Err(format!("this replica of range {range} does not lead"));
+        }
+        let raft = &self.raw.raft;
+        let committed = raft.raft_log.committed;
+        let voters = raft.prs().conf().to_conf_state().voters;
+        let to = self.replica_on(store);
+        let Some(to) = to.filter(|to| voters.contains(to)) else {
+            return Err(format!("range {range} has no voter on store {store}"));
+        };
+        // Also require an entry of this term, because a new leader's commit index may be far behind
+        // what the target needs.
+        let is_caught_up = |matched| matched >= committed && raft.raft_log.match_term(matched, raft.term);
+        if !raft.prs().get(to).is_some_and(|progress| is_caught_up(progress.matched)) {
+            return Err(format!("the replica of range {range} on store {store} is behind"));
+        }
+        let until_nanos = now.nanos + TRANSFER_TIMEOUT.as_nanos() as u64;
+        self.election.transfer = Some(LeadershipTransfer { term: raft.term, to: store, until_nanos });
+        log_event!(self, range, store, "started a leadership transfer");
+        if let Some((_, fortification)) = &self.leadership
+            && !injected!(self.faults, serve_after_ceding)
+        {
+            fortification.end();
+        }
+        self.raw.transfer_leader(to);
+        Ok(())
+    }
+
+    /// Steps down without naming a successor.
+    pub(crate) fn step_down(&mut self, liveness: &StoreLiveness) {
+        self.raw.raft.become_follower(self.raw.raft.term, raft::INVALID_ID);
+        self.sync_leadership(liveness);
+    }
+
+    /// Returns the support epoch in which this replica follows a leader on `store`, or zero.
+    /// Outgoing messages carry it.
+    pub(crate) fn follow_epoch(&self, store: NodeId) -> u64 {
+        // Messages carry the current term, and a promise from an earlier term may end during this
+        // one.
+        let is_followed =
+            |leader: &FollowedLeader| (leader.store, leader.term) == (store, self.raw.raft.term);
+        self.election.following.filter(is_followed).map_or(0, |leader| leader.epoch)
+    }
+
+    /// Returns whether this replica's promises allow it to vote for the candidate on `store`
+    /// (invariant `liveness-support`).
+    pub(super) fn may_vote_for(
+        &mut self,
+        store: NodeId,
+        request: &Message,
+        liveness: &StoreLiveness,
+        now: ClockReading,
+    ) -> bool {
+        let (term, context) = (request.term, &request.context[..]);
+        // If the followed leader campaigns for a later term, it has ended its own term and
+        // everything that relied on this promise, and its frame carried its clock. Keeping the
+        // promise could mean waiting for a candidate whose log is too old to win.
+        if self.election.following.is_some_and(|leader| leader.store == store && leader.term < term) {
+            self.election.following = None;
+        }
+        // A log entry from a later term proves as much as a message from that term's leader
+        // ([`Replica::on_leader_message`]). The followed leader may have been demoted since and
+        // never campaign again.
+        if self.election.following.is_some_and(|leader| leader.term < request.log_term) {
+            self.election.following = None;
+        }
+        if injected!(self.faults, ignore_promises) {
+            return true;
+        }
+        if !self.may_vote_after_restart(liveness, now) {
+            return false;
+        }
+        if context == TRANSFER_CONTEXT {
+            return true;
+        }
+        if self.is_supported(liveness, now.hlc) {
+            return false;
+        }
+        !self.is_bound_by_promise(liveness)
+            || self.election.following.is_some_and(|leader| leader.store == store)
+    }
+
+    /// Returns whether all promises of the store's earlier incarnations have expired.
+    fn may_vote_after_restart(&self, liveness: &StoreLiveness, now: ClockReading) -> bool {
+        if injected!(self.faults, skip_support_sync) {
+            return liveness.persisted_support_expired(now);
+        }
+        injected!(self.faults, free_after_restart) || liveness.may_vote_after_restart(now)
+    }
+
+    /// Returns whether this replica follows a leader whose store it still supports in the same
+    /// epoch.
+    fn is_bound_by_promise(&self, liveness: &StoreLiveness) -> bool {
+        !injected!(self.faults, ignore_promises)
+            && self
+                .election
+                .following
+                .is_some_and(|leader| liveness.supports(leader.store) == Some(leader.epoch))
+    }
+
+    /// Returns whether this replica is campaigning to replace the leader of `term` on `store`,
+    /// which has lost support. A leader that can send but not receive keeps sending heartbeats, and
+    /// each would otherwise end the campaign.
+    pub(super) fn is_campaigning_against(&self, store: NodeId, term: u64, liveness: &StoreLiveness) -> bool {
+        self.raw.raft.state == StateRole::PreCandidate
+            && liveness.supports(store).is_none()
+            && self.election.following.is_some_and(|leader| (leader.store, leader.term) == (store, term))
+    }
+
+    /// Handles a message from the leader of `term` on `store`. Returns false if support for that
+    /// leader has ended. It may be unable to receive, so its messages must not postpone an
+    /// election.
+    pub(super) fn on_leader_message(
+        &mut self,
+        store: NodeId,
+        term: u64,
+        liveness: &StoreLiveness,
+        now: ClockReading,
+    ) -> bool {
+        let supported = liveness.supports(store);
+        let known = self.election.following.filter(|leader| (leader.store, leader.term) == (store, term));
+        if supported.is_none() && known.is_some() {
+            return false;
+        }
+        self.election.heard_nanos = now.nanos;
+        self.election.reset_timers();
+        if known.is_none() {
+            log_event!(self, range = self.range, leader = store, term, "follows");
+        }
+        // Drop the old promise even if the new leader has no support. Its election needed votes
+        // from every quorum of the old leader, and those voters had already been released.
+        self.election.following = supported.map(|epoch| FollowedLeader { store, epoch, term });
+        true
+    }
+
+    /// Handles a vote request from `store` that no promise forbids.
+    pub(super) fn on_vote_request(
+        &mut self,
+        store: NodeId,
+        request: &Message,
+        liveness: &StoreLiveness,
+        now: ClockReading,
+    ) {
+        let raft = &mut self.raw.raft;
+        let (own, theirs) =
+            ((raft.raft_log.last_term(), raft.raft_log.last_index()), (request.log_term, request.index));
+        if own > theirs {
+            // The candidate's log is older, so it may be unable to win. Campaign without the usual
+            // delay.
+            self.election.must_campaign |= raft.state != StateRole::Leader;
+            return;
+        }
+        // Simultaneous candidates split the vote, so one yields. Yield at most once per term, and
+        // not to a candidate that may be unable to receive.
+        let is_campaigning = raft.state == StateRole::PreCandidate;
+        let should_yield = !is_campaigning || own < theirs || request.from < self.id;
+        if should_yield
+            && request.term > raft.term.max(self.election.yielded)
+            && liveness.supports(store).is_some()
+        {
+            self.election.yielded = request.term;
+            self.election.wait_until =
+                self.election.wait_until.max(Some(now.nanos + TRANSFER_TIMEOUT.as_nanos() as u64));
+            if is_campaigning {
+                raft.become_follower(raft.term, raft::INVALID_ID);
+            }
+        }
+    }
+
+    /// Returns whether an election in which this replica voted may still succeed. Campaigning now
+    /// would disrupt it, and with slow disks or busy CPUs every later election too. Each successive
+    /// election therefore gets more time.
+    fn is_election_in_progress(
+        &mut self,
+        now: ClockReading,
+        slack: u64,
+        random: impl FnOnce() -> u64,
+    ) -> bool {
+        let raft = &self.raw.raft;
+        // A winner appends an entry of its term. The first term of a range created by a split has
+        // no election.
+        let is_open = raft.vote != raft::INVALID_ID && raft.raft_log.last_term().max(FIRST_TERM) < raft.term;
+        if is_open && self.election.open_election.is_none_or(|election| election.term < raft.term) {
+            let failed = self
+                .election
+                .open_election
+                .map_or(0, |election| (election.failed + 1).min(MAX_ELECTION_BACKOFFS));
+            // After a split vote, the candidates should retry before the other voters.
+            let min_wait = if raft.vote == self.id { RETRY_JITTER / 2 } else { TRANSFER_TIMEOUT };
+            let nanos = (min_wait.as_nanos() as u64 + random() % RETRY_JITTER.as_nanos() as u64) << failed;
+            self.election.open_election = Some(OpenElection { term: raft.term, failed });
+            self.election.wait_until = Some(now.nanos + nanos);
+        }
+        self.election.wait_until.is_some_and(|until| now.nanos < until + slack)
+    }
+
+    /// Campaigns if there is no leader and no promise forbids it. `random` returns 64 random bits.
+    /// Returns true if only a message or a withdrawal of support can make a campaign necessary.
+    pub(super) fn maybe_campaign(
+        &mut self,
+        liveness: &StoreLiveness,
+        now: ClockReading,
+        leader_timeout: Duration,
+        sync_nanos: u64,
+        priority: CampaignPriority,
+        random: impl Fn() -> u64,
+    ) -> Result<bool> {
+        // A leader that was followed without support is trusted for one support duration after its
+        // last message.
+        let silent = now.nanos >= self.election.heard_nanos + leader_timeout.as_nanos() as u64;
+        let was_supported = self.election.following.is_some();
+        let bound = self.is_bound_by_promise(liveness);
+        let waits = priority != CampaignPriority::Immediate && !silent && !was_supported
+            || priority == CampaignPriority::Deferred && !self.election.must_campaign;
+        let waits = waits && !self.is_only_voter();
+        if bound || !self.may_vote_after_restart(liveness, now) || !self.raw.raft.promotable() || waits {
+            self.election.campaign_at = None;
+            return Ok(bound);
+        }
+        if std::mem::replace(&mut self.election.support_starts, liveness.support_starts())
+            != liveness.support_starts()
+            && self.election.attempts > 0
+        {
+            // Earlier campaigns may have failed only because that store was down.
+            (self.election.campaign_at, self.election.attempts) = (None, 0);
+        }
+        let slack = SYNCS_PER_ELECTION * sync_nanos;
+        if self.is_election_in_progress(now, slack, &random) {
+            return Ok(false);
+        }
+        let jitter = RETRY_JITTER.as_nanos() as u64;
+        let is_due = match self.election.campaign_at {
+            _ if priority == CampaignPriority::Immediate => {
+                let backoff = (RETRY_BACKOFF.as_nanos() as u64) << self.election.attempts;
+                self.election.last_campaign_nanos.is_none_or(|at| now.nanos >= at + backoff)
+            }
+            _ if self.election.must_campaign => true,
+            Some(at) => now.nanos >= at,
+            None => {
+                let extra_delay = if priority == CampaignPriority::Low {
+                    LOW_PRIORITY_DELAY.as_nanos() as u64 + slack
+                } else {
+                    0
+                };
+                let first = FIRST_CAMPAIGN_JITTER.as_nanos() as u64;
+                let wait = if self.is_only_voter() { 0 } else { extra_delay + random() % first };
+                // Delays end on a tick. While the shard is unavailable, round down, so that the
+                // replica may campaign in this tick.
+                let is_lost = |leader: FollowedLeader| liveness.supports(leader.store).is_none();
+                let is_urgent =
+                    priority == CampaignPriority::Normal && self.election.following.is_some_and(is_lost);
+                let sooner = if is_urgent { TICK.as_nanos() as u64 } else { 0 };
+                if let Some(wait) = wait.checked_sub(sooner) {
+                    self.election.campaign_at = Some(now.nanos + wait);
+                    return Ok(false);
+                }
+                true
+            }
+        };
+        if is_due {
+            let mut pause = jitter / 2 + random() % jitter;
+            if priority != CampaignPriority::Normal {
+                pause = (LOW_PRIORITY_DELAY.as_nanos() as u64 + pause) << self.election.attempts;
+            }
+            self.election.campaign_at = Some(now.nanos + pause);
+            (self.election.last_campaign_nanos, self.election.must_campaign) = (Some(now.nanos), false);
+            self.election.attempts = (self.election.attempts + 1).min(MAX_ATTEMPTS);
+            self.campaign()?;
+        }
+        Ok(false)
+    }
+
+    /// Returns whether to ask the peers if this replica is still a member, after a long time
+    /// without a leader message. An idle leader is silent too, so the queries back off
+    /// exponentially.
+    pub(crate) fn should_query_membership(&mut self, now: ClockReading) -> bool {
+        let is_due = !self.is_leader() && now.nanos >= self.next_membership_query();
+        if is_due {
+            self.election.last_query_nanos = now.nanos;
+        }
+        is_due
+    }
+
+    /// Returns the monotonic time of the next membership query, unless a leader message arrives
+    /// first.
+    pub(super) fn next_membership_query(&self) -> u64 {
+        let request = self.election.last_query_nanos.saturating_sub(self.election.heard_nanos);
+        self.election.heard_nanos + (2 * request).max(MEMBERSHIP_QUERY_DELAY.as_nanos() as u64)
+    }
+
+    pub(crate) fn campaign(&mut self) -> Result<()> {
+        if !self.is_only_voter() {
+            log_event!(self, range = self.range, term = self.raw.raft.term + 1, "started a campaign");
+        }
+        self.raw.campaign().map_err(|e| Error::Io(format!("range {}: no election: {e}", self.range)))
+    }
+}

@@ -1,0 +1,188 @@
+//! The connection handshake that precedes a session: TLS negotiation, the startup message (or a
+//! cancel request), authentication, and taking a session slot.
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use cairn_sql::expr::ConnectionInfo;
+use cairn_sql::types::network::Inet;
+use cairn_sql::{Result, SqlError, SqlState};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use super::authentication::{ConnectionSecurity, authenticate};
+use super::backend::SessionFactory;
+use super::listener::CLOSE_TIMEOUT;
+use super::output;
+use super::registry::{Registration, SessionRegistry};
+use super::startup::{self, StartupParams, StartupRequest};
+use crate::tls::{Certificates, Keyring, NODE_COMMON_NAME, Stream};
+
+/// First byte of a TLS handshake record. It identifies a direct TLS connection, without SSLRequest.
+const TLS_HANDSHAKE_RECORD: u8 = 0x16;
+
+/// The security configuration for accepting clients.
+#[derive(Clone, Default)]
+pub struct Handshake {
+    /// `None` disables TLS.
+    pub keyring: Option<Arc<Keyring>>,
+    /// Every client may connect unencrypted, and roles without a password need not authenticate.
+    pub insecure: bool,
+}
+
+impl Handshake {
+    /// Whether a client at `peer` may log in as a role that has no password without authenticating.
+    fn trusts(&self, peer: SocketAddr) -> bool {
+        self.insecure || self.keyring.is_none() && peer.ip().to_canonical().is_loopback()
+    }
+
+    /// Whether a client at `peer` may connect without TLS.
+    fn allows_plaintext(&self, peer: SocketAddr) -> bool {
+        self.insecure || peer.ip().to_canonical().is_loopback()
+    }
+
+    /// Performs the handshake. Returns `None` if no session results: the client was rejected,
+    /// disconnected or only sent a cancel request.
+    pub async fn accept<C: SessionFactory>(
+        &self,
+        stream: TcpStream,
+        peer: SocketAddr,
+        sql: &C,
+        registry: &Arc<SessionRegistry>,
+    ) -> Option<(Stream, StartupParams, Registration)> {
+        let server = stream.local_addr();
+        // Use the same certificates for TLS and for SCRAM channel binding, even if they are
+        // reloaded in between.
+        let certificates = self.keyring.as_ref().map(|keyring| keyring.current());
+        let certificates = certificates.as_deref();
+        let (mut stream, packet) = match read_startup(stream, certificates).await {
+            Ok(greeted) => greeted,
+            Err(error) => {
+                tracing::info!(%peer, %error, "TLS negotiation failed");
+                return None;
+            }
+        };
+        let admitted = match packet {
+            Ok(StartupRequest::Session(startup_params)) => {
+                self.admit(&mut stream, startup_params, peer, certificates, sql, registry).await
+            }
+            Ok(StartupRequest::Cancel { id, secret }) => {
+                registry.cancel(id, &secret);
+                // The client waits for the connection to close. Over TLS, it treats a close without
+                // `close_notify` as a failure.
+                close_with(stream, &[]).await;
+                return None;
+            }
+            Ok(StartupRequest::Disconnected | StartupRequest::StartTls) => return None,
+            Err(error) => Err(error),
+        };
+        match admitted {
+            Ok(admitted) => {
+                let (mut startup_params, registration) = admitted?;
+                startup_params.client.connection = server.ok().map(|server| {
+                    let (client, server, encryption) =
+                        (to_inet_and_port(peer), to_inet_and_port(server), stream.encryption().cloned());
+                    Arc::new(ConnectionInfo { client, server, encryption })
+                });
+                Some((stream, startup_params, registration))
+            }
+            Err(error) => {
+                tracing::info!(%peer, %error, "rejected a client");
+                refuse(stream, &error).await;
+                None
+            }
+        }
+    }
+
+    /// Authenticates the client and takes a session slot. Returns `None` if the client
+    /// disconnected.
+    async fn admit<C: SessionFactory>(
+        &self,
+        stream: &mut Stream,
+        startup_params: StartupParams,
+        peer: SocketAddr,
+        certificates: Option<&Certificates>,
+        sql: &C,
+        registry: &Arc<SessionRegistry>,
+    ) -> Result<Option<(StartupParams, Registration)>> {
+        let is_trusted = self.trusts(peer);
+        if !self.allows_plaintext(peer) && stream.encryption().is_none() {
+            let message = format!("a connection from {} must be encrypted", peer.ip());
+            let error = SqlError::new(SqlState::INVALID_AUTHORIZATION, message);
+            return Err(error.hint("Connect with sslmode=verify-full, or at least sslmode=require."));
+        }
+        let binding_certs = certificates.filter(|_| stream.encryption().is_some());
+        let security = ConnectionSecurity {
+            is_trusted,
+            channel_binding: binding_certs
+                .and_then(|certificates| certificates.binding_hash())
+                .map(<[u8]>::to_vec),
+            certificate_role: stream.peer_name().filter(|name| *name != NODE_COMMON_NAME).map(str::to_owned),
+        };
+        let user = &startup_params.client.user;
+        let credentials = sql.credentials(user).await?;
+        let is_superuser = credentials.is_superuser;
+        if !authenticate(stream, user, &security, credentials, registry.rng()).await? {
+            return Ok(None);
+        }
+        Ok(Some((startup_params, registry.register(is_superuser)?)))
+    }
+}
+
+/// Reads the client's startup packet, after setting up TLS if the client requests it.
+async fn read_startup(
+    mut stream: TcpStream,
+    certificates: Option<&Certificates>,
+) -> io::Result<(Stream, Result<StartupRequest>)> {
+    let encrypted = match certificates {
+        None => None,
+        Some(certificates) => {
+            let mut first = [0];
+            stream.peek(&mut first).await?;
+            let is_direct_tls = first[0] == TLS_HANDSHAKE_RECORD;
+            let packet = match is_direct_tls {
+                true => Ok(StartupRequest::StartTls),
+                false => startup::read_request(&mut stream, true).await,
+            };
+            if !matches!(packet, Ok(StartupRequest::StartTls)) {
+                return Ok((Stream::plain(stream), packet));
+            }
+            Some((certificates, is_direct_tls))
+        }
+    };
+    let mut stream = match encrypted {
+        Some((certificates, is_direct_tls)) => certificates.accept_client(stream, is_direct_tls).await?,
+        None => Stream::plain(stream),
+    };
+    let packet = startup::read_request(&mut stream, false).await;
+    Ok((stream, packet))
+}
+
+/// Converts a socket address to a SQL `inet` and a port.
+fn to_inet_and_port(address: SocketAddr) -> (Inet, u16) {
+    let inet = match address.ip().to_canonical() {
+        IpAddr::V4(v4) => Inet::new(false, 32, v4.to_bits().into()),
+        IpAddr::V6(v6) => Inet::new(true, 128, v6.to_bits()),
+    };
+    (inet, address.port())
+}
+
+/// Sends a FATAL error to a client that gets no session, and closes the connection.
+pub async fn refuse(stream: Stream, error: &SqlError) {
+    close_with(stream, &output::encode_fatal(error)).await;
+}
+
+/// Sends a last message and closes the connection gracefully.
+async fn close_with(mut stream: Stream, message: &[u8]) {
+    let _ = timeout(CLOSE_TIMEOUT, async {
+        stream.write_all(message).await?;
+        stream.shutdown().await?;
+        // Closing with unread input would reset the connection, and the message might be lost.
+        let mut rest = [0; 1024];
+        while stream.read(&mut rest).await? > 0 {}
+        io::Result::Ok(())
+    })
+    .await;
+}

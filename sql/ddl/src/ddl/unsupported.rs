@@ -1,0 +1,32 @@
+//! DROP for kinds of objects that users cannot create in Cairn, so that only built-in ones exist.
+
+use super::Ddl;
+use super::schema::undefined_schema;
+use crate::ast::DropUnsupported;
+use crate::{Result, SqlError, SqlState};
+
+impl Ddl<'_> {
+    /// Reports that the object does not exist, or that it is built in and cannot be dropped.
+    pub fn drop_unsupported(&mut self, drop: &DropUnsupported) -> Result<()> {
+        let kind = drop.kind;
+        for name in &drop.names {
+            let missing = name.schema.as_ref().filter(|schema| self.catalog().schema_named(schema).is_none());
+            let error = match missing {
+                Some(schema) => undefined_schema(schema),
+                None if kind.built_in.contains(&name.name.as_str()) => {
+                    let message = format!(
+                        "cannot drop {} {} because it is required by the database system",
+                        kind.name, name.name
+                    );
+                    return Err(SqlError::new(SqlState::DEPENDENT_OBJECTS, message));
+                }
+                None => SqlError::new(kind.missing, format!("{} \"{name}\" does not exist", kind.name)),
+            };
+            if !drop.if_exists {
+                return Err(error);
+            }
+            self.notice(SqlState::SUCCESS, format!("{}, skipping", error.message()));
+        }
+        Ok(())
+    }
+}

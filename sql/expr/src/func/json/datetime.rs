@@ -1,0 +1,210 @@
+//! Date/time items of the SQL/JSON path language: parsing for `.datetime()`, comparison, and ISO
+//! 8601 output.
+
+use std::cmp::Ordering;
+use std::fmt;
+
+use crate::func::datetime::template;
+use crate::types::TextContext;
+use crate::types::datetime::{
+    MICROS_PER_DAY, MICROS_PER_SECOND, days_from_civil, days_in_month, from_local, write_date, write_time,
+    write_timestamp,
+};
+use crate::types::timezone::offset_at;
+use crate::{Result, SqlError, SqlState};
+
+/// `invalid_argument_for_sql_json_datetime_function`
+pub const INVALID_DATETIME_ARG: SqlState = SqlState(*b"22031");
+
+/// A date/time item, whose type is determined by the fields present in the input. Offsets are in
+/// seconds east of UTC.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum JsonDateTime {
+    /// Days since 2000-01-01.
+    Date(i32),
+    /// Microseconds since midnight.
+    Time(i64),
+    /// Local time of day and UTC offset.
+    TimeTz(i64, i32),
+    /// Microseconds since 2000-01-01.
+    Timestamp(i64),
+    /// Local timestamp and UTC offset.
+    TimestampTz(i64, i32),
+}
+
+impl JsonDateTime {
+    /// Parses `text` with a template, or as ISO 8601 if there is none.
+    pub fn parse(text: &str, pattern: Option<&str>) -> Result<JsonDateTime> {
+        let Some(pattern) = pattern else {
+            return parse_iso(text).ok_or_else(|| {
+                SqlError::new(INVALID_DATETIME_ARG, format!("datetime format is not recognized: \"{text}\""))
+                    .hint("Use a datetime template argument to specify the input data format.")
+            });
+        };
+        let parsed = template::parse_datetime(text, pattern, true)?;
+        let local = parsed.days * MICROS_PER_DAY + parsed.micros;
+        let format_error = |message| Err(SqlError::new(SqlState::INVALID_DATETIME_FORMAT, message));
+        match (parsed.has_date, parsed.has_time, parsed.offset) {
+            (true, true, Some(offset)) => Ok(JsonDateTime::TimestampTz(local, offset)),
+            (true, true, None) => Ok(JsonDateTime::Timestamp(local)),
+            (false, true, Some(offset)) => Ok(JsonDateTime::TimeTz(parsed.micros, offset)),
+            (false, true, None) => Ok(JsonDateTime::Time(parsed.micros)),
+            (true, false, None) => Ok(JsonDateTime::Date(parsed.days as i32)),
+            (true, false, Some(_)) => format_error("datetime format is zoned but not timed"),
+            (false, false, _) => format_error("datetime format is not dated and not timed"),
+        }
+    }
+
+    /// Returns the SQL type name, as reported by `.type()`.
+    pub fn type_name(self) -> &'static str {
+        match self {
+            JsonDateTime::Date(_) => "date",
+            JsonDateTime::Time(_) => "time without time zone",
+            JsonDateTime::TimeTz(..) => "time with time zone",
+            JsonDateTime::Timestamp(_) => "timestamp without time zone",
+            JsonDateTime::TimestampTz(..) => "timestamp with time zone",
+        }
+    }
+
+    /// Compares two items, or returns `None` if their types are not comparable. Comparing a value
+    /// without a time zone to one with a time zone is an error unless `zone` is given.
+    pub fn compare(self, other: JsonDateTime, zone: Option<&TextContext>) -> Result<Option<Ordering>> {
+        let require_zone = |name: &str, to: &str| {
+            zone.ok_or_else(|| {
+                let message = format!("cannot convert value from {name} to {to} without time zone usage");
+                SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message)
+                    .hint("Use *_tz() function for time zone support.")
+            })
+        };
+        let local = |value: JsonDateTime| match value {
+            JsonDateTime::Date(days) => Some((i64::from(days) * MICROS_PER_DAY, "date")),
+            JsonDateTime::Timestamp(micros) => Some((micros, "timestamp")),
+            _ => None,
+        };
+        let instant = |micros: i64, offset: i32| micros - i64::from(offset) * MICROS_PER_SECOND;
+        Ok(match (self, other) {
+            (JsonDateTime::Time(a), JsonDateTime::Time(b)) => Some(a.cmp(&b)),
+            // If the UTC times are equal, the value with the more westerly offset is greater.
+            (JsonDateTime::TimeTz(a, x), JsonDateTime::TimeTz(b, y)) => {
+                Some((instant(a, x), -x).cmp(&(instant(b, y), -y)))
+            }
+            (JsonDateTime::Time(time), JsonDateTime::TimeTz(..)) => {
+                let context = require_zone("time", "timetz")?;
+                let offset = offset_at(&context.time_zone, context.transaction_time);
+                JsonDateTime::TimeTz(time, offset).compare(other, zone)?
+            }
+            (JsonDateTime::TimestampTz(a, x), JsonDateTime::TimestampTz(b, y)) => {
+                Some(instant(a, x).cmp(&instant(b, y)))
+            }
+            (JsonDateTime::TimeTz(..), JsonDateTime::Time(_))
+            | (JsonDateTime::TimestampTz(..), JsonDateTime::Date(_) | JsonDateTime::Timestamp(_)) => {
+                other.compare(self, zone)?.map(Ordering::reverse)
+            }
+            (_, JsonDateTime::TimestampTz(b, y)) => match local(self) {
+                None => None,
+                Some((micros, name)) => {
+                    let context = require_zone(name, "timestamptz")?;
+                    Some(from_local(micros, &context.time_zone).cmp(&instant(b, y)))
+                }
+            },
+            _ => local(self).zip(local(other)).map(|((a, _), (b, _))| a.cmp(&b)),
+        })
+    }
+}
+
+impl fmt::Display for JsonDateTime {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut out = Vec::new();
+        let offset = match *self {
+            JsonDateTime::Date(days) => {
+                write_date(days, &mut out);
+                None
+            }
+            JsonDateTime::Time(micros) => {
+                write_time(micros, &mut out);
+                None
+            }
+            JsonDateTime::TimeTz(micros, offset) => {
+                write_time(micros, &mut out);
+                Some(offset)
+            }
+            JsonDateTime::Timestamp(micros) => {
+                write_timestamp(micros, None, &mut out);
+                None
+            }
+            JsonDateTime::TimestampTz(micros, offset) => {
+                write_timestamp(micros, None, &mut out);
+                Some(offset)
+            }
+        };
+        f.write_str(&String::from_utf8(out).expect("digits and signs").replacen(' ', "T", 1))?;
+        match offset {
+            None => Ok(()),
+            Some(offset) => {
+                let (sign, seconds) = (if offset < 0 { '-' } else { '+' }, offset.abs());
+                write!(f, "{sign}{:02}:{:02}", seconds / 3_600, seconds / 60 % 60)
+            }
+        }
+    }
+}
+
+/// Parses `2017-03-10`, `12:34:56.789+03:10`, or both separated by a space or `T`.
+fn parse_iso(text: &str) -> Option<JsonDateTime> {
+    let mut rest = text.trim_start();
+    let mut date = None;
+    if rest.find('-').is_some_and(|dash| rest.find(':').is_none_or(|colon| dash < colon)) {
+        let year = take_number(&mut rest, 6)?;
+        let month = take_separated(&mut rest, '-', 2)?;
+        let day = take_separated(&mut rest, '-', 2)?;
+        let is_valid =
+            year > 0 && (1..=12).contains(&month) && (1..=days_in_month(year as i32, month)).contains(&day);
+        date = Some(is_valid.then(|| days_from_civil(year as i32, month, day))?);
+        if rest.trim_start().is_empty() {
+            return date.map(|days| JsonDateTime::Date(days as i32));
+        }
+        rest = rest.strip_prefix('T').or_else(|| rest.strip_prefix(' '))?.trim_start();
+    }
+    let hour = take_number(&mut rest, 2).filter(|hour| *hour < 24)?;
+    let minute = take_separated(&mut rest, ':', 2).filter(|minute| *minute < 60)?;
+    let second = take_separated(&mut rest, ':', 2).filter(|second| *second < 60)?;
+    let mut micros = i64::from((hour * 60 + minute) * 60 + second) * MICROS_PER_SECOND;
+    if rest.starts_with('.') {
+        let before = rest.len() - 1;
+        let fraction = take_separated(&mut rest, '.', 6)?;
+        micros += i64::from(fraction) * 10i64.pow(6 - (before - rest.len()) as u32);
+    }
+    let mut offset = None;
+    if !rest.trim_start().is_empty() {
+        let is_west = rest.starts_with('-');
+        rest = rest.strip_prefix(['+', '-', ' '])?;
+        rest = rest.strip_prefix('+').unwrap_or(rest);
+        let hours = take_number(&mut rest, 2).filter(|hours| *hours < 16)?;
+        let minutes =
+            if rest.starts_with(':') { take_separated(&mut rest, ':', 2).filter(|m| *m < 60)? } else { 0 };
+        let seconds = (hours * 60 + minutes) as i32 * 60;
+        offset = Some(if is_west { -seconds } else { seconds });
+    }
+    if !rest.trim_start().is_empty() {
+        return None;
+    }
+    let local = date.map(|days| days * MICROS_PER_DAY + micros);
+    Some(match (local, offset) {
+        (Some(local), Some(offset)) => JsonDateTime::TimestampTz(local, offset),
+        (Some(local), None) => JsonDateTime::Timestamp(local),
+        (None, Some(offset)) => JsonDateTime::TimeTz(micros, offset),
+        (None, None) => JsonDateTime::Time(micros),
+    })
+}
+
+fn take_separated(rest: &mut &str, separator: char, width: usize) -> Option<u32> {
+    *rest = rest.strip_prefix(separator)?;
+    take_number(rest, width)
+}
+
+/// Consumes a number of at most `width` digits.
+fn take_number(rest: &mut &str, width: usize) -> Option<u32> {
+    let length = rest.bytes().take(width).take_while(u8::is_ascii_digit).count();
+    let (digits, after) = rest.split_at(length);
+    *rest = after;
+    digits.parse().ok()
+}

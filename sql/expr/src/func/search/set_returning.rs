@@ -1,0 +1,58 @@
+//! Set-returning text search functions: `unnest(tsvector)`, `ts_token_type` and `ts_parse`.
+
+use super::parse_tsvector;
+use super::parser::{TOKEN_TYPES, tokenize};
+use crate::func::args::*;
+use crate::func::table::{Rows, TableFunction};
+use crate::types::Datum;
+use crate::types::builtin::{Int2, Int2Array, Int4, Text, TextArray, TsVector};
+use crate::types::text_search::weight_letter;
+use crate::{Result, SqlError, SqlState};
+
+fn check_parser(name: &Datum) -> Result<()> {
+    if text(name) == "default" {
+        return Ok(());
+    }
+    let message = format!("text search parser \"{}\" does not exist", text(name));
+    Err(SqlError::new(SqlState::UNDEFINED_OBJECT, message))
+}
+
+fn unnest_tsvector(args: &[Datum]) -> Result<Rows> {
+    Ok(Box::new(parse_tsvector(&args[0])?.0.into_iter().map(|lexeme| {
+        let places = lexeme.positions.iter();
+        let positions = places.clone().map(|place| Datum::Int2(place.position as i16)).collect();
+        let weights = places.map(|place| Datum::text(weight_letter(place.weight).to_string())).collect();
+        let lists = match lexeme.positions.is_empty() {
+            true => [Datum::Null, Datum::Null],
+            false => [Datum::array(Int2, positions), Datum::array(Text, weights)],
+        };
+        Ok(std::iter::once(Datum::text(lexeme.word)).chain(lists).collect())
+    })))
+}
+
+pub(in crate::func) static SETS: &[TableFunction] = &[
+    TableFunction::new(
+        "unnest",
+        &[TsVector],
+        &[("lexeme", Text), ("positions", Int2Array), ("weights", TextArray)],
+        |_, a| unnest_tsvector(a),
+    ),
+    TableFunction::new(
+        "ts_token_type",
+        &[Text],
+        &[("tokid", Int4), ("alias", Text), ("description", Text)],
+        |_, a| {
+            check_parser(&a[0])?;
+            Ok(Box::new(TOKEN_TYPES.iter().map(|(kind, name, description)| {
+                Ok(vec![Datum::Int4(*kind as i32), Datum::text(*name), Datum::text(*description)])
+            })))
+        },
+    ),
+    TableFunction::new("ts_parse", &[Text, Text], &[("tokid", Int4), ("token", Text)], |_, a| {
+        check_parser(&a[0])?;
+        let found = tokenize(text(&a[1])).into_iter();
+        let rows: Vec<_> =
+            found.map(|token| Ok(vec![Datum::Int4(token.kind as i32), Datum::text(token.text)])).collect();
+        Ok(Box::new(rows.into_iter()))
+    }),
+];

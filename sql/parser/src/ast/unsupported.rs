@@ -1,0 +1,64 @@
+//! AST for DROP of object kinds that cannot be created in Cairn, such as tablespaces and
+//! publications. Only built-in objects of these kinds exist.
+
+use super::ObjectName;
+use crate::SqlState;
+
+/// An object kind that has no user-defined instances.
+#[derive(Debug, PartialEq, Eq)]
+pub struct UnsupportedKind {
+    /// The keywords that name the kind in statements, in lower case.
+    pub words: &'static [&'static str],
+    /// The command tag.
+    pub tag: &'static str,
+    /// The kind's name in error messages.
+    pub name: &'static str,
+    /// Names of the built-in objects of this kind.
+    pub built_in: &'static [&'static str],
+    /// SQLSTATE of the error for an object that does not exist.
+    pub missing: SqlState,
+}
+
+macro_rules! kinds {
+    ($($words:expr, $tag:literal, $name:literal, $built_in:expr;)*) => {
+        /// All such object kinds.
+        pub static ABSENT: &[UnsupportedKind] = &[$(UnsupportedKind {
+            words: &$words,
+            tag: $tag,
+            name: $name,
+            built_in: &$built_in,
+            missing: SqlState::UNDEFINED_OBJECT,
+        },)* UnsupportedKind {
+            words: &["foreign", "table"],
+            tag: "DROP FOREIGN TABLE",
+            name: "foreign table",
+            built_in: &[],
+            missing: SqlState::UNDEFINED_TABLE,
+        }];
+    };
+}
+
+kinds! {
+    ["access", "method"], "DROP ACCESS METHOD", "access method", ["brin", "btree", "gin", "gist", "hash", "heap", "spgist"];
+    ["collation"], "DROP COLLATION", "collation", ["C", "C.utf8", "POSIX", "default", "ucs_basic"];
+    ["conversion"], "DROP CONVERSION", "conversion", [];
+    ["foreign", "data", "wrapper"], "DROP FOREIGN DATA WRAPPER", "foreign-data wrapper", [];
+    ["language"], "DROP LANGUAGE", "language", ["c", "internal", "plpgsql", "sql"];
+    ["publication"], "DROP PUBLICATION", "publication", [];
+    ["server"], "DROP SERVER", "server", [];
+    ["statistics"], "DROP STATISTICS", "statistics object", [];
+    ["subscription"], "DROP SUBSCRIPTION", "subscription", [];
+    ["tablespace"], "DROP TABLESPACE", "tablespace", ["pg_default", "pg_global"];
+    ["text", "search", "configuration"], "DROP TEXT SEARCH CONFIGURATION", "text search configuration", ["english", "simple"];
+    ["text", "search", "dictionary"], "DROP TEXT SEARCH DICTIONARY", "text search dictionary", ["english_stem", "simple"];
+    ["text", "search", "parser"], "DROP TEXT SEARCH PARSER", "text search parser", ["default"];
+    ["text", "search", "template"], "DROP TEXT SEARCH TEMPLATE", "text search template", ["simple", "snowball"];
+}
+
+/// DROP of objects of an [`UnsupportedKind`].
+#[derive(Clone, Debug, PartialEq)]
+pub struct DropUnsupported {
+    pub kind: &'static UnsupportedKind,
+    pub names: Vec<ObjectName>,
+    pub if_exists: bool,
+}

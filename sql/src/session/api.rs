@@ -1,0 +1,176 @@
+//! The entry points that a connection calls.
+//!
+//! The code of a future is generated in the crate that awaits it, along with everything that it
+//! awaits. With plain `async fn`s, the server would compile half of this crate a second time. These
+//! functions therefore return boxed futures and are not `async` themselves.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cairn_kv::env::BoxFuture;
+use cairn_txn::Db;
+
+use super::{Credentials, Outcome, ResultSink, Session, SqlNode};
+use crate::catalog::system::inspect::InspectedStore;
+use crate::copy::Format;
+use crate::{Result, SqlError};
+
+impl SqlNode {
+    /// Opens the SQL layer on a database. Writes the initial catalog if there is none.
+    pub fn open(db: Arc<Db>) -> BoxFuture<'static, Result<Arc<SqlNode>>> {
+        let inspected = InspectedStore::live(&db);
+        Box::pin(SqlNode::open_with(db, inspected, None))
+    }
+
+    /// Opens the SQL layer read-only on a stopped store, which `db` overlays in memory. Each
+    /// session sends `notice` at startup.
+    pub fn open_stopped(
+        db: Arc<Db>,
+        inspected: InspectedStore,
+        notice: SqlError,
+    ) -> BoxFuture<'static, Result<Arc<SqlNode>>> {
+        Box::pin(SqlNode::open_with(db, inspected, Some(notice)))
+    }
+
+    /// Returns the current credentials of `user`, including changes made on other nodes.
+    pub fn credentials<'a>(&'a self, user: &'a str) -> BoxFuture<'a, Result<Credentials>> {
+        Box::pin(self.find_credentials(user))
+    }
+}
+
+impl Session {
+    /// Handles a Query message: runs all statements of `sql` and ends the implicit transaction. An
+    /// error skips the remaining statements.
+    pub fn simple_query<'a>(
+        &'a mut self,
+        sql: &'a str,
+        sink: &'a mut dyn ResultSink,
+    ) -> BoxFuture<'a, Result<Outcome>> {
+        Box::pin(self.on_query(sql, sink))
+    }
+
+    /// Handles a Parse message.
+    pub fn parse<'a>(
+        &'a mut self,
+        name: &'a str,
+        sql: &'a str,
+        parameter_types: &'a [u32],
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(self.on_parse(name, sql, parameter_types))
+    }
+
+    /// Handles a Bind message. As in the protocol, each format list is empty, has one entry for all
+    /// values, or has one per value.
+    pub fn bind<'a>(
+        &'a mut self,
+        portal: &'a str,
+        statement: &'a str,
+        parameter_formats: &'a [Format],
+        parameters: &'a [Option<Bytes>],
+        result_formats: &'a [Format],
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(self.on_bind(portal, statement, parameter_formats, parameters, result_formats))
+    }
+
+    /// Handles Describe for a statement: sends the parameter types, then the columns or NoData.
+    pub fn describe_statement<'a>(
+        &'a mut self,
+        name: &'a str,
+        sink: &'a mut dyn ResultSink,
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(self.on_describe_statement(name, sink))
+    }
+
+    /// Handles Describe for a portal.
+    pub fn describe_portal<'a>(
+        &'a mut self,
+        name: &'a str,
+        sink: &'a mut dyn ResultSink,
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(self.on_describe_portal(name, sink))
+    }
+
+    /// Handles an Execute message. `max_rows` of 0 means no limit.
+    pub fn execute<'a>(
+        &'a mut self,
+        portal: &'a str,
+        max_rows: u32,
+        sink: &'a mut dyn ResultSink,
+    ) -> BoxFuture<'a, Result<Outcome>> {
+        Box::pin(self.on_execute(portal, max_rows, sink))
+    }
+
+    /// Handles a FunctionCall message as a separate statement. Returns the encoded result, or
+    /// `None` for NULL.
+    pub fn call<'a>(
+        &'a mut self,
+        function: u32,
+        formats: &'a [Format],
+        args: &'a [Option<Bytes>],
+        format: Format,
+        sink: &'a mut dyn ResultSink,
+    ) -> BoxFuture<'a, Result<Option<Vec<u8>>>> {
+        Box::pin(self.on_call(function, formats, args, format, sink))
+    }
+
+    /// Handles a Sync message: commits the implicit transaction, or rolls it back if `failed`. A
+    /// conflict at commit is retried transparently if no response has been sent yet.
+    pub fn sync<'a>(&'a mut self, failed: bool, sink: &'a mut dyn ResultSink) -> BoxFuture<'a, Result<()>> {
+        Box::pin(self.on_sync(failed, sink))
+    }
+
+    /// Handles a CopyData message. Chunks need not end at row boundaries.
+    pub fn copy_data<'a>(&'a mut self, data: &'a [u8]) -> BoxFuture<'a, Result<()>> {
+        Box::pin(self.on_copy_data(data))
+    }
+
+    /// Handles a CopyDone message. In the simple protocol, continues with the rest of the query
+    /// string.
+    pub fn copy_done<'a>(&'a mut self, sink: &'a mut dyn ResultSink) -> BoxFuture<'a, Result<Outcome>> {
+        Box::pin(self.on_copy_done(sink))
+    }
+
+    /// Handles a CopyFail message and returns the error to send.
+    pub fn copy_fail<'a>(&'a mut self, message: &'a str) -> BoxFuture<'a, SqlError> {
+        Box::pin(self.on_copy_fail(message))
+    }
+
+    /// Ends the session and rolls back any open transaction.
+    pub fn close(&mut self) -> BoxFuture<'_, ()> {
+        Box::pin(self.on_close())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    type Sink = &'static mut dyn ResultSink;
+
+    /// Returns the size in bytes of the future that a function returns.
+    fn future_size<A, F: Future>(_: impl FnOnce(A) -> F) -> usize {
+        size_of::<F>()
+    }
+
+    /// These futures are created and moved for every message, so rare paths inside them must be
+    /// boxed.
+    #[test]
+    fn message_futures_are_small() {
+        let sizes = [
+            ("bind", future_size(|s: &'static mut Session| s.on_bind("", "", &[], &[], &[])), 1_000),
+            (
+                "describe",
+                future_size(|(s, sink): (&'static mut Session, Sink)| s.on_describe_portal("", sink)),
+                1_000,
+            ),
+            (
+                "execute",
+                future_size(|(s, sink): (&'static mut Session, Sink)| s.on_execute("", 0, sink)),
+                3_000,
+            ),
+            ("sync", future_size(|(s, sink): (&'static mut Session, Sink)| s.on_sync(false, sink)), 1_000),
+        ];
+        let large: Vec<_> = sizes.iter().filter(|(_, bytes, limit)| bytes > limit).collect();
+        assert!(large.is_empty(), "{large:?} of {sizes:?}");
+    }
+}

@@ -1,0 +1,568 @@
+//! A session's view of the catalog, as used by system views ([`CatalogSource`]) and by object name
+//! lookups such as `regclass` input and output ([`ObjectNames`]).
+//!
+//! The source tracks what each lookup depended on. That determines whether the rows of a system
+//! view can be cached, and whether other sessions can share them.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, Ordering};
+
+use cairn_kv::env::BoxFuture;
+use cairn_txn::{Db, LockEntry};
+use parking_lot::Mutex;
+
+use super::context::{SessionContext, SessionEffects};
+use super::historical_read::catalog_for_privileges;
+use super::node::SqlNode;
+use super::statement_stats::StatementStatsEntry;
+use super::statements::PreparedStatements;
+use crate::Result;
+use crate::batch::Batch;
+use crate::bind::check_domain;
+use crate::catalog::activity::Activity;
+use crate::catalog::cache::CatalogView;
+use crate::catalog::dependency::Part;
+use crate::catalog::namespace::is_built_in;
+use crate::catalog::policy::RlsStatus;
+use crate::catalog::privilege::Privileges;
+use crate::catalog::system::figures::StatementCounters;
+use crate::catalog::system::{
+    CatalogSource, CursorEntry, PreparedEntry, SequenceEntry, SessionEntry, SettingEntry, StatementEntry,
+};
+use crate::catalog::{Catalog, CatalogReader, RelationKind, TableDesc, TableStats, oids};
+use crate::expr::EvalContext;
+use crate::plan::privileges::RequiredPrivileges;
+use crate::role::{Roles, SessionRoles};
+use crate::settings::Settings;
+use crate::storage::size;
+use crate::system::STANDARD_DOMAINS;
+use crate::types::context::ObjectNames;
+use crate::types::datetime::EPOCH_UNIX_MICROS;
+use crate::types::{Datum, Domain, EnumLabels, Field, Oid, TextContext, TypeKind, domain};
+
+/// Adapts a [`SessionContext`] for system views. It is a separate type because both traits have a
+/// `search_path` method.
+pub struct SessionCatalogSource(Arc<SourceState>);
+
+#[derive(Clone)]
+struct SourceState {
+    node: Arc<SqlNode>,
+    catalog: Arc<Catalog>,
+    settings: Settings,
+    search_path: Arc<[String]>,
+    database: String,
+    cursors: Arc<Mutex<Vec<CursorEntry>>>,
+    statements: PreparedStatements,
+    effects: Arc<Mutex<SessionEffects>>,
+    acting: SessionRoles,
+    environment: Arc<str>,
+    /// The highest [`DependencyLevel`] of all lookups so far.
+    dependency: Arc<AtomicU8>,
+    /// Generation of the automatic statistics when this source was created.
+    statistics_generation: u64,
+}
+
+/// What a lookup depends on, and so how long its result stays valid. Each level includes the
+/// earlier ones.
+#[derive(Clone, Copy)]
+enum DependencyLevel {
+    Catalog,
+    /// The session's role, search path and formats ([`SessionContext::environment`]).
+    Environment,
+    /// State that can change at any time. The result cannot be cached.
+    Volatile,
+}
+
+impl SessionCatalogSource {
+    pub fn new(view: &SessionContext) -> SessionCatalogSource {
+        SessionCatalogSource(Arc::new(SourceState {
+            node: view.node.clone(),
+            catalog: view.catalog.clone(),
+            settings: view.settings.clone(),
+            search_path: view.search_path.clone(),
+            database: view.database.clone(),
+            cursors: view.cursors.clone(),
+            statements: view.statements.clone(),
+            effects: view.effects.clone(),
+            acting: view.acting.clone(),
+            environment: view.environment.clone(),
+            dependency: Arc::new(AtomicU8::new(DependencyLevel::Catalog as u8)),
+            statistics_generation: view.node.statistics.generation(),
+        }))
+    }
+
+    /// Records that the current lookup depends on `level`.
+    fn depend_on(&self, level: DependencyLevel) -> &SourceState {
+        self.0.dependency.fetch_max(level as u8, Ordering::Relaxed);
+        &self.0
+    }
+
+    /// Returns the catalog in which to check privileges. It is the current one, even for a
+    /// historical read.
+    fn privileges_catalog(&self) -> Arc<Catalog> {
+        let catalog = catalog_for_privileges(&self.0.node, &self.0.catalog);
+        let is_seen = Arc::ptr_eq(&catalog, &self.0.catalog);
+        self.depend_on(if is_seen { DependencyLevel::Environment } else { DependencyLevel::Volatile });
+        catalog
+    }
+}
+
+impl CatalogSource for SessionCatalogSource {
+    fn fetch_remote_sessions(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.0.node.refresh_remote_sessions())
+    }
+
+    fn cached_view(&self, view: Oid) -> Option<Batch> {
+        self.0.catalog.views.advance(self.0.statistics_generation);
+        self.0.catalog.views.get(view, &self.0.environment)
+    }
+
+    fn is_cacheable(&self) -> bool {
+        self.0.dependency.load(Ordering::Relaxed) < DependencyLevel::Volatile as u8
+    }
+
+    fn cache_view(&self, view: Oid, rows: Batch) {
+        if self.0.statistics_generation != self.0.node.statistics.generation() {
+            return;
+        }
+        let is_for_all = self.0.dependency.load(Ordering::Relaxed) == DependencyLevel::Catalog as u8;
+        self.0.catalog.views.put(view, (!is_for_all).then(|| self.0.environment.clone()), rows);
+    }
+
+    fn relations(&self) -> Vec<Arc<TableDesc>> {
+        self.0.catalog.tables().cloned().collect()
+    }
+
+    fn relations_in(&self, database: Oid) -> Vec<Arc<TableDesc>> {
+        if database == self.0.catalog.database {
+            // Include the objects that only this session sees.
+            return self.relations();
+        }
+        self.depend_on(DependencyLevel::Volatile).node.catalog_of(database).tables().cloned().collect()
+    }
+
+    fn relation(&self, oid: Oid) -> Option<Arc<TableDesc>> {
+        self.0.catalog.get(oid).filter(|found| found.kind.is_relation()).cloned()
+    }
+
+    fn reader(&self) -> Option<CatalogView> {
+        self.depend_on(DependencyLevel::Environment);
+        Some(self.names())
+    }
+
+    fn text(&self) -> TextContext {
+        TextContext {
+            names: Some(Arc::new(SessionCatalogSource(self.0.clone()))),
+            ..self.depend_on(DependencyLevel::Environment).settings.text_context()
+        }
+    }
+
+    fn types(&self) -> Vec<Arc<TableDesc>> {
+        self.0.catalog.types().cloned().collect()
+    }
+
+    fn routines(&self) -> Vec<Arc<TableDesc>> {
+        self.0.catalog.routines().cloned().collect()
+    }
+
+    fn operators(&self) -> Vec<Arc<TableDesc>> {
+        self.0.catalog.operators().cloned().collect()
+    }
+
+    fn casts(&self) -> Vec<Arc<TableDesc>> {
+        self.0.catalog.casts().cloned().collect()
+    }
+
+    fn extensions(&self) -> Vec<Arc<TableDesc>> {
+        self.0.catalog.extensions().cloned().collect()
+    }
+
+    fn schemas(&self) -> Vec<Arc<TableDesc>> {
+        self.0.catalog.schemas().cloned().collect()
+    }
+
+    fn schema_name(&self, oid: Oid) -> String {
+        self.0.catalog.schema_name(oid).to_owned()
+    }
+
+    fn databases(&self) -> Vec<Arc<TableDesc>> {
+        self.0.catalog.databases().cloned().collect()
+    }
+
+    fn search_path(&self) -> Vec<String> {
+        self.depend_on(DependencyLevel::Environment).search_path.to_vec()
+    }
+
+    fn database(&self) -> String {
+        self.0.database.clone()
+    }
+
+    fn roles(&self) -> Roles {
+        self.0.catalog.roles.clone()
+    }
+
+    fn current_roles(&self) -> Roles {
+        self.privileges_catalog().roles.clone()
+    }
+
+    fn privileges(&self, role: Oid, object: Oid, part: Part) -> Option<(Privileges, Privileges)> {
+        let catalog = self.privileges_catalog();
+        // Every role may use built-in objects.
+        if crate::catalog::system::all_views().any(|view| view.oid == object) {
+            return Some((Privileges::SELECT, Privileges::NONE));
+        }
+        if crate::func::FUNCTION_SIGNATURES.get(object).is_some() {
+            return Some((Privileges::EXECUTE.union(Privileges::USAGE), Privileges::NONE));
+        }
+        if is_built_in(object) || TypeKind::from_oid(object).is_some() {
+            return Some((Privileges::USAGE, Privileges::NONE));
+        }
+        let object = catalog.get(object).or_else(|| self.0.catalog.get(object))?;
+        let grantable = catalog.grantable(role, object, part);
+        Some((catalog.privileges(role, object, part), grantable))
+    }
+
+    fn may_read(&self, table: &TableDesc, attnum: i16) -> bool {
+        let catalog = self.privileges_catalog();
+        let (role, parts) = (self.0.acting.current.id, [Part::Whole, Part::Column(attnum)]);
+        let table = catalog.get(table.id).map_or(table, |now| &**now);
+        // Old statistics contain values of old rows and dropped columns.
+        if self.0.catalog.is_historical() && !catalog.has_privs_of_role(role, table.owner) {
+            return false;
+        }
+        parts
+            .into_iter()
+            .any(|part| !catalog.privileges(role, table, part).intersection(Privileges::SELECT).is_empty())
+    }
+
+    fn has_any_privilege(&self, object: &TableDesc, part: Part, rights: Privileges) -> bool {
+        let SourceState { catalog, acting, .. } = self.depend_on(DependencyLevel::Environment);
+        let role = acting.current.id;
+        let has = |part| !catalog.privileges(role, object, part).intersection(rights).is_empty();
+        // Built-in schemas have no ACL; every role may use them.
+        is_built_in(object.id)
+            || catalog.has_privs_of_role(role, object.owner)
+            || has(Part::Whole)
+            || part != Part::Whole && has(part)
+    }
+
+    fn is_rls_enforced(&self, table: &TableDesc) -> bool {
+        let catalog = self.privileges_catalog();
+        let table = catalog.get(table.id).map_or(table, |now| &**now);
+        catalog.rls_status(self.0.acting.current.id, table) != RlsStatus::Bypassed
+    }
+
+    fn has_privs_of_role(&self, role: Oid) -> bool {
+        self.privileges_catalog().has_privs_of_role(self.0.acting.current.id, role)
+    }
+
+    fn is_superuser(&self) -> bool {
+        let catalog = self.privileges_catalog();
+        self.0.acting.as_of(&catalog.roles).current.is_superuser
+    }
+
+    fn sessions(&self) -> Vec<SessionEntry> {
+        self.depend_on(DependencyLevel::Volatile);
+        let roles = &self.privileges_catalog().roles;
+        let current = self.0.acting.as_of(roles).current;
+        let sees_all = current.is_superuser || roles.inherits(current.id, oids::READ_ALL_STATS);
+        let is_own = |user: &str| roles.find(user).is_some_and(|role| roles.is_member(current.id, role.id));
+        let time = |micros: u64| (micros > 0).then(|| micros as i64 - EPOCH_UNIX_MICROS);
+        let remote = self.0.node.cached_remote_sessions();
+        let remote = remote.iter().map(|(pid, session)| (*pid, session.clone()));
+        let sessions = self.0.node.sessions().into_iter().chain(remote);
+        sessions
+            .map(|(pid, s)| SessionEntry {
+                pid: pid as i32,
+                is_hidden: !sees_all && !is_own(&s.user),
+                user: s.user,
+                database: s.database,
+                application: s.application,
+                connection: s.connection,
+                state: s.state,
+                query: s.query[..s.query.floor_char_boundary(super::cluster_sessions::MAX_QUERY_BYTES)]
+                    .to_owned(),
+                backend_start: s.started as i64 - EPOCH_UNIX_MICROS,
+                xact_start: time(s.xact_start),
+                query_start: time(s.query_start),
+                state_change: time(s.state_change),
+                wait_event: s.waits_for.map(|awaited| awaited.wait_event()),
+            })
+            .collect()
+    }
+
+    fn locks(&self) -> Arc<[LockEntry]> {
+        self.depend_on(DependencyLevel::Volatile).node.cached_locks()
+    }
+
+    fn now(&self) -> i64 {
+        self.depend_on(DependencyLevel::Volatile).node.db().store().env().clock.wall_micros() as i64
+            - EPOCH_UNIX_MICROS
+    }
+
+    fn started(&self) -> i64 {
+        self.depend_on(DependencyLevel::Volatile).node.started as i64 - EPOCH_UNIX_MICROS
+    }
+
+    fn cursors(&self) -> Vec<CursorEntry> {
+        self.depend_on(DependencyLevel::Volatile).cursors.lock().clone()
+    }
+
+    fn statements(&self) -> Vec<StatementEntry> {
+        let catalog = self.privileges_catalog();
+        let (roles, stats) =
+            (&catalog.roles, &self.depend_on(DependencyLevel::Volatile).node.statement_stats);
+        let current = self.0.acting.as_of(roles).current;
+        let sees_all = current.is_superuser || roles.inherits(current.id, oids::READ_ALL_STATS);
+        let entry = |(stats_entry, taken): (Arc<StatementStatsEntry>, StatementCounters)| {
+            let is_shown = sees_all || stats_entry.key.role == current.id;
+            StatementEntry {
+                key: stats_entry.key,
+                text: is_shown.then(|| stats_entry.text.to_string()),
+                stats: taken,
+            }
+        };
+        stats.snapshot().into_iter().map(entry).collect()
+    }
+
+    fn statement_stats_info(&self) -> (i64, i64) {
+        let (evictions, since) = self.depend_on(DependencyLevel::Volatile).node.statement_stats.info();
+        (evictions, since.max(self.0.node.started) as i64 - EPOCH_UNIX_MICROS)
+    }
+
+    fn prepared(&self) -> Vec<PreparedEntry> {
+        // A retry would also see the statements prepared since, so disable retries.
+        self.0.effects.lock().volatile_log.mark_unrepeatable();
+        self.depend_on(DependencyLevel::Volatile).statements.entries()
+    }
+
+    fn statistics(&self, table: &TableDesc) -> Option<Arc<TableStats>> {
+        self.0.node.statistics.newest(table)
+    }
+
+    fn activity(&self, table: &TableDesc) -> Activity {
+        let inner = self.depend_on(DependencyLevel::Volatile);
+        match table.is_temporary() {
+            true => inner.effects.lock().temporary_activity.added_to(Activity::default(), table),
+            false => inner.node.statistics.activity(table),
+        }
+    }
+
+    fn index_size(&self, index: Oid) -> Option<u64> {
+        self.size(size::index_size, index)
+    }
+
+    fn size_in_files(&self, index: Oid) -> Option<u64> {
+        self.size(size::index_size_in_files, index)
+    }
+
+    fn sequence(&self, id: Oid) -> Option<SequenceEntry> {
+        let table = self.0.catalog.get(id)?;
+        let sequence = table.sequence.clone()?;
+        let position = self
+            .depend_on(DependencyLevel::Volatile)
+            .effects
+            .lock()
+            .sequences
+            .positions
+            .get(&sequence.state_id)
+            .copied();
+        let (privileges, _) = self.privileges(self.0.acting.current.id, id, Part::Whole)?;
+        let is_visible = !privileges.intersection(Privileges::SELECT.union(Privileges::USAGE)).is_empty();
+        Some(SequenceEntry {
+            last_value: position.filter(|at| at.called && is_visible).map(|at| at.value),
+            sequence,
+        })
+    }
+
+    fn settings(&self) -> Vec<SettingEntry> {
+        let all = self.depend_on(DependencyLevel::Volatile).settings.describe_all();
+        all.map(|(info, value, reset)| SettingEntry { info, value, reset }).collect()
+    }
+}
+
+impl SessionCatalogSource {
+    fn size(&self, of: fn(&Db, Oid) -> cairn_kv::Result<u64>, index: Oid) -> Option<u64> {
+        let bytes = of(self.depend_on(DependencyLevel::Volatile).node.db(), index);
+        bytes.inspect_err(|error| tracing::warn!(index, %error, "could not read the size of an index")).ok()
+    }
+
+    /// Returns the catalog with the session's search path, for name resolution.
+    fn names(&self) -> CatalogView {
+        CatalogView { catalog: self.0.catalog.clone(), search_path: self.0.search_path.clone() }
+    }
+
+    /// Looks up a table or view, which also defines a row type.
+    fn row_type_relation(&self, oid: Oid) -> Option<&TableDesc> {
+        let found = self.0.catalog.get(oid).map(|found| &**found);
+        found
+            .filter(|found| found.has_rows() || found.is_view())
+            .or_else(|| crate::catalog::system::descriptor(oid))
+    }
+
+    /// Looks up a user-defined type or a domain of `information_schema`.
+    fn defined_type(&self, oid: Oid) -> Option<&TableDesc> {
+        self.0.catalog.user_type(oid).or_else(|| STANDARD_DOMAINS.iter().find(|ty| ty.id == oid))
+    }
+
+    fn find_type(&self, schema: Option<&str>, name: &str) -> Option<&TableDesc> {
+        let catalog = &self.0.catalog;
+        let of_rows = |schema| self.row_type_relation(catalog.find(schema, name)?.id);
+        let standard =
+            |schema: Oid| STANDARD_DOMAINS.iter().find(|ty| ty.schema == schema && ty.name == name);
+        let of_type =
+            |schema| catalog.find_type(schema, name).map(|found| &**found).or_else(|| standard(schema));
+        let of_system = || {
+            let view = crate::catalog::system::lookup(schema, name)?;
+            crate::catalog::system::descriptor(view.oid)
+        };
+        self.names().search(schema, |schema| of_type(schema).or_else(|| of_rows(schema))).or_else(of_system)
+    }
+}
+
+impl ObjectNames for SessionCatalogSource {
+    fn for_role(&self, role: u32, search_path: Arc<[String]>) -> Option<Arc<dyn ObjectNames>> {
+        let current = self.0.catalog.roles.get(role)?.clone();
+        let acting = SessionRoles { current, session: self.0.acting.session.clone() };
+        Some(Arc::new(SessionCatalogSource(Arc::new(SourceState {
+            search_path,
+            acting,
+            ..(*self.0).clone()
+        }))))
+    }
+
+    fn check_schema(&self, oid: u32) -> Result<()> {
+        let mut required = RequiredPrivileges::default();
+        required.add(0, oid, Privileges::USAGE);
+        required.check(&self.privileges_catalog(), self.0.acting.current.id)
+    }
+
+    fn can_read_column(&self, table: u32, attnum: i16) -> bool {
+        self.0
+            .catalog
+            .get(table)
+            .is_none_or(|table| !self.is_rls_enforced(table) && self.may_read(table, attnum))
+    }
+
+    fn relation_name(&self, oid: u32) -> Option<String> {
+        if let Some(view) = crate::catalog::system::all_views().find(|v| v.oid == oid) {
+            return Some(match view.schema {
+                "pg_catalog" => view.name.to_owned(),
+                schema => format!("{schema}.{}", view.name),
+            });
+        }
+        let (catalog, names) = (&self.0.catalog, self.names());
+        // A composite type is a relation, too.
+        if let Some(found) = catalog.get(oid).filter(|t| t.kind.is_relation() || t.fields().is_some()) {
+            return Some(names.display_name(found));
+        }
+        catalog.tables().find_map(|t| {
+            let index = t.indexes.iter().find(|i| i.id == oid && !i.name.is_empty())?;
+            Some(names.display_index_name(t.schema, &index.name))
+        })
+    }
+
+    fn relation_oid(&self, schema: Option<&str>, name: &str) -> Option<u32> {
+        let catalog = &self.0.catalog;
+        let view = |schema: &str| crate::catalog::system::lookup(Some(schema), name).map(|view| view.oid);
+        let in_schema = |id: Oid| {
+            let composite = || catalog.find_type(id, name).filter(|t| t.fields().is_some());
+            let table = catalog.find(id, name).or_else(composite).map(|t| t.id);
+            let index = || catalog.find_index(id, name).map(|(t, i)| t.indexes[i].id);
+            table.or_else(index).or_else(|| view(catalog.schema_name(id)))
+        };
+        match schema {
+            Some(schema) => view(schema).or_else(|| in_schema(catalog.schema_named(schema)?)),
+            None => view("pg_catalog").or_else(|| self.names().path().find_map(in_schema)),
+        }
+    }
+
+    fn schema_name(&self, oid: u32) -> Option<String> {
+        Some(self.0.catalog.schema_name(oid).to_owned()).filter(|name| !name.is_empty())
+    }
+
+    fn schema_oid(&self, name: &str) -> Option<u32> {
+        self.0.catalog.schema_named(name)
+    }
+
+    fn role_name(&self, oid: u32) -> Option<String> {
+        self.0.catalog.roles.get(oid).map(|role| role.name.clone())
+    }
+
+    fn role_oid(&self, name: &str) -> Option<u32> {
+        self.0.catalog.roles.find(name).map(|role| role.id)
+    }
+
+    fn type_of(&self, oid: u32) -> Option<TypeKind> {
+        let of_rows = || {
+            let kind = self.row_type_relation(TypeKind::row_type_table(oid))?.row_type();
+            if kind.oid() == oid { Some(kind) } else { kind.array() }
+        };
+        let of_domain = || self.domain(domain::split_oid(oid).0)?.base.kind.array();
+        self.0.catalog.type_of(oid).or_else(of_rows).or_else(of_domain)
+    }
+
+    fn type_by_name(&self, schema: Option<&str>, name: &str) -> Option<TypeKind> {
+        let found = self.find_type(schema, name).filter(|found| found.domain().is_none())?;
+        if found.kind == RelationKind::Type { found.type_kind() } else { Some(found.row_type()) }
+    }
+
+    fn domain_by_name(&self, schema: Option<&str>, name: &str) -> Option<u32> {
+        self.find_type(schema, name).filter(|found| found.domain().is_some()).map(|found| found.id)
+    }
+
+    fn domain(&self, oid: u32) -> Option<&Domain> {
+        self.defined_type(oid)?.domain()
+    }
+
+    fn check_domain(&self, oid: u32, value: &Datum) -> Result<()> {
+        let context = EvalContext { text: Arc::new(CatalogSource::text(self)), ..EvalContext::constant() };
+        check_domain(&self.names(), &context, oid, std::slice::from_ref(value))
+    }
+
+    fn type_name(&self, oid: u32) -> Option<String> {
+        if let Some(kind) = TypeKind::from_oid(oid).filter(|kind| kind.is_extension()) {
+            return self.names().display_extension_type(kind.name());
+        }
+        let found =
+            self.defined_type(oid).filter(|ty| ty.id == oid).or_else(|| self.row_type_relation(oid))?;
+        let is_visible = || self.find_type(None, &found.name).is_some_and(|first| first.id == oid);
+        if crate::catalog::namespace::is_built_in(found.schema) && is_visible() {
+            return Some(found.name.clone());
+        }
+        Some(self.names().display_name(found))
+    }
+
+    fn routine(&self, oid: u32) -> Option<(String, Vec<TypeKind>)> {
+        let found = self.0.catalog.get(oid)?;
+        let signature = found.routine.as_ref()?.signature();
+        Some((self.names().display_name(found), signature))
+    }
+
+    fn routines_by_name(&self, schema: Option<&str>, name: &str) -> Vec<(u32, Vec<TypeKind>)> {
+        let found = self.names().routines(schema, name);
+        found.iter().filter_map(|found| Some((found.id, found.routine.as_ref()?.signature()))).collect()
+    }
+
+    fn operator(&self, oid: u32) -> Option<(String, Vec<TypeKind>)> {
+        let found = self.0.catalog.get(oid)?;
+        Some((self.names().display_name(found), found.operator.as_ref()?.operands()))
+    }
+
+    fn operators_by_symbol(&self, schema: Option<&str>, symbol: &str) -> Vec<(u32, Vec<TypeKind>)> {
+        let found = self.names().operators(schema, symbol);
+        found.iter().filter_map(|found| Some((found.id, found.operator.as_ref()?.operands()))).collect()
+    }
+
+    fn labels(&self, oid: u32) -> Option<&EnumLabels> {
+        self.0.catalog.user_type(oid)?.labels()
+    }
+
+    fn fields(&self, oid: u32) -> Option<&[Field]> {
+        let catalog = &self.0.catalog;
+        catalog
+            .user_type(oid)
+            .and_then(|ty| ty.fields())
+            .or_else(|| self.row_type_relation(oid).map(|t| t.row_fields()))
+    }
+}

@@ -1,0 +1,186 @@
+//! Tests that a statement sees a catalog change that another node has just committed (invariant
+//! `catalog-freshness`), even if the statement reads no table rows.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_kv::env::Runtime;
+use cairn_sql::SqlState;
+
+use crate::nodes::{Client, with_nodes};
+use crate::sink::TextSink;
+use crate::world::{RpcFault, TestRuntime};
+
+#[test]
+fn utility_statements_see_remote_ddl() {
+    with_nodes(1, |_, [local, remote]| async move {
+        let (mut admin, mut user) = (Client::new(&local, 1), Client::new(&remote, 1));
+        admin.sql("CREATE TABLE t (a int); INSERT INTO t VALUES (1)").await;
+        admin.sql("CREATE PROCEDURE p() LANGUAGE plpgsql AS $$BEGIN END$$").await;
+        user.sql("CALL p()").await;
+        admin.sql("DROP PROCEDURE p()").await;
+        assert_eq!(user.run("CALL p()").await.unwrap_err().state(), SqlState::UNDEFINED_FUNCTION);
+
+        admin.sql("ALTER TABLE t ADD b int").await;
+        user.sql("CREATE TABLE copied AS SELECT * FROM t").await;
+        assert_eq!(user.sql("SELECT * FROM copied").await, ["1|NULL"]);
+
+        let statements = [
+            "COPY t TO STDOUT",
+            "EXPLAIN ANALYZE SELECT * FROM t",
+            "BEGIN; DECLARE c CURSOR FOR SELECT * FROM t; COMMIT",
+            "PREPARE x AS SELECT a FROM t; EXECUTE x",
+        ];
+        for (number, statement) in statements.into_iter().enumerate() {
+            admin.sql(&format!("ALTER TABLE t ADD c{number} int")).await;
+            user.sql(statement).await;
+        }
+
+        admin.sql("CREATE TABLE fresh (a int)").await;
+        user.sql("DO $$DECLARE x fresh%ROWTYPE; BEGIN END$$").await;
+    });
+}
+
+#[test]
+fn set_constraints_sees_remote_ddl() {
+    with_nodes(1, |_, [local, remote]| async move {
+        Client::new(&local, 1).sql("CREATE TABLE t (a int CONSTRAINT c UNIQUE DEFERRABLE)").await;
+        Client::new(&remote, 1).sql("BEGIN; SET CONSTRAINTS c DEFERRED; COMMIT").await;
+    });
+}
+
+#[test]
+fn show_ranges_sees_remote_ddl() {
+    with_nodes(1, |_, [local, remote]| async move {
+        Client::new(&remote, 1).sql("CREATE TABLE t (a int PRIMARY KEY)").await;
+        assert!(!Client::new(&local, 1).sql("SHOW RANGES FROM TABLE t").await.is_empty());
+    });
+}
+
+#[test]
+fn query_without_tables_sees_remote_ddl() {
+    with_nodes(1, |_, [local, remote]| async move {
+        let (mut admin, mut user) = (Client::new(&local, 1), Client::new(&remote, 1));
+        let function = |n| format!("CREATE OR REPLACE FUNCTION f() RETURNS int LANGUAGE sql AS 'SELECT {n}'");
+        let view = |n| format!("CREATE OR REPLACE VIEW v AS SELECT {n} AS n");
+        admin.sql("CREATE SEQUENCE q").await;
+        for n in [100, 200, 300] {
+            admin.sql(&function(n)).await;
+            assert_eq!(user.sql("SELECT f()").await, [n.to_string()]);
+            admin.sql(&view(n)).await;
+            assert_eq!(user.sql("TABLE v").await, [n.to_string()]);
+            admin.sql(&format!("ALTER SEQUENCE q RESTART {n}")).await;
+            assert_eq!(user.sql("SELECT nextval('q')").await, [n.to_string()]);
+        }
+    });
+}
+
+#[test]
+fn name_type_and_privilege_lookups_see_remote_ddl() {
+    with_nodes(1, |_, [local, remote]| async move {
+        let (mut admin, mut user) = (Client::new(&local, 1), Client::new(&remote, 1));
+        admin.sql("CREATE ROLE ann; CREATE TYPE mood AS ENUM ('sad'); CREATE DOMAIN small AS int").await;
+        admin.sql("CREATE OPERATOR === (LEFTARG = int, RIGHTARG = int, FUNCTION = int4pl)").await;
+        user.sql("PREPARE echo (text) AS SELECT $1").await;
+        for (change, query, expected) in [
+            ("CREATE TABLE t (a int)", "SELECT to_regclass('t')::text", "t"),
+            ("GRANT SELECT ON t TO ann", "SELECT has_table_privilege('ann', 't', 'SELECT')::text", "true"),
+            ("CREATE TABLE u ()", "EXECUTE echo (to_regclass('u')::text)", "u"),
+            ("CREATE TABLE v ()", "SELECT name::text FROM to_regclass('v') AS name", "v"),
+            ("ALTER TYPE mood ADD VALUE 'glad'", "SELECT enum_last(NULL::mood)::text", "glad"),
+        ] {
+            admin.sql(change).await;
+            assert_eq!(user.sql(query).await, [expected], "{query}");
+        }
+        for (change, query, state) in [
+            ("DROP TABLE t", "SELECT 't'::regclass", SqlState::UNDEFINED_TABLE),
+            ("DROP TYPE mood", "SELECT 'mood'::regtype", SqlState::UNDEFINED_OBJECT),
+            ("ALTER DOMAIN small ADD CHECK (VALUE < 5)", "SELECT '7'::small", SqlState::CHECK_VIOLATION),
+            ("DROP OPERATOR === (int, int)", "SELECT 1 === 2", SqlState::UNDEFINED_FUNCTION),
+        ] {
+            user.sql(query).await;
+            admin.sql(change).await;
+            assert_eq!(user.run(query).await.unwrap_err().state(), state, "{query}");
+        }
+    });
+}
+
+#[test]
+fn superuser_check_sees_remote_alter_role() {
+    with_nodes(1, |_, [local, remote]| async move {
+        let (mut admin, mut user) = (Client::new(&local, 1), Client::new(&remote, 1));
+        admin.sql("CREATE ROLE ann").await;
+        user.sql("SET ROLE ann").await;
+        for statement in [
+            "SET session_replication_role = origin",
+            "RESET session_replication_role",
+            "SELECT set_config('session_replication_role', 'origin', false)",
+            "CHECKPOINT",
+        ] {
+            admin.sql("ALTER ROLE ann SUPERUSER").await;
+            user.sql(statement).await;
+            admin.sql("ALTER ROLE ann NOSUPERUSER").await;
+            let refused = user.run(statement).await.unwrap_err();
+            assert_eq!(refused.state(), SqlState::INSUFFICIENT_PRIVILEGE, "{statement}");
+        }
+    });
+}
+
+#[test]
+fn regclass_parameter_sees_remote_ddl() {
+    with_nodes(1, |_, [local, remote]| async move {
+        let (mut admin, mut user) = (Client::new(&local, 1), Client::new(&remote, 1));
+        user.sql("PREPARE named AS SELECT $1::regclass::text").await;
+        admin.sql("CREATE TABLE t ()").await;
+        assert_eq!(user.sql("EXECUTE named ('t')").await, ["t"]);
+
+        admin.sql("CREATE TABLE u ()").await;
+        let mut output = TextSink::default();
+        user.0.bind("", "named", &[], &[Some("u".into())], &[]).await.expect("table exists");
+        user.0.execute("", 0, &mut output).await.expect("runs");
+        user.0.sync(false, &mut output).await.expect("ends");
+        assert_eq!(output.rows, ["u"]);
+    });
+}
+
+#[test]
+fn bind_waiting_for_leaseholder_can_be_canceled() {
+    with_nodes(1, |world, [_near, remote]| async move {
+        let runtime = TestRuntime(Arc::clone(&world.executor));
+        let mut user = Client::new(&remote, 1);
+        user.sql("PREPARE named AS SELECT $1::regclass::text").await;
+        world.rpc.set_default_fault(Some(RpcFault::RequestLost));
+        let (cancel, values) = (user.0.cancel_token(), [Some("pg_class".into())]);
+        let cancels = async {
+            runtime.sleep(Duration::from_millis(10)).await;
+            cancel.cancel();
+            runtime.sleep(Duration::from_millis(10)).await;
+            world.rpc.set_default_fault(None);
+        };
+        let (bound, ()) = futures_util::join!(user.0.bind("", "named", &[], &values, &[]), cancels);
+        assert_eq!(bound.unwrap_err().state(), SqlState::QUERY_CANCELED);
+    });
+}
+
+#[test]
+fn partitioned_node_serves_health_checks_and_pool_resets() {
+    with_nodes(1, |world, [_near, remote]| async move {
+        let mut user = Client::new(&remote, 1);
+        user.sql("PREPARE echo (text) AS SELECT $1").await;
+        world.rpc.set_default_fault(Some(RpcFault::RequestLost));
+        for statement in [
+            "SELECT 1",
+            "SELECT 1 + 1 AS result",
+            "SELECT now(), clock_timestamp(), version(), pg_is_in_recovery(), 'up'::text",
+            "SELECT set_config('application_name', 'pool', false), current_setting('work_mem')",
+            "EXECUTE echo ('up')",
+            "BEGIN; SAVEPOINT s; ROLLBACK TO s; RELEASE s; COMMIT",
+            "BEGIN; ROLLBACK",
+            "SET work_mem = '8MB'; SHOW work_mem; RESET work_mem",
+            "CLOSE ALL; RESET ALL; DEALLOCATE ALL",
+            "SELECT count(*) FROM cairn_internal.ranges",
+        ] {
+            user.sql(statement).await;
+        }
+    });
+}

@@ -1,0 +1,364 @@
+//! Routing and snapshots for transactions that involve several shards ([`crate::shards`]).
+//!
+//! A transaction has one [`ParticipantState`] per shard, with its locks and reads there. The
+//! current one is stored inline in [`Txn`]. Each operation first routes to the shard that owns its
+//! key, which costs one flag check while the cluster has a single shard.
+//!
+//! # Snapshots
+//!
+//! No leaseholder knows of all commits. A snapshot is therefore used at a shard only if it is
+//! *valid* there: it is above a reading of that leaseholder's clock taken after the transaction
+//! (under READ COMMITTED, the statement) began. It then contains every commit to that shard that
+//! was acknowledged earlier, so reads need no uncertainty interval.
+//!
+//! - SERIALIZABLE acquires its snapshot at the first leaseholder, together with the first read. At
+//!   each further shard it gets a new timestamp and refreshes its earlier reads up to it. If it has
+//!   only taken locks so far, the timestamp comes with the next lock. It can also request a global
+//!   snapshot ([`Txn::fix_snapshot`]).
+//! - The other levels cannot move a snapshot once it has been used. They acquire a *global*
+//!   snapshot, which is above the clocks of all leaseholders. Single-row statements under READ
+//!   COMMITTED are exempt.
+//! - For a statement planned without table locks, each leaseholder that issues a timestamp also
+//!   checks its catalog version ([`super::catalog`]).
+//!
+//! # Global snapshots with unavailable shards
+//!
+//! The gateway asks all leaseholders concurrently, but waits only for the maximum clock offset. No
+//! hybrid clock is ahead of all wall clocks, so after that time every clock has passed what any
+//! clock showed at the start. The current participant can then issue the timestamp alone, under its
+//! own catalog version. An unavailable shard thus delays unrelated transactions by that time, but
+//! does not fail them. Leases rely on the same bound (invariants `liveness-support`,
+//! `clock-bound`).
+//!
+//! None of this depends on the gateway's range cache being current. Each response states whether
+//! other shards exist and when this shard last gained keys ([`super::there`]).
+//!
+//! # Guarantees
+//!
+//! Transactions are serializable. Real-time order is preserved between transactions that share a
+//! key or a gateway, but not between others.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cairn_kv::{Timestamp, injected};
+use cairn_raft::{RangeId, Ranges};
+use futures_util::future::join_all;
+
+use super::held_locks::HeldLocks;
+use super::participant::{Participant, RequestContext};
+use super::read_set::ReadSet;
+use crate::leaseholder::admit::unless_canceled;
+use crate::leaseholder::snapshot_registry::SnapshotPin;
+use crate::{Isolation, Scan, Txn, TxnError};
+
+/// A transaction's state at a shard other than its current one.
+pub(crate) struct ParticipantState {
+    pub(crate) shard_id: RangeId,
+    pub(crate) participant: Participant,
+    /// Whether the transaction's snapshot may be used at this shard.
+    pub(crate) is_snapshot_valid: bool,
+    pub(crate) pin: Option<SnapshotPin>,
+    pub(crate) locks: HeldLocks,
+    pub(crate) earlier_reads: ReadSet,
+    pub(crate) reads: ReadSet,
+}
+
+/// A borrow of the state at any shard, current or not.
+pub(crate) struct ParticipantRef<'a> {
+    pub(crate) shard_id: RangeId,
+    pub(crate) participant: &'a mut Participant,
+    pub(crate) locks: &'a mut HeldLocks,
+    pub(crate) earlier_reads: &'a mut ReadSet,
+    pub(crate) reads: &'a mut ReadSet,
+}
+
+impl ParticipantState {
+    fn new(txn: &Txn, shard_id: RangeId) -> ParticipantState {
+        let (db, options) = (&txn.db, &txn.options);
+        // A global snapshot is valid even at a shard that was split off after it was acquired.
+        let is_snapshot_valid = txn.is_snapshot_global() || options.as_of.is_some();
+        ParticipantState {
+            shard_id,
+            participant: Participant::at(db.shard(shard_id).target(), db, options),
+            is_snapshot_valid,
+            pin: None,
+            locks: HeldLocks::default(),
+            earlier_reads: ReadSet::default(),
+            reads: ReadSet::default(),
+        }
+    }
+
+    /// Returns whether the transaction has no state at this shard.
+    fn is_idle(&self) -> bool {
+        self.has_no_dependencies() && self.pin.is_none() && !self.participant.has_begun()
+    }
+
+    /// Returns whether the transaction has neither locks nor reads at this shard.
+    pub(crate) fn has_no_dependencies(&self) -> bool {
+        self.locks.iter().next().is_none() && self.reads.is_empty() && self.earlier_reads.is_empty()
+    }
+}
+
+impl Txn {
+    /// Returns whether the snapshot must be above the clocks of all leaseholders.
+    pub(crate) fn needs_global_snapshot(&self) -> bool {
+        (self.options.isolation != Isolation::Serializable || self.is_snapshot_fixed) && !self.is_single_row
+    }
+
+    /// Returns whether the snapshot can be used unchanged at every shard.
+    pub(crate) fn is_snapshot_global(&self) -> bool {
+        self.needs_global_snapshot() || injected!(self.db.faults(), one_clock)
+    }
+
+    /// Makes the shard that owns `key` the current participant.
+    #[inline]
+    pub(crate) fn route_to_key(&mut self, key: &[u8]) -> Result<(), TxnError> {
+        if self.db.is_multi_shard() { self.route_for_access(self.db.shard_id_of(key)) } else { Ok(()) }
+    }
+
+    /// Like [`Txn::route_to_shard`], but also invalidates the snapshot if the shard has since
+    /// gained keys from a shard whose clock may have been ahead.
+    fn route_for_access(&mut self, shard_id: RangeId) -> Result<(), TxnError> {
+        self.route_to_shard(shard_id)?;
+        let may_miss = !self.needs_snapshot && !self.is_snapshot_global() && self.options.as_of.is_none();
+        if may_miss {
+            let (known, read_ts) = (self.db.store().cached_ranges(), self.read_ts);
+            // Moving the snapshot can fail, so do it only if this particular shard has gained keys.
+            if read_ts <= known.last_reassigned_at()
+                && known
+                    .iter()
+                    .any(|range| range.lease_range() == shard_id && read_ts.0 <= range.reassigned_at)
+            {
+                self.is_snapshot_valid = false;
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes the given shard the current participant.
+    pub(crate) fn route_to_shard(&mut self, shard_id: RangeId) -> Result<(), TxnError> {
+        if shard_id == self.shard_id {
+            return Ok(());
+        }
+        let at = self.other_participants.iter().position(|state| state.shard_id == shard_id).unwrap_or_else(
+            || {
+                self.other_participants.push(ParticipantState::new(self, shard_id));
+                self.other_participants.len() - 1
+            },
+        );
+        self.swap_participant(at);
+        if self.other_participants[at].is_idle() {
+            self.other_participants.swap_remove(at);
+        }
+        if self.pin.is_none() && !self.needs_snapshot {
+            let read_ts = self.read_ts;
+            let pin = self.snapshot_registry().pin_at(read_ts);
+            self.pin = Some(pin.map_err(|threshold| TxnError::SnapshotTooOld { read_ts, threshold })?);
+        }
+        Ok(())
+    }
+
+    /// Exchanges the current participant with `other_participants[at]`.
+    pub(crate) fn swap_participant(&mut self, at: usize) {
+        let state = &mut self.other_participants[at];
+        std::mem::swap(&mut self.shard_id, &mut state.shard_id);
+        std::mem::swap(&mut self.participant, &mut state.participant);
+        std::mem::swap(&mut self.is_snapshot_valid, &mut state.is_snapshot_valid);
+        std::mem::swap(&mut self.pin, &mut state.pin);
+        std::mem::swap(&mut self.locks, &mut state.locks);
+        std::mem::swap(&mut self.earlier_reads, &mut state.earlier_reads);
+        std::mem::swap(&mut self.reads, &mut state.reads);
+    }
+
+    /// Returns the request context and all participants, the current one first.
+    pub(crate) fn all_participants(&mut self) -> (RequestContext<'_>, Vec<ParticipantRef<'_>>) {
+        let ctx = RequestContext {
+            db: &self.db,
+            options: &self.options,
+            intents: self.intents.as_deref(),
+            seq: self.read_seq,
+            expected_catalog: None,
+            is_skip_locked_scan: false,
+            needs_global_snapshot: self.needs_global_snapshot(),
+        };
+        let current = ParticipantRef {
+            shard_id: self.shard_id,
+            participant: &mut self.participant,
+            locks: &mut self.locks,
+            earlier_reads: &mut self.earlier_reads,
+            reads: &mut self.reads,
+        };
+        let others = self.other_participants.iter_mut().map(|state| ParticipantRef {
+            shard_id: state.shard_id,
+            participant: &mut state.participant,
+            locks: &mut state.locks,
+            earlier_reads: &mut state.earlier_reads,
+            reads: &mut state.reads,
+        });
+        (ctx, std::iter::once(current).chain(others).collect())
+    }
+
+    /// Routes to the shard in which `scan` starts, and returns the part of the scan within it.
+    /// Returns `None` in a single-shard cluster.
+    pub(crate) fn route_scan(&mut self, scan: &Scan) -> Result<Option<Scan>, TxnError> {
+        if !self.db.is_multi_shard() {
+            return Ok(None);
+        }
+        let (shard_id, part) = self.db.first_scan_part(scan);
+        self.route_for_access(shard_id)?;
+        Ok(Some(part))
+    }
+
+    /// Returns the longest prefix of `keys` that belongs to the given shard.
+    pub(crate) fn prefix_in_shard<'k>(&self, keys: &'k [Bytes], shard_id: RangeId) -> &'k [Bytes] {
+        if !self.db.is_multi_shard() {
+            return keys;
+        }
+        let others = keys.iter().position(|key| self.db.shard_id_of(key) != shard_id);
+        &keys[..others.unwrap_or(keys.len())]
+    }
+
+    /// Acquires the snapshot, or advances it until it is valid at the current participant.
+    pub(crate) async fn acquire_multi_shard_snapshot(&mut self) -> Result<Timestamp, TxnError> {
+        self.ensure_pinned().await?;
+        let ts = self.get_shard_timestamp(self.needs_global_snapshot()).await?;
+        if self.needs_snapshot {
+            self.adopt_snapshot(ts)?;
+            if self.needs_global_snapshot() {
+                self.pin_at_all_shards()?;
+            }
+        } else {
+            self.refresh_all_participants(ts).await?;
+        }
+        self.is_snapshot_valid = true;
+        Ok(ts)
+    }
+
+    /// Pins a snapshot that cannot move at all shards, because any of them may be read much later.
+    fn pin_at_all_shards(&mut self) -> Result<(), TxnError> {
+        let current = self.shard_id;
+        for shard in self.db.shards() {
+            self.route_to_shard(shard.id)?;
+        }
+        self.route_to_shard(current)
+    }
+
+    /// Makes the snapshot global, so that it never has to move for another shard. Used if the
+    /// snapshot is exported or the transaction must not fail. An existing snapshot is first
+    /// advanced above the clocks of all leaseholders.
+    pub async fn fix_snapshot(&mut self) -> Result<(), TxnError> {
+        let may_move = !self.needs_snapshot && !self.is_snapshot_global() && self.options.as_of.is_none();
+        if may_move && self.db.is_multi_shard() {
+            let ts = self.get_shard_timestamp(true).await?;
+            self.refresh_all_participants(ts).await?;
+            self.pin_at_all_shards()?;
+            self.other_participants.iter_mut().for_each(|state| state.is_snapshot_valid = true);
+            self.is_snapshot_valid = true;
+        }
+        self.is_snapshot_fixed = true;
+        Ok(())
+    }
+
+    /// Like [`Txn::fix_snapshot`], but does nothing if a snapshot exists already, and so cannot
+    /// fail.
+    pub fn fix_first_snapshot(&mut self) {
+        self.is_snapshot_fixed |= self.needs_snapshot;
+    }
+
+    /// Returns a timestamp above the clock of the current participant, or of all leaseholders if
+    /// `is_global`.
+    pub(crate) async fn get_shard_timestamp(&self, is_global: bool) -> Result<Timestamp, TxnError> {
+        if is_global {
+            let store = self.db.store();
+            let mut offset = store.env().runtime.sleep(store.max_offset());
+            // The spans cover all keys, so a request fails if there is a shard unknown to this
+            // node.
+            let all = |known: &Ranges| with_spans(known, known.lease_ranges().iter().copied());
+            tokio::select! {
+                biased;
+                ts = self.get_max_timestamp(all) => match ts {
+                    Err(TxnError::Retry { .. }) => unless_canceled(&self.options.cancel, offset).await?,
+                    ts => return ts,
+                },
+                () = &mut offset => {}
+            }
+        }
+        self.get_max_timestamp(|_| vec![(self.shard_id, Vec::new())]).await
+    }
+
+    /// Returns a timestamp above the clocks of the leaseholders of `keys`, which must not be empty.
+    pub(crate) async fn get_timestamp_for_keys(&self, keys: &[Bytes]) -> Result<Timestamp, TxnError> {
+        self.get_max_timestamp(|known| {
+            let shard_id_of =
+                |key: &Bytes| known.find(key).expect("the range cache covers all keys").lease_range();
+            with_spans(known, keys.iter().map(shard_id_of).collect::<BTreeSet<_>>())
+        })
+        .await
+    }
+
+    /// Returns the highest timestamp from the shards that `chosen` selects from the range cache.
+    async fn get_max_timestamp(
+        &self,
+        chosen: impl Fn(&Ranges) -> Vec<TimestampSource>,
+    ) -> Result<Timestamp, TxnError> {
+        let (db, cancel, expected) = (&self.db, &self.options.cancel, self.expected_catalog);
+        loop {
+            let known = db.store().cached_ranges();
+            let requests = chosen(&known).into_iter().map(|(shard_id, keys)| async move {
+                let expected = expected.map(|planned| db.expected_version_at(shard_id, planned));
+                db.shard(shard_id).get_timestamp(db.node, keys, expected, cancel).await
+            });
+            let ts: Result<Vec<Timestamp>, TxnError> = join_all(requests).await.into_iter().collect();
+            if matches!(ts, Err(TxnError::Retry { .. })) && !Arc::ptr_eq(&known, &db.store().cached_ranges())
+            {
+                continue;
+            }
+            // Avoid failing if possible, since the client may have received rows. Usually the
+            // catalog is unchanged, and the shard only has a new lease or was not contacted before.
+            let is_stale = matches!(ts, Err(TxnError::StaleCatalog));
+            if !is_stale || Some(unless_canceled(cancel, db.fetch_catalog_version()).await??) != expected {
+                return Ok(ts?.into_iter().max().expect("at least one shard was asked"));
+            }
+        }
+    }
+
+    /// Advances the snapshot to `upto`, provided that no read at any shard has changed up to there.
+    pub(crate) async fn refresh_all_participants(&mut self, upto: Timestamp) -> Result<(), TxnError> {
+        let after = self.read_ts;
+        let (ctx, participants) = self.all_participants();
+        let reads: Vec<_> = participants
+            .into_iter()
+            .map(|state| (state.participant, [state.earlier_reads, state.reads]))
+            .collect();
+        refresh_all(&ctx, reads, (after, upto)).await?;
+        self.read_ts = upto;
+        Ok(())
+    }
+}
+
+/// Refreshes the reads at all participants. Does so concurrently, because this happens for every
+/// further shard that a transaction reads.
+async fn refresh_all<const N: usize>(
+    ctx: &RequestContext<'_>,
+    all: Vec<(&mut Participant, [&mut ReadSet; N])>,
+    span: (Timestamp, Timestamp),
+) -> Result<(), TxnError> {
+    let mut refreshes = Vec::new();
+    for (participant, reads) in all {
+        if reads.iter().any(|reads| !reads.is_empty()) {
+            refreshes.push(participant.refresh(ctx, reads, span));
+        }
+    }
+    join_all(refreshes).await.into_iter().collect()
+}
+
+/// A shard to ask for a timestamp, and the spans that it must own.
+type TimestampSource = (RangeId, Vec<(Bytes, Bytes)>);
+
+/// Pairs shards with their spans. Both must come from the same version of the range cache, or the
+/// keys of a shard that was just merged away would be in no request.
+fn with_spans(known: &Ranges, shard_ids: impl IntoIterator<Item = RangeId>) -> Vec<TimestampSource> {
+    shard_ids.into_iter().map(|shard_id| (shard_id, known.shard_spans(shard_id))).collect()
+}

@@ -1,0 +1,426 @@
+//! MVCC garbage collection and VACUUM.
+//!
+//! Compactions drop old versions, tombstones and commit markers below replicated thresholds
+//! ([`cairn_kv::thresholds`]) (invariants `tombstone-threshold`, `gc-threshold`). This module
+//! raises the thresholds and triggers compactions. A leaseholder raises the thresholds of all its
+//! ranges together, but skips ranges that have nothing to collect.
+//!
+//! Once a threshold has been proposed, nothing may commit at or below it. [`stop_commits_until`]
+//! ensures this.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_kv::Timestamp;
+use cairn_kv::effects::{ClearSpan, EFFECTS_FORMAT, Effects, ThresholdUpdate};
+use cairn_kv::encoding::prefix_end;
+use cairn_kv::engine::{Cf, Engine};
+use cairn_kv::env;
+use cairn_kv::thresholds::{self, Thresholds};
+use cairn_kv::version::{self, physical_end};
+use cairn_raft::SplitReason;
+use cairn_raft::command::RangeDescriptor;
+use futures_util::future::join_all;
+
+use crate::closed_timestamp::stop_commits_until;
+use crate::gateway::snapshots::MAX_REPORT_DELAY;
+use crate::leaseholder::admit::unless_canceled;
+use crate::leaseholder::last_write::INDEX_PREFIX_LEN;
+use crate::leaseholder::lifecycle::next_tick;
+use crate::leaseholder::propose::store_unavailable;
+use crate::leaseholder::{Leaseholder, OwnWrites};
+use crate::{CancelToken, DbConfig, TxnError};
+
+/// Minimum number of reclaimable SST bytes that justifies a compaction. A compaction rewrites the
+/// SST files at both ends of the span in full, up to 64 MiB each.
+const MIN_COMPACTION_BYTES: u64 = 1 << 20;
+
+/// How often the background task checks whether a threshold is due to rise.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Background task that keeps each threshold at its configured lag while there is garbage to
+/// collect. Ends with the lease.
+pub async fn raise_thresholds(leaseholder: Weak<Leaseholder>, config: DbConfig) {
+    let mut raised = None;
+    while let Some(leaseholder) = next_tick(CHECK_INTERVAL, &leaseholder).await {
+        let current = *raised.get_or_insert_with(|| leaseholder.store.thresholds());
+        match raise_due(&leaseholder, &config, current).await {
+            Ok(now) => raised = Some(current.max(now)),
+            Err(error) => tracing::warn!(%error, "failed to raise the GC thresholds"),
+        }
+    }
+}
+
+/// Raises the thresholds that are due, and returns the new values.
+///
+/// A threshold moves in steps of at least a quarter of its lag. It stops once it has passed the
+/// last commit, so an idle node writes nothing.
+async fn raise_due(
+    leaseholder: &Arc<Leaseholder>,
+    config: &DbConfig,
+    current: Thresholds,
+) -> Result<Thresholds, TxnError> {
+    let last_commit = leaseholder.last_commit();
+    let at = |now: Timestamp| {
+        let step = |current: Timestamp, lag: u64| {
+            let target = now.sub_micros(lag);
+            let due = current < last_commit && target >= current.add_micros((lag / 4).max(1_000_000));
+            if due { target } else { Timestamp::ZERO }
+        };
+        Thresholds {
+            // Even without retention, snapshots on other nodes need time to be announced.
+            gc: step(current.gc, config.gc_ttl_micros.max(MAX_REPORT_DELAY.as_micros() as u64)),
+            tombstone: step(current.tombstone, config.tombstone_lag_micros),
+            marker: step(current.marker, config.marker_lag_micros),
+        }
+    };
+    let wall = leaseholder.store.env().clock.wall_micros();
+    if at(Timestamp::from_micros(wall)) == Thresholds::default() {
+        return Ok(Thresholds::default());
+    }
+    // The clock must be ahead of every threshold, so that later writes get timestamps above it.
+    let now = leaseholder.store.now().await.map_err(store_unavailable)?;
+    raise(leaseholder, at(now), &[(Bytes::new(), Bytes::new())]).await
+}
+
+/// Raises the thresholds of the ranges that overlap `spans` and have something to collect. The GC
+/// threshold does not pass the oldest open snapshot. Returns the thresholds reached.
+async fn raise(
+    leaseholder: &Arc<Leaseholder>,
+    target: Thresholds,
+    spans: &[(Bytes, Bytes)],
+) -> Result<Thresholds, TxnError> {
+    let gc = if target.gc.is_zero() {
+        Timestamp::ZERO
+    } else {
+        leaseholder.snapshots.raise_gc_threshold(target.gc)
+    };
+    leaseholder.raise_gc_threshold(gc);
+    stop_commits_until(leaseholder, gc.max(target.tombstone)).await?;
+    let (lease, target) = (leaseholder.lease()?, Thresholds { gc, ..target });
+    let mut ranges = leaseholder
+        .store
+        .gc_candidates(leaseholder.shard_id, lease, target)
+        .await
+        .map_err(store_unavailable)?;
+    ranges.retain(|range| overlaps_any(range, spans));
+    raise_ranges(leaseholder, target, &ranges).await?;
+    Ok(target)
+}
+
+fn overlaps_any(range: &RangeDescriptor, spans: &[(Bytes, Bytes)]) -> bool {
+    spans.iter().any(|(start, end)| {
+        let span = RangeDescriptor { start: start.clone(), end: end.clone(), ..RangeDescriptor::default() };
+        range.overlaps(&span)
+    })
+}
+
+async fn raise_ranges(
+    leaseholder: &Arc<Leaseholder>,
+    to: Thresholds,
+    ranges: &[Arc<RangeDescriptor>],
+) -> Result<(), TxnError> {
+    let (lease, no_cancel) = (leaseholder.lease()?, CancelToken::default());
+    let raised = ranges.iter().map(|range| {
+        let (gc, tombstone, marker) = (to.gc.0, to.tombstone.0, to.marker.0);
+        let thresholds = Some(ThresholdUpdate { gc, tombstone, marker, start: range.start.clone() });
+        let effects = Effects { format: EFFECTS_FORMAT, thresholds, ..Effects::default() };
+        leaseholder.propose(lease, effects, None, &no_cancel)
+    });
+    // Proposed concurrently, the commands share a few log records.
+    join_all(raised).await.into_iter().collect()
+}
+
+/// Vacuums `spans`, keeping the history of the last `retention_micros`. Cancellation skips the
+/// spans that have not been started.
+pub async fn collect(
+    leaseholder: &Arc<Leaseholder>,
+    spans: &[(Bytes, Bytes)],
+    retention_micros: u64,
+    cancel: &CancelToken,
+) -> Result<(), TxnError> {
+    let store = &leaseholder.store;
+    let now = store.now().await.map_err(store_unavailable)?;
+    let is_multi_shard = !leaseholder.owns_span(b"", b"");
+    let upto = if is_multi_shard { now.sub_micros(MAX_REPORT_DELAY.as_micros() as u64) } else { now };
+    let upto = upto.min(now.sub_micros(retention_micros));
+    // Commit markers keep their lag: resends do not know of VACUUM.
+    let target = Thresholds { gc: upto, tombstone: now, marker: Timestamp::ZERO };
+    let raised = unless_canceled(cancel, raise(leaseholder, target, spans)).await??;
+    // Finding garbage means scanning the whole span, so skip spans not written since the last
+    // VACUUM.
+    let is_dirty =
+        |(start, _): &&(Bytes, Bytes)| !leaseholder.compactions.lock().is_clean(leaseholder, start);
+    let spans: Vec<(Bytes, Bytes)> = spans.iter().filter(is_dirty).cloned().collect();
+    let scanned = spans.clone();
+    let scan = move |engine: &dyn Engine| {
+        let found = scanned.into_iter().map(|(start, end)| {
+            let has_history = has_history(engine, &start, &end)?;
+            Ok(GarbageStats { has_dead: has_dead_data(engine, &start, &end)?, has_history, start, end })
+        });
+        found.collect::<cairn_kv::Result<Vec<_>>>()
+    };
+    let mut found = unless_canceled(cancel, with_engine(leaseholder, "garbage scan", scan)).await??;
+    found.retain(|span| span.has_dead || span.has_history);
+    if !found.is_empty() {
+        unless_canceled(cancel, flush(leaseholder)).await??;
+    }
+    for GarbageStats { start, end, has_dead, has_history } in found {
+        let work = move |engine: &dyn Engine| {
+            // Check again: overwritten values count towards the SST size only after the flush.
+            if has_dead || has_dead_data(engine, &start, &end)? {
+                engine.compact(Cf::Data, &start, &end)?;
+            }
+            if has_history { engine.compact(Cf::History, &start, &end) } else { Ok(()) }
+        };
+        unless_canceled(cancel, with_engine(leaseholder, "vacuum", work)).await??;
+    }
+    // If an open snapshot held the threshold back, the spans are not clean yet.
+    if raised.gc >= upto {
+        leaseholder.compactions.lock().mark_clean(&spans, upto);
+    }
+    Ok(())
+}
+
+/// The kinds of garbage that VACUUM found in a span.
+struct GarbageStats {
+    start: Bytes,
+    end: Bytes,
+    has_dead: bool,
+    has_history: bool,
+}
+
+/// Returns whether the span contains superseded versions.
+fn has_history(engine: &dyn Engine, start: &[u8], end: &[u8]) -> cairn_kv::Result<bool> {
+    let mut iter = engine.iter(Cf::History, start, &physical_end(end))?;
+    iter.seek_to_first();
+    iter.status()?;
+    Ok(iter.valid())
+}
+
+/// Returns whether the span has enough garbage to justify a compaction, which rewrites all of it.
+/// That is the case if at least 1 key in 20 is deleted, or if the (compressed) SST files are
+/// clearly larger than the live data.
+fn has_dead_data(engine: &dyn Engine, start: &[u8], end: &[u8]) -> cairn_kv::Result<bool> {
+    let mut iter = engine.iter(Cf::Data, start, end)?;
+    let (mut keys, mut dead, mut live_bytes) = (0_u64, 0_u64, 0_u64);
+    iter.seek_to_first();
+    while let Some((key, value)) = iter.entry() {
+        keys += 1;
+        if version::header(key, value)?.tombstone {
+            dead += 1;
+        } else {
+            live_bytes += (key.len() + value.len()) as u64;
+        }
+        iter.next();
+    }
+    iter.status()?;
+    let table_bytes = engine.approximate_size(Cf::Data, start, end)?;
+    Ok(dead > 0 && dead * 20 >= keys || table_bytes > live_bytes + MIN_COMPACTION_BYTES)
+}
+
+/// Irreversibly removes everything in `spans` (see [`ClearSpan`]). Their objects were dropped at or
+/// below `dropped_at`, which the GC threshold known to the caller has passed.
+pub async fn clear(
+    leaseholder: &Arc<Leaseholder>,
+    spans: &[(Bytes, Bytes)],
+    dropped_at: Timestamp,
+) -> Result<(), TxnError> {
+    // The caller may have seen another shard's threshold, while a snapshot here is still older.
+    let threshold = leaseholder.snapshots.raise_gc_threshold(dropped_at);
+    if threshold < dropped_at {
+        return Err(TxnError::Unavailable("cannot remove the data: an open snapshot still reads it".into()));
+    }
+    leaseholder.raise_gc_threshold(threshold);
+    drop_boundaries(leaseholder, spans).await?;
+    // Wait for commits that are still applying or resolving their writes in these spans.
+    let now = leaseholder.store.now().await.map_err(store_unavailable)?;
+    let (no_cancel, engine, mut clears) = (CancelToken::default(), leaseholder.engine(), Vec::new());
+    for (start, end) in spans {
+        while let Err(obstacle) =
+            leaseholder.admit_span(start, end, (now, Timestamp::ZERO), OwnWrites::default())
+        {
+            leaseholder.wait_for(obstacle, now, &no_cancel).await?;
+        }
+        // Skip empty spans. Each cleared span slows down nearby reads, and most tables dropped by a
+        // test suite never had a row.
+        if has_versions(engine, start, end)? {
+            clears.push((start.clone(), end.clone()));
+        }
+    }
+    if clears.is_empty() {
+        return Ok(());
+    }
+    // Replicate the threshold first. So far only this leaseholder may know that the old data is
+    // unreadable, and followers rely on the thresholds stored in each range.
+    let (gc, mut ranges) = (leaseholder.gc_threshold(), Vec::new());
+    stop_commits_until(leaseholder, gc).await?;
+    for range in leaseholder.store.ranges().iter().filter(|range| overlaps_any(range, &clears)) {
+        if thresholds::read_for_range(engine, &range.start)?.gc < gc {
+            ranges.push(Arc::clone(range));
+        }
+    }
+    raise_ranges(leaseholder, Thresholds { gc, ..Thresholds::default() }, &ranges).await?;
+    let spans = clears.iter().map(|(start, end)| ClearSpan { start: start.clone(), end: end.clone() });
+    let effects = Effects { format: EFFECTS_FORMAT, clears: spans.collect(), ..Effects::default() };
+    let lease = leaseholder.lease()?;
+    leaseholder.propose(lease, effects, None, &no_cancel).await?;
+    leaseholder.slots.record_span_write();
+    for (start, end) in &clears {
+        let size = |cf| engine.approximate_size(cf, start, end);
+        // Leave small spans to the next regular compaction.
+        if size(Cf::Data)? + size(Cf::History)? >= MIN_COMPACTION_BYTES {
+            compact(leaseholder, start, end).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Releases the manual split points within `spans`, so that their ranges and shards can be merged
+/// ([`crate::sizing`]).
+async fn drop_boundaries(leaseholder: &Leaseholder, spans: &[(Bytes, Bytes)]) -> Result<(), TxnError> {
+    let ranges = leaseholder.store.ranges();
+    for range in ranges.iter() {
+        let is_within = spans.iter().any(|(start, end)| version::in_span(&range.start, start, end));
+        if is_within && range.split_reason() == SplitReason::Manual {
+            drop_boundary(leaseholder, &range.start).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Releases the split point at `at`, if there is one.
+pub async fn drop_boundary(leaseholder: &Leaseholder, at: &Bytes) -> Result<(), TxnError> {
+    leaseholder.store.set_split_reason(at, SplitReason::Dropped).await.map(|_| ()).map_err(store_unavailable)
+}
+
+/// Returns whether the span contains any version, current or superseded.
+pub(crate) fn has_versions(engine: &dyn Engine, start: &[u8], end: &[u8]) -> cairn_kv::Result<bool> {
+    let mut rows = engine.iter(Cf::Data, start, end)?;
+    rows.seek_to_first();
+    rows.status()?;
+    Ok(rows.valid() || has_history(engine, start, end)?)
+}
+
+/// Number of dead entries that one scan chunk may skip before it triggers a compaction.
+const MAX_SKIPPED: u64 = 10_000;
+
+/// Maximum number of spans for which the last scan-triggered compaction is remembered.
+const MAX_COMPACTED_SPANS: usize = 256;
+
+/// Maximum number of spans (one per index) for which the last VACUUM is remembered.
+const MAX_CLEAN_SPANS: usize = 4096;
+
+/// Remembers recent compactions and vacuums, to avoid repeating them.
+#[derive(Default)]
+pub struct CompactionTracker {
+    /// Whether a scan-triggered compaction is running. Further requests are dropped; a later scan
+    /// repeats them.
+    is_compacting: bool,
+    /// The threshold at the last scan-triggered compaction, by start key. Another compaction is
+    /// useless until the threshold rises.
+    compacted: BTreeMap<Bytes, Timestamp>,
+    /// Spans that VACUUM left free of garbage: the end key and the time, by start key.
+    cleaned: BTreeMap<Bytes, (Bytes, Timestamp)>,
+}
+
+impl CompactionTracker {
+    fn mark_clean(&mut self, spans: &[(Bytes, Bytes)], now: Timestamp) {
+        if self.cleaned.len() >= MAX_CLEAN_SPANS {
+            self.cleaned.clear();
+        }
+        self.cleaned.extend(spans.iter().map(|(start, end)| (start.clone(), (end.clone(), now))));
+    }
+
+    /// Notes that new entries starting at `first` are about to be loaded at `ts`. If the table or
+    /// index contains nothing else, it counts as clean and VACUUM skips it.
+    pub fn note_load(
+        &mut self,
+        leaseholder: &Leaseholder,
+        first: &[u8],
+        ts: Timestamp,
+    ) -> Result<(), TxnError> {
+        let Some(start) = first.get(..INDEX_PREFIX_LEN) else { return Ok(()) };
+        let end = Bytes::from(prefix_end(start));
+        let (is_clean, when) = match self.cleaned.get(start) {
+            Some((_, when)) => (leaseholder.last_writes.is_unwritten(start, &end, *when), *when),
+            None => {
+                let mut rows = leaseholder.engine().iter(Cf::Data, start, &end)?;
+                rows.seek_to_first();
+                rows.status()?;
+                (!rows.valid() && !has_history(leaseholder.engine(), start, &end)?, ts)
+            }
+        };
+        if is_clean {
+            self.mark_clean(&[(Bytes::copy_from_slice(start), end)], when.max(ts));
+        }
+        Ok(())
+    }
+
+    /// Returns whether the span that starts at `start` has not been written since it was last
+    /// vacuumed.
+    fn is_clean(&self, leaseholder: &Leaseholder, start: &Bytes) -> bool {
+        let cleaned = self.cleaned.get(start);
+        cleaned.is_some_and(|(end, when)| leaseholder.last_writes.is_unwritten(start, end, *when))
+    }
+}
+
+/// Reports that a scan skipped `skipped` dead entries in `[start, end)`. If there were many,
+/// flushes and compacts the span in the background. The engine itself rarely compacts spans that
+/// are no longer written.
+pub fn report_dead_entries(leaseholder: &Arc<Leaseholder>, start: &[u8], end: &[u8], skipped: u64) {
+    if skipped <= MAX_SKIPPED {
+        return;
+    }
+    let thresholds = leaseholder.store.thresholds();
+    let threshold = thresholds.gc.max(thresholds.tombstone);
+    let (start, end) = (Bytes::copy_from_slice(start), Bytes::copy_from_slice(end));
+    {
+        let mut tracker = leaseholder.compactions.lock();
+        if tracker.is_compacting || tracker.compacted.get(&start).is_some_and(|swept| *swept >= threshold) {
+            return;
+        }
+        if tracker.compacted.len() >= MAX_COMPACTED_SPANS {
+            tracker.compacted.clear();
+        }
+        tracker.is_compacting = true;
+        tracker.compacted.insert(start.clone(), threshold);
+    }
+    let sweeper = Arc::clone(leaseholder);
+    let task = async move {
+        if let Err(error) = compact(&sweeper, &start, &end).await {
+            tracing::warn!(%error, "failed to compact a span with many dead entries");
+        }
+        sweeper.compactions.lock().is_compacting = false;
+    };
+    leaseholder.store.env().runtime.spawn("compaction for a scan", Box::pin(task));
+}
+
+/// Flushes and compacts `[start, end)` to reclaim disk space.
+async fn compact(leaseholder: &Arc<Leaseholder>, start: &[u8], end: &[u8]) -> Result<(), TxnError> {
+    flush(leaseholder).await?;
+    for cf in [Cf::Data, Cf::History] {
+        let (start, end) = (Bytes::copy_from_slice(start), Bytes::copy_from_slice(end));
+        let work = move |engine: &dyn Engine| engine.compact(cf, &start, &end);
+        with_engine(leaseholder, "compaction", work).await?;
+    }
+    Ok(())
+}
+
+/// Flushes the engine. Compaction filters may only use thresholds that have been flushed.
+async fn flush(leaseholder: &Arc<Leaseholder>) -> Result<(), TxnError> {
+    leaseholder.store.flush().await.map_err(|error| TxnError::Unavailable(error.to_string()))
+}
+
+/// Runs a long engine operation on a blocking thread. Dropping the future does not stop it.
+async fn with_engine<T: Send + 'static>(
+    leaseholder: &Arc<Leaseholder>,
+    name: &'static str,
+    work: impl FnOnce(&dyn Engine) -> cairn_kv::Result<T> + Send + 'static,
+) -> Result<T, TxnError> {
+    let engine = Arc::clone(leaseholder.store.engine());
+    let runtime = &*leaseholder.store.env().runtime;
+    Ok(env::blocking(runtime, name, move || work(&*engine)).await?)
+}

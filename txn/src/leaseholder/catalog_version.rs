@@ -1,0 +1,235 @@
+//! Catalog versions: how a gateway checks that its cached catalog is current.
+//!
+//! The leaseholder counts each node's commits to the catalog span. A gateway's version is the sum
+//! of the *other* nodes' counts, since it knows of its own commits.
+//!
+//! A catalog commit is in flight from before its timestamp is chosen until it is applied or has
+//! failed, and is then counted in either case. It always takes a new timestamp, never its
+//! transaction's snapshot. Suppose that, after a snapshot was acquired, no other node's commit is
+//! in flight and the count is the one that the gateway knows. Then every later catalog commit by
+//! another node is above that snapshot.
+//!
+//! The catalog belongs to the first shard. The leaseholders of other shards count the commits of
+//! which they are notified ([`crate::gateway::catalog`]).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bytes::Bytes;
+use cairn_kv::Timestamp;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use super::Leaseholder;
+use super::commit::leaseholder_changed;
+use crate::gateway::held_locks::{HeldLock, HeldLocks};
+use crate::wire::{NodeId, NotifyCatalogRequest, WireCatalogVersion};
+use crate::{CancelToken, TxnError};
+
+/// Identifies the set of catalog commits by other gateways. If it is unchanged, a gateway's cached
+/// catalog is current.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct CatalogVersion {
+    /// The sequence of the lease under which the commits were counted.
+    pub lease: u64,
+    /// The number of commits.
+    pub count: u64,
+}
+
+impl From<CatalogVersion> for WireCatalogVersion {
+    fn from(CatalogVersion { lease, count }: CatalogVersion) -> WireCatalogVersion {
+        WireCatalogVersion { lease, count }
+    }
+}
+
+impl From<WireCatalogVersion> for CatalogVersion {
+    fn from(WireCatalogVersion { lease, count }: WireCatalogVersion) -> CatalogVersion {
+        CatalogVersion { lease, count }
+    }
+}
+
+/// A pseudo-node whose commits count for every gateway.
+const NO_NODE: NodeId = NodeId::MAX;
+
+/// The catalog commit counts under one lease.
+pub struct CatalogCommitCounter {
+    span: Option<(Bytes, Bytes)>,
+    lease: u64,
+    /// This node.
+    node: NodeId,
+    counts: Mutex<BTreeMap<NodeId, NodeCommits>>,
+    /// The number of commits by nodes other than this one.
+    remote_commits: AtomicU64,
+    finished: Notify,
+}
+
+#[derive(Clone, Copy, Default)]
+struct NodeCommits {
+    commits: u64,
+    in_flight: u64,
+}
+
+impl CatalogCommitCounter {
+    /// Creates the counter for `lease`, held by `node`.
+    pub fn new(span: Option<(Bytes, Bytes)>, lease: u64, node: NodeId) -> Arc<CatalogCommitCounter> {
+        Arc::new(CatalogCommitCounter {
+            span,
+            lease,
+            node,
+            counts: Mutex::default(),
+            remote_commits: AtomicU64::new(0),
+            finished: Notify::new(),
+        })
+    }
+
+    /// Registers a commit by `node` of keys from `first` to `last`, before it chooses its
+    /// timestamp. Returns `None` if the keys do not overlap the catalog.
+    pub fn begin(
+        self: &Arc<CatalogCommitCounter>,
+        node: NodeId,
+        first: &[u8],
+        last: &[u8],
+    ) -> Option<CatalogCommit> {
+        overlaps_span(self.span.as_ref(), first, last).then(|| self.begin_any(node))
+    }
+
+    fn begin_any(self: &Arc<CatalogCommitCounter>, node: NodeId) -> CatalogCommit {
+        self.counts.lock().entry(node).or_default().in_flight += 1;
+        CatalogCommit { counter: Arc::clone(self), node }
+    }
+
+    /// Changes every gateway's version. Used when an abandoned commit may still be in flight while
+    /// its locks are released. Each gateway then has to fetch a
+    /// [`stable`](CatalogCommitCounter::stable) version, which waits for that commit.
+    pub fn invalidate(self: &Arc<CatalogCommitCounter>) {
+        self.counts.lock().entry(NO_NODE).or_default().in_flight += 1;
+        drop(CatalogCommit { counter: Arc::clone(self), node: NO_NODE });
+    }
+
+    /// Returns the version for the gateway of `node`.
+    pub fn version(&self, node: NodeId) -> CatalogVersion {
+        let count = if node == self.node {
+            self.remote_commits.load(Ordering::SeqCst)
+        } else {
+            self.counts_excluding(node).0
+        };
+        CatalogVersion { lease: self.lease, count }
+    }
+
+    /// Returns whether the version for the gateway of `node` is `expected`, with no commit in
+    /// flight.
+    pub fn is_current(&self, node: NodeId, expected: CatalogVersion) -> bool {
+        expected.lease == self.lease && self.counts_excluding(node) == (expected.count, 0)
+    }
+
+    /// Waits until no commit is in flight, and returns the version for the gateway of `node`.
+    pub async fn stable(&self, node: NodeId) -> CatalogVersion {
+        loop {
+            let finished = self.finished.notified();
+            if let (count, 0) = self.counts_excluding(node) {
+                return CatalogVersion { lease: self.lease, count };
+            }
+            finished.await;
+        }
+    }
+
+    /// Returns the number of finished and of in-flight commits by nodes other than `node`.
+    fn counts_excluding(&self, node: NodeId) -> (u64, u64) {
+        let counts = self.counts.lock();
+        let others = counts.iter().filter(|(other, _)| **other != node);
+        others.fold((0, 0), |(commits, in_flight), (_, count)| {
+            (commits + count.commits, in_flight + count.in_flight)
+        })
+    }
+}
+
+/// Returns whether the keys from `first` to `last` overlap `span`, if there is one. An empty end
+/// key means no upper bound.
+pub(crate) fn overlaps_span(span: Option<&(Bytes, Bytes)>, first: &[u8], last: &[u8]) -> bool {
+    span.is_some_and(|(start, end)| last >= start && (end.is_empty() || first < end))
+}
+
+impl Leaseholder {
+    /// Handles the notification of a catalog commit by `node`. Returns a timestamp above all
+    /// snapshots issued under the previous catalog version.
+    pub(crate) async fn handle_catalog_notification(
+        &self,
+        node: NodeId,
+        notification: &NotifyCatalogRequest,
+        cancel: &CancelToken,
+    ) -> Result<Timestamp, TxnError> {
+        if !self.owns_span(&notification.span.start, &notification.span.end) {
+            return Err(leaseholder_changed());
+        }
+        if notification.increments_version {
+            drop(self.catalog_commits.begin_any(node));
+        }
+        let ts = self.get_timestamp().await?;
+        self.confirm_read(ts, cancel).await?;
+        Ok(ts)
+    }
+
+    /// Rejects a single-shard commit that would have to notify other shards, of which its gateway
+    /// is not aware yet. `written` is its first and last key.
+    pub(super) fn check_no_notification_needed(
+        &self,
+        locks: &HeldLocks,
+        written: Option<(&Bytes, &Bytes)>,
+    ) -> Result<(), TxnError> {
+        if self.keys.is_none() {
+            return Ok(());
+        }
+        let db = self.db.upgrade().ok_or_else(leaseholder_changed)?;
+        let is_strong =
+            |lock: &HeldLock| lock.strengths().iter().any(|held| db.is_strong_lock(&lock.key, held));
+        let writes_catalog = written
+            .is_some_and(|(first, last)| overlaps_span(self.catalog_commits.span.as_ref(), first, last));
+        if writes_catalog || locks.iter().any(is_strong) { Err(leaseholder_changed()) } else { Ok(()) }
+    }
+}
+
+/// A catalog commit that is in flight.
+#[must_use = "the commit is counted when it is dropped"]
+pub struct CatalogCommit {
+    counter: Arc<CatalogCommitCounter>,
+    node: NodeId,
+}
+
+impl Drop for CatalogCommit {
+    fn drop(&mut self) {
+        {
+            let mut counts = self.counter.counts.lock();
+            let count = counts.entry(self.node).or_default();
+            count.in_flight -= 1;
+            count.commits += 1;
+            if self.node != self.counter.node {
+                self.counter.remote_commits.fetch_add(1, Ordering::SeqCst);
+            }
+        }
+        self.counter.finished.notify_waiters();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn version_counts_finished_commits_of_other_gateways() {
+        let span = (Bytes::from_static(b"b"), Bytes::from_static(b"d"));
+        let counter = CatalogCommitCounter::new(Some(span), 7, 1);
+        assert!(counter.begin(2, b"a", b"az").is_none() && counter.begin(2, b"d", b"e").is_none());
+        let none = CatalogVersion { lease: 7, count: 0 };
+        let one = CatalogVersion { lease: 7, count: 1 };
+        let commit = counter.begin(2, b"a", b"b").expect("it touches the span");
+        assert!(!counter.is_current(1, none) && !counter.is_current(3, none) && counter.is_current(2, none));
+        assert_eq!(counter.version(1), none);
+        drop(commit);
+        assert!(counter.is_current(1, one) && counter.is_current(3, one) && counter.is_current(2, none));
+        assert!(!counter.is_current(1, CatalogVersion { lease: 6, count: 1 }));
+        assert_eq!((counter.version(1), counter.version(2), counter.version(3)), (one, none, one));
+        drop(counter.begin(1, b"c", b"z"));
+        assert_eq!((counter.version(1), counter.version(2)), (one, one));
+    }
+}
