@@ -1,39 +1,40 @@
-# The commands of README.md. Everything is built into one target directory outside the checkout,
-# so that CI's fresh clone and a developer's tree share the compiled dependencies.
+# All builds use one target directory outside the checkout, so that a fresh CI clone and a
+# developer's tree share the compiled dependencies.
 SHELL := /bin/bash
 export CARGO_TARGET_DIR ?= $(HOME)/.cache/cairn/target
 STORE ?= cairn-data
-# Where the suite's binaries are.
+# Directory of the binaries that the test suite builds.
 BUILT := $(CARGO_TARGET_DIR)/debug
 
-# What `make jepsen` simulates, how many faults it brings over real processes, and for how long these may then not answer.
+# Parameters of `make jepsen`: the simulation seeds, the number of faults injected into real
+# processes, and the longest unavailability allowed after a fault.
 SEED ?= 1000
 SEEDS ?= 10000
 CLUSTER_SEEDS ?= 1000
 FAULTS ?= 100
 GAP_MS ?= 1000
 
-# Clients that catch errors, which no seed has by itself.
+# A workload whose clients catch errors. No seed selects it by default.
 CATCH := --workload catch,catch,catch,catch,catch,catch
 
 .PHONY: setup tools build release run test suite simulation jepsen jepsen-smoke bench bench-smoke clients crash fuzz check fmt clippy
 
-setup: ## installs what is missing
+setup: ## install missing build and test dependencies
 	@.ci/setup
 
-# The tests need more, which takes minutes to install.
+# Installs only the build dependencies, because the test dependencies take minutes.
 tools:
 	@.ci/setup build
 
-# What is to be linked needs RocksDB, which is compiled beside the rest the first time.
+# The library builds first because it does not link RocksDB, so both can compile in parallel.
 build: tools
 	.ci/cargo build --profile quick -p cairn-server --lib
 	.ci/cargo build --profile quick -p cairn-server
 
-run: build ## a durable single node on 127.0.0.1:26432
+run: build ## start a durable single node on 127.0.0.1:26432
 	$(CARGO_TARGET_DIR)/quick/cairn start --store $(STORE)
 
-release: tools ## the binary that is measured: up to half as fast again, and longer in the making
+release: tools ## build the binary for benchmarks: up to 50% faster, but slower to compile
 	.ci/cargo build --release -p cairn-server
 
 fmt:
@@ -42,14 +43,14 @@ fmt:
 clippy: setup
 	.ci/cargo clippy --workspace --all-targets -- -D warnings
 
-test: suite simulation bench-smoke jepsen-smoke ## the whole suite
+test: suite simulation bench-smoke jepsen-smoke ## run all tests
 
 suite: setup
 	.ci/cargo test --doc --workspace
 	.ci/cargo nextest run --workspace
 
-# With the binaries that the suite has built: to optimize them whole takes longer than the seeds take with these.
-simulation: suite ## 500 seeds of one node, each with at least 1,000 commits and 3 crashes; 140 of clusters, 43 of them with leases apart
+# Uses the test suite's binaries, because a release build takes longer than it would save.
+simulation: suite ## simulate 500 single-node seeds and 140 cluster seeds (43 with several shards)
 	$(BUILT)/cairn-jepsen sim --seed 1 --seeds 500 --twice 50 --quiet
 	$(BUILT)/cairn-jepsen cluster --seed 1 --seeds 40 --twice 4 --quiet
 	$(BUILT)/cairn-jepsen cluster --seed 1 --seeds 13 --nodes 5 --twice 1 --quiet
@@ -61,7 +62,7 @@ simulation: suite ## 500 seeds of one node, each with at least 1,000 commits and
 	$(BUILT)/cairn-jepsen cluster $(CATCH) --seed 1 --seeds 4 --twice 1 --quiet
 	$(BUILT)/cairn-jepsen cluster $(CATCH) --apart --seed 1 --seeds 6 --twice 1 --quiet
 
-jepsen: setup ## a long simulation (SEED=first SEEDS=number), then a cluster of processes (FAULTS=number GAP_MS=longest): jepsen-out
+jepsen: setup ## run long simulations (SEED, SEEDS), then real clusters (FAULTS, GAP_MS); writes jepsen-out
 	.ci/cargo build --release -p cairn-jepsen
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen sim --seed $(SEED) --seeds $(SEEDS) --twice $(SEEDS) --quiet
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --seed $(SEED) --seeds $(CLUSTER_SEEDS) --quiet
@@ -80,10 +81,10 @@ jepsen: setup ## a long simulation (SEED=first SEEDS=number), then a cluster of 
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen real --seed $(SEED) --faults $(FAULTS) --max-gap-ms $(GAP_MS) --out jepsen-out/apart
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen real --nodes 5 --seed $(SEED) --faults $(FAULTS) --max-gap-ms $(GAP_MS) --out jepsen-out/five
 
-jepsen-smoke: suite ## three processes, a few kills and pauses
+jepsen-smoke: suite ## run a real three-node cluster with a few kills and pauses
 	$(BUILT)/cairn-jepsen real --faults 4 --kinds kill,pause --workload bank --out $(CARGO_TARGET_DIR)/jepsen-smoke
 
-bench: setup release ## Cairn beside PostgreSQL 15: docs/bench; options in BENCH, see server/bench/bench.py --help
+bench: setup release ## compare with PostgreSQL 15; writes docs/bench; for BENCH options see server/bench/bench.py --help
 	python3 server/bench/bench.py --cairn $(CARGO_TARGET_DIR)/release/cairn $(BENCH)
 
 bench-smoke: suite
@@ -91,14 +92,14 @@ bench-smoke: suite
 	python3 server/bench/bench.py --cairn $(BUILT)/cairn --smoke --nodes 3
 	python3 server/bench/bench.py --cairn $(BUILT)/cairn --smoke --limits
 
-clients: setup build ## clients of every kind, each doing its work with the binary
+clients: setup build ## run the client compatibility tests, or those in CLIENTS
 	python3 server/clients/run.py $(CARGO_TARGET_DIR)/quick/cairn $(CLIENTS)
 
 check: fmt clippy test
 
-crash: setup ## real crashes, for longer than the suite has time
+crash: setup ## run the process crash tests for 1,000 rounds
 	CAIRN_CRASH_ROUNDS=1000 .ci/cargo nextest run --workspace -E 'binary(crash)'
 
 FUZZ_SECONDS ?= 600
-fuzz: tools ## every fuzz target, or those in FUZZ_TARGETS, for FUZZ_SECONDS each
+fuzz: tools ## run every fuzz target, or those in FUZZ_TARGETS, for FUZZ_SECONDS each
 	server/fuzz/run $(FUZZ_SECONDS) $(FUZZ_TARGETS)

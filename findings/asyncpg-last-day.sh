@@ -1,13 +1,14 @@
 #!/usr/bin/env bash
 # asyncpg 0.32.0 with PostgreSQL 15.18: the date 9999-12-31 is stored as infinity.
 #
-# Many schemas mark a row without an end by that day, and one would expect a driver to store the date it
-# is given. asyncpg sends Python's greatest date as infinity and its least one as -infinity. It reads them
-# back as they were, so a round trip hides it, while SQL that looks for the day finds nothing and psycopg
-# refuses to read the row. asyncpg's page on type conversion does not mention it. Of timestamps, it takes
-# only Python's greatest and least for infinite, so the same day at midnight is kept.
+# Many schemas use that date to mean "no end", and a driver should store the date it is given.
+# asyncpg sends Python's maximum date as infinity and its minimum date as -infinity. It converts
+# them back on read, so a round trip hides the problem, but SQL that searches for the date finds
+# nothing and psycopg cannot read the row. asyncpg's documentation on type conversion does not
+# mention this. For timestamps only Python's exact maximum and minimum are converted, so midnight of
+# the same day is preserved.
 #
-# Seen:
+# Observed:
 #   asyncpg reads: 9999-12-31
 #   stored: infinity
 #   rows WHERE until = '9999-12-31': 0

@@ -1,12 +1,13 @@
 #!/usr/bin/env bash
-# PostgreSQL 15.18: while a partition is on its way out, ON DELETE CASCADE passes its rows over, and they end up as orphans under a
-# foreign key that says it is valid.
+# PostgreSQL 15.18: ON DELETE CASCADE skips a partition whose detach is pending, which leaves
+# orphaned rows under a foreign key that is marked valid.
 #
-# DETACH PARTITION … CONCURRENTLY that runs into lock_timeout leaves the partition pending until FINALIZE, which is the documented
-# way to go on. Queries on the parent do not see it meanwhile, and neither does the foreign key's action. The partition keeps that
-# key when it has left, and nothing checks it again.
+# If DETACH PARTITION … CONCURRENTLY hits lock_timeout, the detach stays pending until FINALIZE, the
+# documented way to complete it. Until then neither queries on the parent nor foreign key actions
+# see the partition. The detached table keeps the foreign key, which is not validated again.
 #
-# Seen (whether the detach is pending; then shops, sales of the partition that refer to none, and whether its key is validated):
+# Observed (whether the detach is pending; then the number of shops, the number of orphaned sales,
+# and whether the foreign key is validated):
 #   t
 #   0|1|t
 set -euo pipefail

@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
 # pg8000 1.31.8 with PostgreSQL 15.18: reads the interval -01:30:00 as minus 30 minutes.
 #
-# The server writes one sign before the time of an interval, and it holds for hours, minutes and seconds.
-# pg8000 applies it to the hours only and adds the rest. So each negative time that is not a whole number
-# of hours comes out wrong, and one of less than an hour comes out positive. Subtracting two timestamps is
-# enough to get one.
+# The server writes one sign before the time part of an interval, and it applies to the hours,
+# minutes and seconds. pg8000 applies it only to the hours and adds the rest. Every negative time
+# that is not a whole number of hours is therefore wrong, and one shorter than an hour becomes
+# positive. Subtracting two timestamps is enough to produce such a value.
 #
-# Seen (the interval, its seconds by the server, those of pg8000's timedelta):
+# Observed (the interval, its seconds according to the server, and according to pg8000):
 #   -02:00:00 -7200 -7200
 #   -01:30:00 -5400 -1800
 #   -00:30:00 -1800 1800

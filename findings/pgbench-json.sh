@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
 # pgbench 15.18: a script with the literal '{"paid":true}' runs by default and fails with -M prepared.
 #
-# pgbench has variables, written :name. psql leaves quoted text alone, and one would expect the same here,
-# or at least that the protocol chosen by -M does not change what a statement says. But pgbench looks into
-# literals. By default it puts in the values of variables that exist, and there is none called "true".
-# With -M extended or prepared it makes a parameter of every :name, known or not, so that the server is
-# sent '{"paid"$1}'. A space after the colon helps. The manual's page on pgbench says nothing of literals.
+# pgbench variables are written :name. psql does not substitute variables in quoted text, and the
+# protocol chosen by -M should not change the meaning of a statement. However, pgbench substitutes
+# inside literals. By default it replaces only defined variables, and none is named "true". With -M
+# extended or prepared it turns every :name into a parameter, so the server receives '{"paid"$1}'. A
+# space after the colon avoids this. The pgbench manual does not mention literals.
 #
-# Seen:
+# Observed:
 #   simple   {"paid":true}   ok
 #   extended {"paid":true}   ERROR:  invalid input syntax for type json
 #   prepared {"paid":true}   ERROR:  invalid input syntax for type json

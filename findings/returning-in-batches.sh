@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
 # PostgreSQL 15.18: an INSERT of five rows reports "INSERT 0 1" when its RETURNING is read in batches.
 #
-# Execute may ask for some rows of a portal at a time. One would expect the command tag at the end to
-# count the rows inserted, as the manual's page on message formats says. It counts those that the last
-# Execute sent. If a batch ends just with the last row, the tag says that nothing was inserted.
-# Drivers take their count of affected rows from this tag.
+# Execute can fetch the rows of a portal in batches. According to the manual's page on message
+# formats, the final command tag counts the inserted rows. It actually counts the rows that the last
+# Execute sent. If a batch ends exactly at the last row, the tag reports 0 rows. Drivers take the
+# number of affected rows from this tag.
 #
-# Seen, for five rows inserted each time:
+# Observed, with five rows inserted each time:
 #   all at once: 5 rows, INSERT 0 5
 #   2 at a time: 2 rows, suspended; 2 rows, suspended; 1 rows, INSERT 0 1
 #   5 at a time: 5 rows, suspended; 0 rows, INSERT 0 0

@@ -1,5 +1,5 @@
-# For the scripts beside it, not to be run by itself: goes into a temporary folder and starts a PostgreSQL 15 there, which the
-# PG… variables name. Both are gone when the script ends.
+# Sourced by the other scripts in this directory. Changes to a temporary directory, starts
+# PostgreSQL 15 there and sets the PG* variables. Both are removed when the script exits.
 bin=/usr/lib/postgresql/15/bin
 [ -x $bin/initdb ] || { apt-get update && apt-get install -y postgresql-15; } >&2
 dir=$(mktemp -d)

@@ -1,11 +1,13 @@
 #!/usr/bin/env bash
-# sqlglot 30.41.0 with PostgreSQL 15.18: writing a statement back in its own dialect swaps two casts.
+# sqlglot 30.41.0 with PostgreSQL 15.18: transpiling a statement to the same dialect swaps two
+# casts.
 #
-# In numeric '4'::int the literal is a numeric, which is then cast to int. sqlglot, told to read and write
-# PostgreSQL's dialect, takes '4'::int for the operand of numeric. One would expect a statement that is
-# parsed and printed to mean the same. These two give another value and another type, without an error.
+# In numeric '4'::int the literal is a numeric, which is then cast to int. With PostgreSQL as both
+# the input and the output dialect, sqlglot treats '4'::int as the operand of numeric. Parsing and
+# printing a statement should preserve its meaning, but these two statements silently return a
+# different value and type.
 #
-# Seen (the statement and its result, then both as sqlglot writes it):
+# Observed (each statement and its result, before and after sqlglot):
 #   SELECT 10 / numeric '4'::int  -->  2
 #   SELECT 10 / CAST(CAST('4' AS INT) AS DECIMAL)  -->  2.5000000000000000
 #   SELECT timestamp '2024-01-31 15:00'::date  -->  2024-01-31

@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
 # PostgreSQL 15.18: SET timezone = '+05' and SET timezone = '+05:00' are ten hours apart.
 #
-# Who knows ISO 8601 expects both to lie east of Greenwich, and who knows that PostgreSQL reads offsets
-# in names of time zones as POSIX does expects both to lie west. But a value that is a number as a
-# whole counts hours to the east, and one with a colon goes to the POSIX rules, which count to the west.
-# So a client that sends its offset in hours works until it has to add minutes. The manual gives the sign
-# for numbers and that for POSIX names, and does not say that a colon chooses between them.
-# SET TIME ZONE INTERVAL '+05:30' HOUR TO MINUTE counts to the east.
+# By ISO 8601 both offsets are east of Greenwich. By the POSIX rules, which PostgreSQL uses for
+# offsets in time zone names, both are west. In fact a plain number counts hours to the east, while
+# a value with a colon follows the POSIX rules. A client that sends its offset in hours therefore
+# works until it has to add minutes. The manual gives the sign for numbers and for POSIX names, but
+# does not say that a colon selects between them. SET TIME ZONE INTERVAL '+05:30' HOUR TO MINUTE
+# counts to the east.
 #
-# Seen, for midnight UTC:
+# Observed, for midnight UTC:
 #   +05     2024-01-01 05:00:00+05
 #   +05:00  2023-12-31 19:00:00-05
 #   +05:30  2023-12-31 18:30:00-05:30

@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
-# PostgreSQL 15.18: WITHIN GROUP (ORDER BY …) sorts nothing for an aggregate that a user makes.
+# PostgreSQL 15.18: WITHIN GROUP (ORDER BY …) does not sort the input of a user-defined aggregate.
 #
-# An aggregate declared with its sorted arguments behind ORDER BY can only be called WITHIN GROUP, with an
-# order. The built-in ones (percentile_disc, mode) sort in their own functions in C. The executor hands the
-# rows over as they come, so one made of SQL functions takes ASC and DESC without a word and gives the same
-# for both. The same function as a plain aggregate, called with ORDER BY inside the parentheses, does get
-# its rows sorted.
+# An ordered-set aggregate can only be called with WITHIN GROUP and a sort order. The built-in ones
+# (percentile_disc, mode) sort in their own C functions. The executor passes the rows unsorted, so
+# an aggregate built from SQL functions accepts ASC and DESC and returns the same result for both. A
+# plain aggregate with the same transition function, called with ORDER BY inside the parentheses,
+# does receive sorted rows.
 #
-# Seen (the first of 3, 1, 2 in ascending order, in descending order; then by the plain aggregate):
+# Observed (the first of 3, 1, 2 in ascending and descending order; then with the plain aggregate):
 #   3|3
 #   1|3
 set -euo pipefail

@@ -1,11 +1,15 @@
-// Iterators over a family of RocksDB that hand over many entries at once. rocks_iter.rs says what they promise.
+// Batched iterators over a RocksDB column family. rocks_iter.rs documents the interface.
 //
-// RocksDB's own iterator looks at each step for whatever may come next: another source, an older version, a merge, a blob.
-// Here the sources are read directly. One of them is passed as far as none of the others has anything, which is mostly a
-// whole table, and what is passed is handed over in pages. Entries are seen exactly as RocksDB's iterator sees them: as of one
-// sequence number, the newest version of each key, unless it is a deletion. Where a span was removed, RocksDB's iterator,
-// which passes it at once, goes on from there. So it does from a value that lies apart from its key (a blob), and for all that
-// goes backwards or to a certain key. Both read the same state of the tables, whatever is compacted meanwhile.
+// On every step, RocksDB's iterator checks for another source, an older version, a merge operand
+// and a blob. This iterator reads the memtables and SST files directly. It stays on one source
+// until another has a smaller key, which usually means a whole file, and returns the entries in
+// pages.
+//
+// Visibility is the same as in RocksDB's iterator: the newest version of each key as of one
+// sequence number, unless that version is a deletion. At a range tombstone or a blob value we fall
+// back to RocksDB's iterator, which skips a deleted range in one step. It also serves seeks and
+// reverse iteration. Both read the same SuperVersion, so concurrent compactions do not affect the
+// result.
 
 #include <algorithm>
 #include <cstring>
@@ -41,21 +45,22 @@ namespace {
 using Entry = cairn_entry;
 using Page = cairn_page;
 
-// Entries of the first page, and of the largest; each has twice as many as the one before.
+// Entries in the first page and in the largest. The page size doubles after each page.
 constexpr size_t kFewEntries = 16;
 constexpr size_t kMostEntries = 256;
-// Bytes of values, shown or not, at which a page ends: their blocks stay in memory until it is passed.
+// A page ends after this many value bytes, including skipped values, because their blocks stay
+// pinned until the next page.
 constexpr size_t kPageBytes = 256 << 10;
-// Bytes of keys.
+// Initial size of a page's key buffer.
 constexpr size_t kKeyBytes = 16 << 10;
-// Entries, shown or not, whose blocks may have to stay in memory.
+// Maximum number of entries, including skipped ones, whose blocks can be pinned at once.
 constexpr size_t kMostPassed = 4096;
-// Versions of one key in a memtable that are passed one by one. A seek costs as much as some ten, and a row that many
-// transactions change has thousands there.
+// Number of versions of one key to step over in a memtable before seeking. A seek costs about 10
+// steps, and a frequently updated row can have thousands of versions.
 constexpr size_t kMostVersions = 8;
 constexpr size_t kVersionsOfSeek = 10;
 
-// One state of a family.
+// A consistent view of a column family.
 struct State {
   DBImpl* db;
   ColumnFamilyHandleImpl* family;
@@ -65,7 +70,7 @@ struct State {
   ReadOptions options;
   std::string lower, upper;
   Slice lower_bound, upper_bound;
-  // Superseded versions that were passed in memtables.
+  // Number of superseded versions skipped in memtables.
   mutable size_t superseded = 0;
 
   const InternalKeyComparator& order() const { return data->internal_comparator(); }
@@ -74,7 +79,7 @@ struct State {
   }
 };
 
-// A way through all sources from the lower bound on.
+// A forward merge of all sources, starting at the lower bound.
 class Run {
  public:
   explicit Run(const State& state)
@@ -82,7 +87,7 @@ class Run {
     pins_.StartPinning();
     SuperVersion* version = state.version;
     std::vector<InternalIterator*> memtables;
-    // What is written from now on is not to be seen.
+    // An empty memtable can be skipped, because later writes are not visible.
     if (!version->mem->IsEmpty()) {
       memtables.push_back(version->mem->NewIterator(state.options, version->GetSeqnoToTimeMapping(), &arena_,
                                                     /*prefix_extractor=*/nullptr, /*for_flush=*/false));
@@ -131,12 +136,13 @@ class Run {
 
   const Status& status() const { return status_; }
 
-  // RocksDB's iterator has to go on from the last key: a span that was removed begins there, or its value lies apart.
+  // Whether RocksDB's iterator must take over at `last_key()`, which is covered by a range
+  // tombstone or has a blob value.
   bool hands_over() const { return hands_over_; }
   Slice last_key() const { return last_; }
 
   Page Next() {
-    // What the page before has shown is of no use any more, but for its last key.
+    // Only the last key of the previous page is still needed.
     before_.assign(last_.data(), last_.size());
     last_ = before_;
     LetGo();
@@ -205,20 +211,20 @@ class Run {
   }
 
  private:
-  // A memtable, a table of level 0, or a level.
+  // A memtable, one level-0 file, or all files of another level.
   struct Source {
-    // None: it is at its end.
+    // Null until the first file is opened.
     InternalIterator* entries = nullptr;
-    // The next one's.
+    // Internal key of the current entry.
     Slice key;
     bool is_valid = false;
-    // None: a memtable.
+    // Null for a memtable.
     const LevelFilesBrief* tables = nullptr;
     size_t next_table = 0, end_table = 0;
     int level = 0;
   };
 
-  // Frees blocks and tables that were passed.
+  // Releases the blocks and file iterators pinned for entries already consumed.
   void LetGo() {
     pins_.ReleasePinnedData();
     pins_.StartPinning();
@@ -234,7 +240,7 @@ class Run {
     OpenTable(source, &first);
   }
 
-  // Goes on with the next table that has something, from a key on.
+  // Opens the next file that has entries, positioned at `first` if it is not null.
   void OpenTable(Source& source, const InternalKey* first) {
     source.is_valid = false;
     while (status_.ok() && source.next_table < source.end_table) {
@@ -244,7 +250,7 @@ class Run {
         return;
       }
       if (source.entries != nullptr) {
-        // Values of the present page are in it.
+        // The current page may still point into this file's blocks.
         pins_.PinIterator(source.entries);
       }
       source.entries = state_.data->table_cache()->NewIterator(
@@ -273,7 +279,7 @@ class Run {
     source.is_valid = is_valid;
     if (is_valid) {
       source.key = source.entries->key();
-      // Memtables know no bounds.
+      // Memtable iterators ignore the upper bound.
       if (source.tables == nullptr && state_.IsBeyond(ExtractUserKey(source.key))) {
         source.is_valid = false;
       }
@@ -285,7 +291,7 @@ class Run {
     }
   }
 
-  // Passes an entry of the source that has the least.
+  // Advances the source with the smallest key.
   void Advance() {
     Source& source = *least_;
     IterateResult next;
@@ -297,7 +303,7 @@ class Run {
     ChooseAfter(source);
   }
 
-  // Passes the versions of a key, in the memtable that has the least, that are newer than a sequence number.
+  // Skips the versions of `key` newer than `newest` in the memtable with the smallest key.
   void PassVersions(const Slice& key, SequenceNumber newest) {
     Source& source = *least_;
     const InternalKey beyond(key, newest, newest == 0 ? kTypeDeletion : kValueTypeForSeek);
@@ -307,21 +313,21 @@ class Run {
     ChooseAfter(source);
   }
 
-  // After a source has moved on.
+  // Updates `least_` after `source` has advanced.
   void ChooseAfter(const Source& source) {
-    // Whose version of a key is newer is for `Choose` to find out.
+    // For equal user keys, `Choose` decides which source has the newer version.
     if (!source.is_valid || (has_others_ && ExtractUserKey(source.key).compare(ExtractUserKey(others_)) >= 0)) {
       Choose();
     }
   }
 
-  // Keys that follow one another mostly differ at their ends.
+  // Compares the last byte first, because consecutive keys usually differ at the end.
   bool IsLast(const Slice& key) const {
     const size_t size = key.size();
     return has_last_ && size == last_.size() && (size == 0 || key[size - 1] == last_[size - 1]) && key == last_;
   }
 
-  // Finds the source that has the least entry, and the least of the others'.
+  // Finds the source with the smallest key, and the smallest key among the other sources.
   void Choose() {
     least_ = nullptr;
     has_others_ = false;
@@ -357,21 +363,21 @@ class Run {
 
   const State& state_;
   Status status_;
-  // Destroyed after the sources, which lie in it or tell it what to keep.
+  // Must outlive the source iterators, which are allocated in the arena or pin data in `pins_`.
   Arena arena_;
   PinnedIteratorsManager pins_;
   ReadRangeDelAggregator removed_;
   std::vector<Source> sources_;
   Source* least_ = nullptr;
-  // The least key of the other sources.
+  // The smallest key among the other sources.
   Slice others_;
   bool has_others_ = false;
-  // The key passed last: older versions of it follow.
+  // The last user key visited. Its older versions are skipped.
   Slice last_;
   bool has_last_ = false;
   std::string before_;
   bool hands_over_ = false;
-  // Passed one by one since an entry was shown.
+  // Memtable versions stepped over since the last visible entry or seek.
   size_t versions_ = 0;
   std::unique_ptr<char[]> keys_;
   size_t key_room_ = kKeyBytes;
@@ -383,9 +389,9 @@ class Run {
 
 struct cairn_iterator {
   State state;
-  // RocksDB's own, once it is needed.
+  // RocksDB's own iterator, created on first use.
   std::unique_ptr<Iterator> plain;
-  // Where it is there, it has the position.
+  // If not null, this holds the current position instead of `plain`.
   std::unique_ptr<Run> run;
   Entry entry;
 
@@ -398,7 +404,7 @@ struct cairn_iterator {
     return *plain;
   }
 
-  // A value that lies apart is empty unless it `reads_apart`.
+  // Returns the current entry of `plain`. A blob value is left empty unless `reads_apart` is set.
   Page Show(bool reads_apart = true) {
     if (!plain->Valid() || (reads_apart && !plain->PrepareValue())) {
       return Page{nullptr, 0};
@@ -408,7 +414,7 @@ struct cairn_iterator {
     return Page{&entry, 1};
   }
 
-  // Entries before an error are shown before it.
+  // Entries that precede an error are returned before the error is reported.
   Page NextOfRun(bool reads_apart = true) {
     Page page = run->Next();
     if (page.count == 0 && run->hands_over() && run->status().ok()) {
@@ -422,7 +428,7 @@ struct cairn_iterator {
 
 extern "C" {
 
-// The handles of RocksDB's C interface begin with a pointer to what they stand for.
+// Each handle of RocksDB's C API starts with a pointer to the C++ object that it wraps.
 cairn_iterator* cairn_iterator_open(rocksdb_t* db, rocksdb_column_family_handle_t* family, const char* lower,
                                     size_t lower_len, const char* upper, size_t upper_len, bool fill_cache) {
   auto* iterator = new cairn_iterator;
@@ -442,16 +448,17 @@ cairn_iterator* cairn_iterator_open(rocksdb_t* db, rocksdb_column_family_handle_
   }
   state.options.verify_checksums = true;
   state.options.fill_cache = fill_cache;
-  // `Show` says which values that lie apart are read.
+  // Blob values are loaded on demand by `Show`.
   state.options.allow_unprepared_value = true;
   state.options.io_activity = Env::IOActivity::kDBIterator;
-  // In this order: what is compacted in between could lack what the sequence number is to see.
+  // Take the SuperVersion first. Otherwise a compaction between the two calls could drop versions
+  // that are visible at the sequence number.
   state.version = state.data->GetReferencedSuperVersion(state.db);
   state.sequence = state.db->GetLatestSequenceNumber();
   return iterator;
 }
 
-// Returns how many superseded versions it has passed in memtables.
+// Returns the number of superseded versions that the iterator skipped in memtables.
 size_t cairn_iterator_close(cairn_iterator* iterator) {
   const size_t superseded = iterator->state.superseded;
   DBImpl* db = iterator->state.db;
@@ -481,7 +488,7 @@ Page cairn_iterator_seek_for_prev(cairn_iterator* iterator, const char* key, siz
   return iterator->Show();
 }
 
-// The entries behind those of the page before.
+// Returns the next page.
 Page cairn_iterator_next(cairn_iterator* iterator, bool reads_apart) {
   if (iterator->run != nullptr) {
     return iterator->NextOfRun(reads_apart);
@@ -490,13 +497,13 @@ Page cairn_iterator_next(cairn_iterator* iterator, bool reads_apart) {
   return iterator->Show(reads_apart);
 }
 
-// The entry before the one with this key.
+// Returns the entry before `key`.
 Page cairn_iterator_prev(cairn_iterator* iterator, const char* key, size_t key_len) {
   if (iterator->run != nullptr) {
     const std::string from(key, key_len);
     iterator->Plain().Seek(from);
     if (!iterator->plain->Valid()) {
-      // It cannot be read any more.
+      // The seek failed, and `plain` holds the error.
       return Page{nullptr, 0};
     }
   }
@@ -504,7 +511,7 @@ Page cairn_iterator_prev(cairn_iterator* iterator, const char* key, size_t key_l
   return iterator->Show();
 }
 
-// What ended the iteration, to be freed; none: its end.
+// Returns the error that ended the iteration, or null if there is none. The caller must free it.
 char* cairn_iterator_error(const cairn_iterator* iterator) {
   const Status status = iterator->run != nullptr ? iterator->run->status()
                         : iterator->plain != nullptr ? iterator->plain->status()
