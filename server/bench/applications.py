@@ -1,11 +1,11 @@
-"""What applications and their tests do beside queries: rows that refer to others, a schema that is made, emptied and dropped all
-day, functions that count."""
+"""Application workloads: foreign key inserts, repeated schema setup and teardown, PL/pgSQL loops.
+"""
 
 import re
 
 CLIENTS = 8
 
-# Each row refers to one of the first so many.
+# Number of rows in the referenced table.
 PARENTS = 1_000
 
 CHILD = f"""\\set parent random(1, {PARENTS})
@@ -17,8 +17,8 @@ LOOP = """DO $$ DECLARE total bigint := 0; BEGIN
 END $$"""
 
 
-def measure(peers, root, rows, tables, steps, seconds, runs, compared):
-    """`rows` that refer to others, a schema of `tables`, a loop of `steps`."""
+def measure(peers, root, rows, tables, steps, seconds, runs, compare):
+    """Measures `rows` child inserts, a schema of `tables` tables and a loop of `steps` steps."""
     for peer in peers:
         peer.psql(
             "CREATE TABLE parents (id int PRIMARY KEY)",
@@ -26,14 +26,14 @@ def measure(peers, root, rows, tables, steps, seconds, runs, compared):
             "CREATE TABLE children (id bigserial PRIMARY KEY, parent int NOT NULL REFERENCES parents, note text)",
         )
     return [
-        *references(peers, root, rows, seconds, runs, compared),
-        *schema(peers, root, tables, runs, compared),
-        taken(peers, f"PL/pgSQL loop of {steps:,} steps", LOOP.format(steps=steps), runs, compared),
+        *references(peers, root, rows, seconds, runs, compare),
+        *schema(peers, root, tables, runs, compare),
+        time_statement(peers, f"PL/pgSQL loop of {steps:,} steps", LOOP.format(steps=steps), runs, compare),
     ]
 
 
-def references(peers, root, rows, seconds, runs, compared):
-    """Rows with a foreign key, each by a statement: a transaction each, and as a dump has them."""
+def references(peers, root, rows, seconds, runs, compare):
+    """Measures single-row inserts with a foreign key, in autocommit mode and in one transaction."""
     child, dump = root / "child.sql", root / "dump.sql"
     child.write_text(CHILD)
     with open(dump, "w") as out:
@@ -50,13 +50,13 @@ def references(peers, root, rows, seconds, runs, compared):
             times[peer.name].append(peer.run_file(dump))
             peer.psql("DROP TABLE dumped")
     return [
-        compared(f"INSERT into a child table, {CLIENTS} clients", rates, less_is_better=False),
-        compared(f"dump of {rows:,} INSERTs into a child table, seconds", times, less_is_better=True),
+        compare(f"INSERT into a child table, {CLIENTS} clients", rates, less_is_better=False),
+        compare(f"dump of {rows:,} INSERTs into a child table, seconds", times, less_is_better=True),
     ]
 
 
-def schema(peers, root, tables, runs, compared):
-    """A schema made statement by statement, all of its tables emptied as between tests, dropped, and made again."""
+def schema(peers, root, tables, runs, compare):
+    """Measures creating, truncating, dropping and recreating a schema, as test suites do."""
     path = root / "schema.sql"
     names = [f"suite.t{n}" for n in range(tables)]
     with open(path, "w") as out:
@@ -79,26 +79,26 @@ def schema(peers, root, tables, runs, compared):
             times["made again"][peer.name].append(peer.run_file(path))
             peer.psql("DROP SCHEMA suite CASCADE")
     results = [
-        compared(f"schema of {tables} tables {step}, seconds", found, less_is_better=True) for step, found in times.items()
+        compare(f"schema of {tables} tables {step}, seconds", found, less_is_better=True) for step, found in times.items()
     ]
-    return [*results, create_table(peers, runs, compared)]
+    return [*results, create_table(peers, runs, compare)]
 
 
-def create_table(peers, runs, compared, count=20):
-    """The slowest of some: a client waits for each."""
+def create_table(peers, runs, compare, count=20):
+    """Measures the worst latency of `count` CREATE TABLE statements."""
     times = {peer.name: [] for peer in peers}
     for run in range(runs):
         for peer in peers:
             made = [f"CREATE TABLE single{run}_{n} (id serial PRIMARY KEY, parent int REFERENCES parents)" for n in range(count)]
             out = peer.psql("\\timing on", *made)
             times[peer.name].append(max(float(found) for found in re.findall(r"Time: ([\d.]+) ms", out)) / 1000)
-    return compared(f"CREATE TABLE, the slowest of {count}, seconds", times, less_is_better=True)
+    return compare(f"CREATE TABLE, the slowest of {count}, seconds", times, less_is_better=True)
 
 
-def taken(peers, name, statement, runs, compared):
-    """Seconds of a statement."""
+def time_statement(peers, name, statement, runs, compare):
+    """Measures the duration of one statement."""
     times = {peer.name: [] for peer in peers}
     for _ in range(runs):
         for peer in peers:
             times[peer.name].append(peer.timed(statement))
-    return compared(f"{name}, seconds", times, less_is_better=True)
+    return compare(f"{name}, seconds", times, less_is_better=True)

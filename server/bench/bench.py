@@ -1,17 +1,17 @@
 #!/usr/bin/env python3
-"""Cairn beside PostgreSQL 15 on the same disk, over TCP, in the same run: what `make bench` runs.
+"""Compares Cairn with PostgreSQL 15 on the same disk, over TCP. Run by `make bench`.
 
-Every figure is a ratio: the machine is noisy, so runs of the two alternate and the median of each is
-compared. Both run READ COMMITTED, their default, unless a row names another isolation level.
-PostgreSQL has fsync on, shared_buffers of a quarter of the memory (Cairn's cache is as large) and
-max_wal_size 4 GB. A failed transaction, or balances that do not agree, fail the benchmark.
+Results are ratios. To reduce noise, runs alternate between the two databases and their medians are
+compared. Both use READ COMMITTED, their default, unless a row names another isolation level.
+PostgreSQL runs with fsync on, shared_buffers at a quarter of memory (the same as Cairn's cache) and
+max_wal_size 4 GB. A failed transaction or inconsistent balances fail the benchmark.
 
-Writes DIR/results.json and DIR/results.md; with --nodes 3 the cluster beside PostgreSQL with standbys, and
-replicated.json and replicated.md instead; with --limits Cairn alone, and limits.json and limits.md. With --smoke
-it is a short test that all of this runs.
+Writes results.json and results.md to the --out directory. --nodes 3 compares a cluster with
+PostgreSQL and its standbys, and writes replicated.json and replicated.md. --limits stresses Cairn
+and writes limits.json and limits.md. --smoke only checks that the benchmark runs.
 
-Each scale has 18 rows of pgbench, 5 of them with a bound, and there are 7 other rows that go by the clock; such a row takes
-twice --runs times --seconds. Everything that has a bound:
+Each scale has 18 pgbench rows, 5 of them with a target, and 7 other rows also run for a fixed time.
+Each such row takes 2 * --runs * --seconds. To run everything that has a target:
 
     make bench BENCH='--bounded --seconds 3 --scales 20'
     make bench BENCH='--nodes 3 --seconds 3 --scale 20'
@@ -37,11 +37,11 @@ import oltp
 import replicated
 import scans
 import tpcc
-from peers import Cairn, Postgres, check_balances, progress, verdict
+from peers import Cairn, Postgres, check_balances, progress, format_ratio
 
 SCRIPTS = {"select-only": "-S", "simple-update": "-N", "tpcb-like": "-b tpcb-like"}
 
-# The least ratio that is wanted of a row, by how its name begins.
+# Minimum ratio for each result row, keyed by a pattern for the start of its name.
 BOUNDS = {
     r"select-only, .*, prepared, 8 clients": 1.0,
     r"tpcb-like, .*, 8 clients": 1.0,
@@ -61,31 +61,31 @@ BOUNDS = {
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--cairn", required=True, help="the binary, a release build")
-    parser.add_argument("--out", default="docs/bench", help="where the results go")
-    parser.add_argument("--dir", help="where the two databases live meanwhile (default: a temporary directory)")
-    parser.add_argument("--seconds", type=int, default=20, help="of one run of pgbench")
-    parser.add_argument("--runs", type=int, default=3, help="of each, interleaved; the median counts")
+    parser.add_argument("--cairn", required=True, help="path of a release build of cairn")
+    parser.add_argument("--out", default="docs/bench", help="directory for the results")
+    parser.add_argument("--dir", help="directory for the databases (default: a temporary directory)")
+    parser.add_argument("--seconds", type=int, default=20, help="duration of one pgbench run")
+    parser.add_argument("--runs", type=int, default=3, help="runs per database; the median is reported")
     parser.add_argument("--scales", default="1,50")
     parser.add_argument("--clients", default="1,8,32")
     parser.add_argument("--modes", default="simple,prepared")
     parser.add_argument("--scripts", default=",".join(SCRIPTS))
-    parser.add_argument("--copy-rows", type=int, default=1_000_000, help="that are loaded, indexed, and half of them changed")
-    parser.add_argument("--oltp-rows", type=int, default=400_000, help="that sysbench reads and writes")
+    parser.add_argument("--copy-rows", type=int, default=1_000_000, help="rows in the bulk benchmarks")
+    parser.add_argument("--oltp-rows", type=int, default=400_000, help="rows in the sysbench tables")
     parser.add_argument("--count-rows", type=int, default=5_000_000)
-    parser.add_argument("--scan-rows", type=int, default=1_000_000, help="that count, sum, TPC-H's Q1, Q3 and Q6 and a top 100 read")
-    parser.add_argument("--child-rows", type=int, default=20_000, help="that a dump has, each with a foreign key")
-    parser.add_argument("--tables", type=int, default=300, help="of a schema that is made, emptied and dropped")
-    parser.add_argument("--steps", type=int, default=1_000_000, help="of a loop in PL/pgSQL")
-    parser.add_argument("--bounded", action="store_true", help="only what there is a bound for: see BOUNDS")
+    parser.add_argument("--scan-rows", type=int, default=1_000_000, help="rows in the scan benchmarks")
+    parser.add_argument("--child-rows", type=int, default=20_000, help="rows in the foreign key dump")
+    parser.add_argument("--tables", type=int, default=300, help="tables in the schema benchmark")
+    parser.add_argument("--steps", type=int, default=1_000_000, help="iterations of the PL/pgSQL loop")
+    parser.add_argument("--bounded", action="store_true", help="skip pgbench rows without a target")
     parser.add_argument("--tpcc", action="store_true", help="only TPC-C, on one node")
     parser.add_argument("--nodes", type=int, choices=[1, replicated.NODES], default=1, help=replicated.__doc__.splitlines()[0])
-    parser.add_argument("--scale", type=int, default=50, help="with three nodes")
+    parser.add_argument("--scale", type=int, default=50, help="pgbench scale with --nodes 3")
     parser.add_argument("--limits", action="store_true", help=limits.__doc__.splitlines()[0])
-    parser.add_argument("--large-rows", type=int, default=2_000_000, help="with --limits: that one transaction loads, and one changes")
-    parser.add_argument("--range-mib", type=int, default=128, help="with --limits: above which a range is split")
-    parser.add_argument("--idle-ranges", type=int, default=1_000, help="with --limits")
-    parser.add_argument("--smoke", action="store_true", help="seconds only, and nothing is written to --out")
+    parser.add_argument("--large-rows", type=int, default=2_000_000, help="with --limits: rows per large transaction")
+    parser.add_argument("--range-mib", type=int, default=128, help="with --limits: maximum range size")
+    parser.add_argument("--idle-ranges", type=int, default=1_000, help="with --limits: number of idle ranges")
+    parser.add_argument("--smoke", action="store_true", help="run briefly and write no results")
     args = parser.parse_args()
     if args.smoke:
         args.scale = 1
@@ -107,7 +107,7 @@ def main():
             for peer in peers:
                 peer.start()
             if args.tpcc:
-                results = replicated.heading(args) | {"tpcc": [tpcc.measure(args, peers, compared)]}
+                results = replicated.run_metadata(args) | {"tpcc": [tpcc.measure(args, peers, compare)]}
                 return publish(args, "tpcc", results, "\n".join([*comparison(args, results, results["tpcc"]), ""]))
             results = measure(args, peers, pathlib.Path(root))
         finally:
@@ -117,17 +117,17 @@ def main():
 
 
 def ticks():
-    """Of all cores so far: those that a hypervisor has given to others, and all (proc_stat(5))."""
+    """Returns the stolen and the total CPU ticks of all cores since boot (see proc_stat(5))."""
     with open("/proc/stat") as stat:
         counts = [int(count) for count in stat.readline().split()[1:9]]
     return counts[-1], sum(counts)
 
 
 def publish(args, name, results, text):
-    stolen, passed = (now - before for now, before in zip(ticks(), args.ticks))
-    results["stolen"] = stolen / passed
-    # It comes in bursts, which hit one side of a ratio and not the other.
-    text += f"\nThe machine's host took {results['stolen']:.0%} of the processor time meanwhile: with more than a few, ratios say little.\n"
+    stolen, elapsed = (now - before for now, before in zip(ticks(), args.ticks))
+    results["stolen"] = stolen / elapsed
+    # CPU steal comes in bursts, which can affect only one side of a ratio.
+    text += f"\nCPU steal time: {results['stolen']:.0%}. Ratios are unreliable above a few percent.\n"
     print(text)
     if not args.smoke:
         out = pathlib.Path(args.out)
@@ -138,45 +138,45 @@ def publish(args, name, results, text):
 
 def measure(args, peers, root):
     cairn = peers[1]
-    results = replicated.heading(args) | {
+    results = replicated.run_metadata(args) | {
         "first_row_seconds": cairn.first_row,
         "idle_mib": cairn.resident_mib(),
         "pgbench": [],
     }
-    results["tpcc"] = [tpcc.measure(args, peers, compared)]
-    results["sysbench"] = oltp.measure(peers, args.oltp_rows, args.seconds, args.runs, compared)
-    results["bulk"] = bulk.measure(peers, root, args.copy_rows, args.runs, compared)
+    results["tpcc"] = [tpcc.measure(args, peers, compare)]
+    results["sysbench"] = oltp.measure(peers, args.oltp_rows, args.seconds, args.runs, compare)
+    results["bulk"] = bulk.measure(peers, root, args.copy_rows, args.runs, compare)
     sizes = (args.child_rows, args.tables, args.steps)
-    results["applications"] = applications.measure(peers, root, *sizes, args.seconds, args.runs, compared)
-    results["scans"] = scans.measure(peers, root, args.scan_rows, args.runs, compared)
+    results["applications"] = applications.measure(peers, root, *sizes, args.seconds, args.runs, compare)
+    results["scans"] = scans.measure(peers, root, args.scan_rows, args.runs, compare)
     for scale in map(int, args.scales.split(",")):
-        results["bulk"].append(bulk.initialize(peers, scale, args.runs, compared))
+        results["bulk"].append(bulk.initialize(peers, scale, args.runs, compare))
         for script in args.scripts.split(","):
             for mode in args.modes.split(","):
                 for clients in map(int, args.clients.split(",")):
                     name = f"{script}, scale {scale}, {mode}, {clients} client{'s' if clients > 1 else ''}"
-                    if wanted(name) or not args.bounded:
+                    if target_ratio(name) or not args.bounded:
                         results["pgbench"].append(pgbench(args, peers, name, script, mode, clients))
         for peer in peers:
             check_balances(peer)
     results["count"] = count(args, peers)
-    results["tls"] = encrypted(args, cairn)
+    results["tls"] = tls_overhead(args, cairn)
     return results
 
 
-def wanted(name):
-    """The bound of a row, if it has one."""
-    return next((bound for begins, bound in BOUNDS.items() if re.match(begins, name)), None)
+def target_ratio(name):
+    """Returns the target ratio of a row, or None."""
+    return next((bound for pattern, bound in BOUNDS.items() if re.match(pattern, name)), None)
 
 
-def compared(name, values, less_is_better):
-    """Medians of both, and the ratio: above 1 Cairn is better."""
+def compare(name, values, less_is_better):
+    """Returns a result row with both medians and their ratio. Above 1, Cairn is better."""
     medians = {peer: statistics.median(found) for peer, found in values.items()}
     ratio = medians["cairn"] / medians["postgres"]
     if less_is_better:
         ratio = 1 / ratio
     progress(f"{name}: {medians} ratio {ratio:.2f}")
-    return {"name": name, **medians, "ratio": round(ratio, 3), "wanted": wanted(name)}
+    return {"name": name, **medians, "ratio": round(ratio, 3), "wanted": target_ratio(name)}
 
 
 def pgbench(args, peers, name, script, mode, clients):
@@ -185,12 +185,15 @@ def pgbench(args, peers, name, script, mode, clients):
         for peer in peers:
             arguments = ["-M", mode, "-c", str(clients), "-j", str(min(clients, 2)), "-T", str(args.seconds)]
             rates[peer.name].append(peer.pgbench(*SCRIPTS[script].split(), *arguments))
-    return compared(name, rates, less_is_better=False)
+    return compare(name, rates, less_is_better=False)
 
 
-def encrypted(args, cairn):
-    """Cairn with TLS beside itself without, at the last scale: what the clients get, who share the processors and encrypt, too,
-    and what the node spends. A tenth has to show through the noise: runs are short, and as many more."""
+def tls_overhead(args, cairn):
+    """Compares Cairn's throughput and CPU time with and without TLS, at the last scale.
+
+    The clients share the CPUs and also encrypt, so the node's CPU time is reported separately. Many
+    short runs are needed to detect a 10% difference despite the noise.
+    """
     rates, micros = {"disable": [], "require": []}, {"disable": [], "require": []}
     for run in range(args.runs * args.seconds):
         for sslmode in sorted(rates, reverse=run % 2 == 1):
@@ -199,17 +202,17 @@ def encrypted(args, cairn):
             rates[sslmode].append(rate)
             micros[sslmode].append((replicated.cpu_seconds(cairn.process.pid) - before) / rate * 1e6)
     rows = []
-    for unit, values, power in [("a second", rates, 1), ("the node's µs for each", micros, -1)]:
+    for unit, values, power in [("transactions/s", rates, 1), ("node CPU µs/transaction", micros, -1)]:
         name = f"TLS, select-only, prepared, 8 clients, {unit}"
         plain, tls = (statistics.median(found) for found in values.values())
         ratio = round((tls / plain) ** power, 3)
         progress(f"{name}: {values} ratio {ratio:.2f}")
-        rows.append({"name": name, "plain": plain, "tls": tls, "ratio": ratio, "wanted": wanted(name)})
+        rows.append({"name": name, "plain": plain, "tls": tls, "ratio": ratio, "wanted": target_ratio(name)})
     return rows
 
 
 def count(args, peers):
-    """Of pgbench's accounts at the last scale."""
+    """Measures count(*) on pgbench_accounts at the last scale."""
     times = {peer.name: [] for peer in peers}
     query = "SELECT count(*) FROM pgbench_accounts"
     for run in range(args.runs + 1):
@@ -220,24 +223,24 @@ def count(args, peers):
     rows = int(peers[1].psql(query))
     if rows != args.count_rows:
         progress(f"count(*) is over {rows} rows, not {args.count_rows}")
-    return compared(f"count(*) of {rows:,} rows, warm, seconds", times, less_is_better=True)
+    return compare(f"count(*) of {rows:,} rows, warm, seconds", times, less_is_better=True)
 
 
 def comparison(args, results, rows):
     """Returns the lines of a report's heading and of its table of rows."""
-    only = ", only what there is a bound for" if args.bounded else ""
+    only = ", only pgbench rows with a target" if args.bounded else ""
     lines = [
-        f"# Cairn beside PostgreSQL 15, {results['date']}",
+        f"# Cairn vs. PostgreSQL 15, {results['date']}",
         "",
-        f"`make bench` at {results['commit']}: {results['cores']} cores, {args.seconds} s a run, median of {args.runs}, interleaved{only}.",
+        f"`make bench` at {results['commit']}: {results['cores']} cores, {args.seconds} s per run, median of {args.runs}, interleaved{only}.",
         "Ratios above 1: Cairn is faster. pgbench, sysbench and TPC-C: transactions per second; everything else: seconds.",
         "",
-        "| what | PostgreSQL | Cairn | ratio | wanted |",
+        "| benchmark | PostgreSQL | Cairn | ratio | target |",
         "|---|---:|---:|---:|---:|",
     ]
     for row in rows:
         digits = 2 if row["postgres"] < 100 else 0
-        lines.append(f"| {row['name']} | {row['postgres']:,.{digits}f} | {row['cairn']:,.{digits}f} | {verdict(row)} |")
+        lines.append(f"| {row['name']} | {row['postgres']:,.{digits}f} | {row['cairn']:,.{digits}f} | {format_ratio(row)} |")
     return lines
 
 
@@ -246,14 +249,14 @@ def report(args, results):
     lines = comparison(args, results, [*(row for kind in kinds for row in results[kind]), results["count"]])
     lines += [
         "",
-        f"Cairn beside itself, median of {args.runs * args.seconds} runs of 1 s, interleaved:",
+        f"Cairn with and without TLS, median of {args.runs * args.seconds} runs of 1 s, interleaved:",
         "",
-        "| what | plain | encrypted | ratio | wanted |",
+        "| benchmark | plain | encrypted | ratio | target |",
         "|---|---:|---:|---:|---:|",
-        *(f"| {row['name']} | {row['plain']:,.1f} | {row['tls']:,.1f} | {verdict(row)} |" for row in results["tls"]),
+        *(f"| {row['name']} | {row['plain']:,.1f} | {row['tls']:,.1f} | {format_ratio(row)} |" for row in results["tls"]),
         "",
-        f"First row after the start of an empty node, psql's own start included: {results['first_row_seconds'] * 1000:.0f} ms.",
-        f"Resident after it: {results['idle_mib']:.0f} MiB.",
+        f"Time from starting an empty node to the first row, including psql startup: {results['first_row_seconds'] * 1000:.0f} ms.",
+        f"Resident memory at that point: {results['idle_mib']:.0f} MiB.",
         "",
     ]
     return "\n".join(lines)

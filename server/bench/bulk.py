@@ -1,4 +1,4 @@
-"""Work on a table as a whole: loading it, an index, changes of half of its rows."""
+"""Bulk operations: loading a table, building an index, and updating and deleting half the rows."""
 
 import subprocess
 import sys
@@ -8,7 +8,7 @@ from peers import progress
 
 
 def write(root, rows):
-    """The rows to load; the same on every run."""
+    """Writes a deterministic input file and returns its path."""
     path = root / "rows.tsv"
     with open(path, "w") as out:
         for i in range(rows):
@@ -16,8 +16,8 @@ def write(root, rows):
     return path
 
 
-def measure(peers, root, rows, runs, compared):
-    """Seconds of each step; each run has a new table."""
+def measure(peers, root, rows, runs, compare):
+    """Measures the duration of each step, on a new table for each run."""
     path = write(root, rows)
     copy, first_read = f"COPY of {rows:,} rows", f"COPY of {rows:,} rows and the first count(*) of them"
     steps = {
@@ -31,17 +31,17 @@ def measure(peers, root, rows, runs, compared):
             peer.psql(f"CREATE TABLE copied{run} (id bigint PRIMARY KEY, a int, b double precision, c text)")
             seconds = peer.timed(f"\\copy copied{run} from '{path}'")
             times[copy][peer.name].append(seconds)
-            # Cairn moves intents behind the answer, and the first read of the rows waits for that.
+            # Cairn resolves intents after the COPY returns, and the first read waits for that.
             times[first_read][peer.name].append(seconds + peer.timed(f"SELECT count(*) FROM copied{run}"))
             expect(peer, run, rows, "COPY")
             for name, statement in steps.items():
                 times[name][peer.name].append(peer.timed(statement.format(run=run)))
                 if name.startswith("CREATE INDEX"):
-                    # Changes are measured by themselves.
+                    # Measure UPDATE and DELETE without index maintenance.
                     peer.psql(f"DROP INDEX copied{run}_a_idx")
             expect(peer, run, rows - rows // 2, "DELETE")
             peer.psql(f"DROP TABLE copied{run}")
-    return [compared(f"{name}, seconds", found, less_is_better=True) for name, found in times.items()]
+    return [compare(f"{name}, seconds", found, less_is_better=True) for name, found in times.items()]
 
 
 def expect(peer, run, rows, after):
@@ -50,8 +50,8 @@ def expect(peer, run, rows, after):
         sys.exit(f"{peer.name}: {found} rows after {after}, not {rows}")
 
 
-def initialize(peers, scale, runs, compared):
-    """Seconds of `pgbench -i`, whose tables the last run leaves."""
+def initialize(peers, scale, runs, compare):
+    """Measures `pgbench -i` and leaves the tables of the last run in place."""
     times = {peer.name: [] for peer in peers}
     for _ in range(runs):
         for peer in peers:
@@ -59,4 +59,4 @@ def initialize(peers, scale, runs, compared):
             subprocess.run(["pgbench", "-i", "-q", "-s", str(scale), *peer.connection()], check=True, capture_output=True)
             times[peer.name].append(time.monotonic() - begin)
             progress(f"{peer.name}: pgbench -i -s {scale}: {times[peer.name][-1]:.1f} s")
-    return compared(f"pgbench -i, scale {scale}, seconds", times, less_is_better=True)
+    return compare(f"pgbench -i, scale {scale}, seconds", times, less_is_better=True)

@@ -1,9 +1,9 @@
-"""sysbench's OLTP tests: transactions of up to twenty statements, sent one by one.
+"""sysbench's OLTP tests: transactions of up to 20 statements, sent one at a time.
 
-Three of four rows that they choose are of the same hundredth of a table, which transactions both read, a hundred rows at a
-time, and write. So what a database does depends on its isolation level more than on its speed: both run READ COMMITTED,
-for which sysbench is made, and the test that reads and writes at SERIALIZABLE as well, where either refuses what
-would not be as if one came after the other. Only what committed counts.
+75% of the accesses go to 1% of each table, which transactions both scan (100 rows at a time) and
+update. Throughput therefore depends more on the isolation level than on raw speed. Both databases
+run READ COMMITTED, which sysbench is designed for. The read-write test also runs under
+SERIALIZABLE, where both abort some transactions. Only committed transactions count.
 """
 
 import os
@@ -11,7 +11,7 @@ import re
 import subprocess
 import sys
 
-from peers import at_once, progress
+from peers import run_in_parallel, progress
 
 CLIENTS = 8
 TABLES = 4
@@ -25,7 +25,7 @@ TESTS = [
 
 
 def sysbench(peer, test, rows, command, *options, isolation="read committed"):
-    """What sysbench prints."""
+    """Runs sysbench and returns its output."""
     arguments = ["sysbench", test, "--db-driver=pgsql", "--pgsql-host=127.0.0.1", f"--pgsql-port={peer.port}"]
     arguments += ["--pgsql-user=postgres", "--pgsql-db=postgres", f"--tables={TABLES}", f"--table-size={rows // TABLES}"]
     environment = os.environ | {"PGOPTIONS": f"-c default_transaction_isolation={isolation.replace(' ', chr(92) + ' ')}"}
@@ -35,10 +35,10 @@ def sysbench(peer, test, rows, command, *options, isolation="read committed"):
     return done.stdout
 
 
-def measure(peers, rows, seconds, runs, compared):
-    """Transactions per second of each test."""
-    at_once(peers, lambda peer: sysbench(peer, "oltp_read_write", rows, "prepare"))
-    at_once(peers, lambda peer: peer.psql("VACUUM ANALYZE"))
+def measure(peers, rows, seconds, runs, compare):
+    """Measures the transactions per second of each test."""
+    run_in_parallel(peers, lambda peer: sysbench(peer, "oltp_read_write", rows, "prepare"))
+    run_in_parallel(peers, lambda peer: peer.psql("VACUUM ANALYZE"))
     results = []
     for test, isolation in TESTS:
         rates = {peer.name: [] for peer in peers}
@@ -47,9 +47,9 @@ def measure(peers, rows, seconds, runs, compared):
                 options = [f"--threads={CLIENTS}", f"--time={seconds}"]
                 out = sysbench(peer, test, rows, "run", *options, isolation=isolation)
                 rates[peer.name].append(float(re.search(r"transactions: .*\(([\d.]+) per sec", out)[1]))
-                refused = re.search(r"ignored errors: .*\(([\d.]+) per sec", out)[1]
-                progress(f"{peer.name}: {test}, {isolation}: {rates[peer.name][-1]}/s, refused {refused}/s")
-        results.append(compared(f"sysbench {test}, {isolation}, {CLIENTS} clients", rates, less_is_better=False))
+                aborted = re.search(r"ignored errors: .*\(([\d.]+) per sec", out)[1]
+                progress(f"{peer.name}: {test}, {isolation}: {rates[peer.name][-1]}/s, aborted {aborted}/s")
+        results.append(compare(f"sysbench {test}, {isolation}, {CLIENTS} clients", rates, less_is_better=False))
     for peer in peers:
         sysbench(peer, "oltp_read_write", rows, "cleanup")
     return results

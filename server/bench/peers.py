@@ -1,4 +1,4 @@
-"""The two databases that a benchmark compares, and what it asks of either."""
+"""Starts and controls the PostgreSQL and Cairn servers that the benchmarks compare."""
 
 import collections
 import os
@@ -13,36 +13,38 @@ import time
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 
-BEGUN = time.monotonic()
+START_TIME = time.monotonic()
 
-# Cairn has certificates, and a client encrypts wherever it can.
+# Cairn is started with certificates, so clients would use TLS by default.
 os.environ["PGSSLMODE"] = "disable"
 
 
 def progress(line):
-    print(f"{time.monotonic() - BEGUN:4.0f} s  {line}", file=sys.stderr, flush=True)
+    print(f"{time.monotonic() - START_TIME:4.0f} s  {line}", file=sys.stderr, flush=True)
 
 
-def verdict(row):
-    """The cells of a table for a ratio, and for what is wanted of it."""
-    ratio, wanted = row["ratio"], row["wanted"]
-    if wanted is None:
+def format_ratio(row):
+    """Formats the ratio and target cells of a result row."""
+    ratio, target = row["ratio"], row["wanted"]
+    if target is None:
         return f"{ratio:.2f} |"
-    return f"{ratio:.2f} | {wanted:.2f}{'' if ratio >= wanted else ', **missed**'}"
+    return f"{ratio:.2f} | {target:.2f}{'' if ratio >= target else ', **missed**'}"
 
 
-def bounded(name, value, detail, least=None, most=None):
-    """A row for a figure of Cairn alone, and its bound."""
+def bounded_result(name, value, detail, least=None, most=None):
+    """Returns a result row for a Cairn-only measurement with a lower or upper bound."""
     progress(f"{name}: {value:.2f} ({detail})")
     return {"name": name, "value": round(value, 3), "detail": detail, "least": least, "most": most}
 
 
-# What a run of pgbench has come to: transactions a second, and how many have committed and failed.
+# Result of a pgbench run: transactions per second, and the numbers of commits and failures.
 Run = collections.namedtuple("Run", "rate commits failed")
 
 
-def counted(process, may_fail=False):
-    """Waits for a run of pgbench. What fails there has lost a conflict: any other error ends it."""
+def wait_for_pgbench(process, may_fail=False):
+    """Waits for pgbench and parses its result. Only conflicts count as failed transactions, because
+    any other error aborts the run.
+    """
     out, errors = process.communicate()
     found = [re.search(f"{what} ?[:=] ?([\\d.]+)", out) for what in ("tps", "processed", "failed transactions")]
     if process.returncode != 0 or None in found or found[2][1] != "0" and not may_fail:
@@ -50,27 +52,30 @@ def counted(process, may_fail=False):
     return Run(float(found[0][1]), int(found[1][1]), int(found[2][1]))
 
 
-def at_once(peers, work):
-    """Does with all peers what is not measured."""
+def run_in_parallel(peers, work):
+    """Runs unmeasured `work` on all peers in parallel."""
     with ThreadPoolExecutor() as pool:
         list(pool.map(work, peers))
 
 
-CLAIMS = []
+PORT_RESERVATIONS = []
 
 
 def free_port():
-    """Below those that the system hands out, and claimed as the tests do: who has the number for UDP has it for TCP."""
+    """Returns a free port below the ephemeral range.
+
+    Like the test suite, reserves the TCP port by holding the UDP port with the same number.
+    """
     for port in range(10_000, 16_000):
-        claim = socket.socket(type=socket.SOCK_DGRAM)
+        reservation = socket.socket(type=socket.SOCK_DGRAM)
         try:
-            claim.bind(("127.0.0.1", port))
+            reservation.bind(("127.0.0.1", port))
             with socket.socket() as probe:
                 probe.bind(("127.0.0.1", port))
         except OSError:
-            claim.close()
+            reservation.close()
             continue
-        CLAIMS.append(claim)
+        PORT_RESERVATIONS.append(reservation)
         return port
     sys.exit("no port is free")
 
@@ -83,7 +88,8 @@ class Peer:
     """A server that psql and pgbench connect to."""
 
     def connection(self, database="postgres"):
-        # The database goes without -d, by which pgbench 15 understands --debug: it would write every message down.
+        # The database is positional, because pgbench 15 interprets -d as --debug and logs every
+        # message.
         return ["-h", "127.0.0.1", "-p", str(self.port), "-U", "postgres", database]
 
     def psql(self, *commands):
@@ -97,7 +103,7 @@ class Peer:
         return done.stdout
 
     def timed(self, command):
-        """Seconds that psql reports for a command."""
+        """Returns the duration that psql reports for a command, in seconds."""
         out = self.psql("\\timing on", command)
         milliseconds = re.search(r"Time: ([\d.]+) ms", out)
         if not milliseconds:
@@ -105,21 +111,21 @@ class Peer:
         return float(milliseconds[1]) / 1000
 
     def run_file(self, path):
-        """Seconds that psql takes for a file of statements."""
+        """Runs a file with psql and returns the elapsed seconds."""
         begin = time.monotonic()
         self.psql_with("-f", str(path))
         return time.monotonic() - begin
 
     def pgbench(self, *arguments, sslmode="disable"):
-        """Transactions per second; none may fail."""
-        return counted(self.begin_pgbench(*arguments, sslmode=sslmode)).rate
+        """Returns the transactions per second of a run. Exits if any transaction failed."""
+        return wait_for_pgbench(self.start_pgbench(*arguments, sslmode=sslmode)).rate
 
-    def begin_pgbench(self, *arguments, sslmode="disable"):
+    def start_pgbench(self, *arguments, sslmode="disable"):
         command, env = ["pgbench", "-n", *arguments, *self.connection()], os.environ | {"PGSSLMODE": sslmode}
         return subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, env=env)
 
     def ranges(self, table):
-        """Of Cairn: the rows of SHOW RANGES, by the names of its columns."""
+        """Returns the rows of SHOW RANGES as dictionaries. Cairn only."""
         lines = self.psql_with("-P", "tuples_only=off", "-P", "footer=off", "-c", f"SHOW RANGES FROM TABLE {table}")
         names, *rows = (line.split("|") for line in lines.splitlines())
         return [dict(zip(names, row)) for row in rows]
@@ -130,7 +136,7 @@ class Peer:
             if probe.stdout.strip() == b"1":
                 return
             time.sleep(0.02)
-        sys.exit(f"{self.name} does not answer")
+        sys.exit(f"{self.name} did not become ready")
 
 
 class Postgres(Peer):
@@ -207,22 +213,22 @@ class Cairn(Peer):
         return int(re.search(rf"{field}:\s+(\d+)", status)[1]) / 1024
 
     def metric(self, name):
-        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(f"http://{self.http}/metrics") as answer:
-            return float(re.search(rf"^cairn_{name} (\S+)$", answer.read().decode(), re.MULTILINE)[1])
+        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(f"http://{self.http}/metrics") as response:
+            return float(re.search(rf"^cairn_{name} (\S+)$", response.read().decode(), re.MULTILINE)[1])
 
-    def forget_peak(self):
-        """VmHWM is the most that is resident from now on."""
+    def reset_peak_memory(self):
+        """Resets the peak resident size (VmHWM)."""
         pathlib.Path(f"/proc/{self.process.pid}/clear_refs").write_text("5")
 
     def stop(self):
         if self.process:
             self.process.send_signal(signal.SIGTERM)
             if self.process.wait(timeout=120) != 0:
-                sys.exit("cairn did not end cleanly")
+                sys.exit("cairn did not shut down cleanly")
 
 
 def check_balances(peer):
-    """Every transaction adds the same to an account and the history; TPC-B also to teller and branch."""
+    """Checks that the account total matches the history, and the teller total the branch total."""
     sums = peer.psql(
         "SELECT (SELECT sum(abalance) FROM pgbench_accounts) - (SELECT coalesce(sum(delta), 0) FROM pgbench_history)",
         "SELECT (SELECT sum(tbalance) FROM pgbench_tellers) - (SELECT sum(bbalance) FROM pgbench_branches)",

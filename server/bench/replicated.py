@@ -1,10 +1,11 @@
-"""Three nodes beside PostgreSQL with two synchronous standbys: what `bench.py --nodes 3` runs.
+"""Compares three nodes with PostgreSQL and two synchronous standbys (`bench.py --nodes 3`).
 
-All six servers share one machine, and a run of pgbench goes to one of the two sides at a time. PostgreSQL commits when
-one of its two standbys has the record on disk (`ANY 1 (s1,s2)`), Cairn when two of its three nodes have the entry.
-Writes of PostgreSQL go to the primary; those of Cairn to the node with the lease, or spread over all three. At last
-the accounts are split into ranges that all three lead. Leases stay where they are put. Transactions that
-fail with 40001 or 40P01 are counted, and not tried again.
+All six servers share one machine, and pgbench runs against one system at a time. PostgreSQL commits
+when one of its two standbys has the record on disk (`ANY 1 (s1,s2)`), and Cairn when two of its
+three nodes have the entry. PostgreSQL's clients connect to the primary. Cairn's connect to the
+leaseholder or are spread over all nodes. In the last phase the accounts table is split into shards
+with leases on all three nodes. Lease rebalancing is off. Transactions that fail with 40001 or 40P01
+are counted and not retried.
 """
 
 import os
@@ -16,31 +17,31 @@ import subprocess
 import sys
 import time
 
-from peers import Cairn, Peer, Postgres, Run, bounded, check_balances, counted, free_port, progress, quarter_of_memory_mib, verdict
+from peers import Cairn, Peer, Postgres, Run, bounded_result, check_balances, wait_for_pgbench, free_port, progress, quarter_of_memory_mib, format_ratio
 
 NODES = 3
 
-# Script, clients, whether they are spread over Cairn's nodes, and the ratio wanted.
-WORK = [
+# Script, clients, whether they are spread over Cairn's nodes, and the target ratio.
+WORKLOADS = [
     ("tpcb-like", 8, False, 1.2),
     ("tpcb-like", 8, True, 1.0),
     ("simple-update", 1, False, 1 / 0.9),
 ]
 SCRIPTS = {"simple-update": "-N", "tpcb-like": "-b tpcb-like"}
 
-# Ranges of the accounts where different nodes lead them, and the ratio wanted then.
-APART, WANTED_APART = 12, 0.7
+# Number of shards of the accounts table in the last phase, and the target ratio for that phase.
+SHARDS, SHARDED_TARGET = 12, 0.7
 
-# Rows in each range of the table whose rows are changed in pairs.
+# Rows per range of the table in the two-row latency benchmark.
 PAIRED_ROWS = 10_000
 
 TICKS = os.sysconf("SC_CLK_TCK")
 
 
 def cpu_seconds(pid):
-    """Of a process, its live descendants and those that it has waited for."""
+    """Returns the CPU seconds of a process, its live descendants and its reaped children."""
     stats = {}
-    # Not by a glob, which fails where a process ends while it looks.
+    # A glob would fail if a process exited during the scan.
     for other in filter(str.isdigit, os.listdir("/proc")):
         try:
             # The name, in parentheses, may contain anything.
@@ -49,16 +50,16 @@ def cpu_seconds(pid):
             continue
         stats[int(other)] = (int(fields[1]), sum(map(int, fields[11:13])), sum(map(int, fields[13:15])))
     if pid not in stats:
-        sys.exit(f"process {pid} has ended")
-    family, ticks = [pid], stats[pid][2]
-    for member in family:
+        sys.exit(f"process {pid} has exited")
+    tree, ticks = [pid], stats[pid][2]
+    for member in tree:
         ticks += stats[member][1]
-        family += [child for child, (parent, _, _) in stats.items() if parent == member]
+        tree += [child for child, (parent, _, _) in stats.items() if parent == member]
     return ticks / TICKS
 
 
 class Standby(Postgres):
-    """Follows a primary."""
+    """A streaming replica of a PostgreSQL primary."""
 
     def __init__(self, root, name, primary):
         super().__init__(root)
@@ -92,7 +93,7 @@ class ReplicatedPostgres(Postgres):
             if self.psql("SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'quorum'").strip() == "2":
                 return
             time.sleep(0.02)
-        sys.exit("the standbys do not follow")
+        sys.exit("the standbys did not become synchronous")
 
     def stop(self):
         for server in [*self.standbys, super()]:
@@ -107,7 +108,7 @@ class ReplicatedPostgres(Postgres):
 
 
 class CairnNode(Cairn):
-    """A node of a cluster, which is not awaited by itself."""
+    """A cluster node. `launch` does not wait for it to become ready."""
 
     def __init__(self, root, binary, number):
         super().__init__(root, binary)
@@ -140,7 +141,7 @@ class CairnCluster(Peer):
     def start(self):
         for node in self.nodes:
             node.launch(self.nodes)
-        self.ask("init")
+        self.run_cli("init")
         for node in self.nodes:
             node.wait_until_ready()
         for _ in range(1000):
@@ -150,7 +151,7 @@ class CairnCluster(Peer):
                     node.number = next(row["node"] for row in status if row["address"] == node.rpc)
                 return self.psql("CREATE TABLE first ()")
             time.sleep(0.02)
-        sys.exit(f"not all nodes vote: {self.status()}")
+        sys.exit(f"not all nodes became voters: {self.status()}")
 
     def replace_last(self):
         """A new node joins, and the last one is decommissioned."""
@@ -159,16 +160,16 @@ class CairnCluster(Peer):
         self.nodes.append(new)
         new.launch(self.nodes)
         new.wait_until_ready()
-        self.ask("node", "decommission", old.number)
+        self.run_cli("node", "decommission", old.number)
 
-    def ask(self, *command):
+    def run_cli(self, *command):
         done = subprocess.run([self.binary, *command, "--host", self.nodes[0].rpc], capture_output=True, text=True)
         if done.returncode != 0:
             sys.exit(f"cairn {command}: {done.stderr}")
         return done.stdout
 
     def status(self):
-        rows = [re.split(r"\s{2,}", line.strip()) for line in self.ask("node", "status").splitlines()]
+        rows = [re.split(r"\s{2,}", line.strip()) for line in self.run_cli("node", "status").splitlines()]
         return [dict(zip(rows[0], row)) for row in rows[1:]]
 
     def stop(self):
@@ -177,20 +178,24 @@ class CairnCluster(Peer):
                 node.process.send_signal(signal.SIGTERM)
         for node in self.nodes:
             if node.process and node.process.wait(timeout=120) != 0:
-                sys.exit(f"{node.name} did not end cleanly")
+                sys.exit(f"{node.name} did not shut down cleanly")
 
     def leader_first(self):
-        """The leader is who has the lease of the catalog, with which new tables go."""
+        """Returns the nodes, starting with the catalog's leaseholder, which also serves new tables.
+        """
         holder = self.ranges("first")[0]["lease_holder"]
         return sorted(self.nodes, key=lambda node: node.number != holder)
 
-    def lead_in_turn(self, table):
-        """Has each crew of a table led by the node behind that of the one before; the first stays where it is."""
+    def distribute_leases(self, table):
+        """Assigns the leases of a table's shards round-robin, starting with the current leader.
+
+        Returns the number of shards.
+        """
         nodes = self.leader_first()
-        crews = list(dict.fromkeys(row["crew"] for row in self.ranges(table)))
-        for turn, crew in enumerate(crews):
-            self.psql(f"ALTER RANGE {crew} RELOCATE LEASE TO {nodes[turn % NODES].number}")
-        return len(crews)
+        shards = list(dict.fromkeys(row["crew"] for row in self.ranges(table)))
+        for index, shard in enumerate(shards):
+            self.psql(f"ALTER RANGE {shard} RELOCATE LEASE TO {nodes[index % NODES].number}")
+        return len(shards)
 
     def endpoints(self, spread):
         return self.leader_first()[: NODES if spread else 1]
@@ -201,20 +206,20 @@ class CairnCluster(Peer):
 
 def measure(args, root):
     peers = [ReplicatedPostgres(root), CairnCluster(root, args.cairn)]
-    results = heading(args) | {"scale": args.scale, "pgbench": []}
+    results = run_metadata(args) | {"scale": args.scale, "pgbench": []}
     try:
         for peer in peers:
             peer.start()
         results["idle"] = idle(peers, 2 * args.seconds)
         results["load"] = {peer.name: load(peer.endpoints(False)[0], args.scale) for peer in peers}
-        for script, clients, spread, wanted in WORK:
+        for script, clients, spread, target in WORKLOADS:
             for mode in args.modes.split(","):
-                results["pgbench"].append(pgbench(args, peers, script, mode, clients, spread, wanted))
+                results["pgbench"].append(pgbench(args, peers, script, mode, clients, spread, target))
         results["latency"] = latency(args, peers[1], pathlib.Path(root))
         split_accounts(peers[1], args.scale)
         for mode in args.modes.split(","):
-            how = f", accounts in {APART} ranges led by different nodes"
-            results["pgbench"].append(pgbench(args, peers, "tpcb-like", mode, 8, True, WANTED_APART, how))
+            how = f", accounts in {SHARDS} ranges led by different nodes"
+            results["pgbench"].append(pgbench(args, peers, "tpcb-like", mode, 8, True, SHARDED_TARGET, how))
         for peer in peers:
             check_balances(peer)
         results["load"]["cairn at a node without the lease"] = load(peers[1].leader_first()[-1], args.scale)
@@ -224,16 +229,16 @@ def measure(args, root):
     return results
 
 
-def heading(args):
-    """What all results begin with."""
+def run_metadata(args):
+    """Returns the metadata that all result files share."""
     commit = subprocess.run(["git", "describe", "--always", "--dirty"], capture_output=True, text=True).stdout.strip()
     today = time.strftime("%Y-%m-%d")
     return {"commit": commit, "date": today, "cores": os.cpu_count(), "seconds": args.seconds, "runs": args.runs}
 
 
 def load(endpoint, scale):
-    """Seconds of `pgbench -i`."""
-    # What the other side has left to write would hold up this one's syncs, perhaps for longer than a lease lasts.
+    """Returns the duration of `pgbench -i` in seconds."""
+    # The other system's dirty pages would delay this one's syncs, possibly until a lease expires.
     os.sync()
     begin = time.monotonic()
     done = subprocess.run(["pgbench", "-i", "-q", "-s", str(scale), *endpoint.connection()], capture_output=True, text=True)
@@ -245,27 +250,30 @@ def load(endpoint, scale):
 
 
 def split_accounts(cairn, scale):
-    firsts = ", ".join(f"({part * scale * 100_000 // APART})" for part in range(1, APART))
-    cairn.psql(f"ALTER TABLE pgbench_accounts SPLIT AT VALUES {firsts} APART")
-    if cairn.lead_in_turn("pgbench_accounts") != APART:
-        sys.exit(f"not {APART} crews: {cairn.ranges('pgbench_accounts')}")
+    split_keys = ", ".join(f"({part * scale * 100_000 // SHARDS})" for part in range(1, SHARDS))
+    cairn.psql(f"ALTER TABLE pgbench_accounts SPLIT AT VALUES {split_keys} APART")
+    if cairn.distribute_leases("pgbench_accounts") != SHARDS:
+        sys.exit(f"expected {SHARDS} shards: {cairn.ranges('pgbench_accounts')}")
 
 
 def latency(args, cairn, root):
-    """One client at the leader changes two rows in a transaction: of one range, of two of a crew, of two that different nodes lead."""
+    """Measures the latency of a two-row transaction from one client at the leader.
+
+    The rows are in one range, in two ranges of one shard, or in shards led by different nodes.
+    """
     cairn.psql(
         "CREATE TABLE paired (id int PRIMARY KEY, n int)",
         f"INSERT INTO paired SELECT generate_series(0, {3 * PAIRED_ROWS - 1}), 0",
         f"ALTER TABLE paired SPLIT AT VALUES ({PAIRED_ROWS})",
         f"ALTER TABLE paired SPLIT AT VALUES ({2 * PAIRED_ROWS}) APART",
     )
-    cairn.lead_in_turn("paired")
+    cairn.distribute_leases("paired")
     times = {}
     for part in range(3):
         script = root / f"paired-{part}.sql"
-        draw = lambda name, first: f"\\set {name} random({first}, {first + PAIRED_ROWS - 1})"
+        set_random = lambda name, first: f"\\set {name} random({first}, {first + PAIRED_ROWS - 1})"
         changes = [f"UPDATE paired SET n = n + 1 WHERE id = :{name};" for name in "ab"]
-        script.write_text("\n".join([draw("a", 0), draw("b", part * PAIRED_ROWS), "BEGIN;", *changes, "END;"]))
+        script.write_text("\n".join([set_random("a", 0), set_random("b", part * PAIRED_ROWS), "BEGIN;", *changes, "END;"]))
         times[script] = []
     leader = cairn.endpoints(False)[0]
     for _ in range(args.runs):
@@ -273,37 +281,37 @@ def latency(args, cairn, root):
             found.append(1000 / leader.pgbench("-f", str(script), "-M", "prepared", "-T", str(max(args.seconds // 3, 1))))
     one, *two = map(statistics.median, times.values())
     return [
-        bounded(f"latency over two ranges {how}, against one", ms / one, f"{ms:.2f} and {one:.2f} ms", most=1.5)
-        for how, ms in zip(["of one crew", "led by different nodes"], two)
+        bounded_result(f"latency over two ranges {how}, relative to one range", ms / one, f"{ms:.2f} vs. {one:.2f} ms", most=1.5)
+        for how, ms in zip(["of one shard", "led by different nodes"], two)
     ]
 
 
 def idle(peers, seconds):
-    """Share of a core that all nodes of each peer together take while nobody asks anything."""
+    """Returns the fraction of a core that all servers of each peer use together while idle."""
     pids = {peer.name: peer.processes() for peer in peers}
     before = {name: sum(map(cpu_seconds, own)) for name, own in pids.items()}
     time.sleep(seconds)
     shares = {name: (sum(map(cpu_seconds, own)) - before[name]) / seconds for name, own in pids.items()}
-    progress(f"of a core while idle: {shares}")
+    progress(f"idle CPU, in cores: {shares}")
     return shares
 
 
-def pgbench(args, peers, script, mode, clients, spread, wanted, how=""):
+def pgbench(args, peers, script, mode, clients, spread, target, how=""):
     rates = {peer.name: [] for peer in peers}
     cpu, failed = {peer.name: [] for peer in peers}, 0
     for _ in range(args.runs):
         for peer in peers:
             pids = peer.processes()
             before = [cpu_seconds(pid) for pid in pids]
-            rate, count, lost = run(args, peer, script, mode, clients, spread)
-            failed += lost
+            rate, count, failures = run(args, peer, script, mode, clients, spread)
+            failed += failures
             used = [cpu_seconds(pid) - was for pid, was in zip(pids, before)]
             rates[peer.name].append(rate)
             # The leader, and one follower on average.
             cpu[peer.name].append((used[0] / count * 1e6, sum(used[1:]) / (NODES - 1) / count * 1e6))
     where = "spread over the nodes" if spread else "at the leader"
     name = f"{script}, {mode}, {clients} client{'s' if clients > 1 else ''} {where}{how}"
-    result = {"name": name, "wanted": wanted, "failed": failed}
+    result = {"name": name, "wanted": target, "failed": failed}
     for peer in peers:
         result[peer.name] = statistics.median(rates[peer.name])
         result[f"{peer.name}_cpu"] = [statistics.median(part) for part in zip(*cpu[peer.name])]
@@ -313,44 +321,44 @@ def pgbench(args, peers, script, mode, clients, spread, wanted, how=""):
 
 
 def run(args, peer, script, mode, clients, spread):
-    """The sum of as many runs of pgbench as there are nodes to go to."""
+    """Runs one pgbench per endpoint concurrently and returns the summed results."""
     endpoints = peer.endpoints(spread)
     running = []
-    for turn, endpoint in enumerate(endpoints):
-        share = clients // len(endpoints) + (turn < clients % len(endpoints))
+    for index, endpoint in enumerate(endpoints):
+        share = clients // len(endpoints) + (index < clients % len(endpoints))
         arguments = [*SCRIPTS[script].split(), "-M", mode, "-c", str(share), "-j", str(min(share, 2))]
-        running.append(endpoint.begin_pgbench(*arguments, "-T", str(args.seconds)))
-    return Run(*map(sum, zip(*(counted(process, may_fail=True) for process in running))))
+        running.append(endpoint.start_pgbench(*arguments, "-T", str(args.seconds)))
+    return Run(*map(sum, zip(*(wait_for_pgbench(process, may_fail=True) for process in running))))
 
 
-def table_of_bounded(rows):
-    """The lines of a table of what `peers.bounded` makes."""
-    lines = ["| what | Cairn | wanted | measured |", "|---|---:|---:|---|"]
+def bounded_results_table(rows):
+    """Formats rows from `peers.bounded_result` as the lines of a Markdown table."""
+    lines = ["| benchmark | Cairn | target | measured |", "|---|---:|---:|---|"]
     for row in rows:
         value, least, most = row["value"], row["least"], row["most"]
-        wanted, holds = (f"≥ {least:,}", value >= least) if most is None else (f"≤ {most:,}", value <= most)
-        lines.append(f"| {row['name']} | {value:,.2f} | {wanted}{'' if holds else ', **missed**'} | {row['detail']} |")
+        target, holds = (f"≥ {least:,}", value >= least) if most is None else (f"≤ {most:,}", value <= most)
+        lines.append(f"| {row['name']} | {value:,.2f} | {target}{'' if holds else ', **missed**'} | {row['detail']} |")
     return lines
 
 
 def report(results):
     lines = [
-        f"# Three nodes beside PostgreSQL 15 with two synchronous standbys, {results['date']}",
+        f"# Three nodes vs. PostgreSQL 15 with two synchronous standbys, {results['date']}",
         "",
         f"`make bench BENCH='--nodes 3'` at {results['commit']}: all six servers on {results['cores']} cores, scale "
-        f"{results['scale']}, {results['seconds']} s a run, median of {results['runs']}, interleaved.",
-        "Transactions per second; ratios above 1: Cairn is faster. CPU in µs a transaction: leader / follower.",
+        f"{results['scale']}, {results['seconds']} s per run, median of {results['runs']}, interleaved.",
+        "Transactions per second; ratios above 1: Cairn is faster. CPU in µs per transaction: leader / follower.",
         "",
-        "| what | PostgreSQL | Cairn | ratio | wanted | CPU, PostgreSQL | CPU, Cairn | failed |",
+        "| benchmark | PostgreSQL | Cairn | ratio | target | CPU, PostgreSQL | CPU, Cairn | failed |",
         "|---|---:|---:|---:|---:|---:|---:|---:|",
     ]
     for row in results["pgbench"]:
         cpu = [" / ".join(f"{part:,.0f}" for part in row[f"{name}_cpu"]) for name in ("postgres", "cairn")]
-        rates = f"{row['postgres']:,.0f} | {row['cairn']:,.0f} | {verdict(row)}"
+        rates = f"{row['postgres']:,.0f} | {row['cairn']:,.0f} | {format_ratio(row)}"
         lines.append(f"| {row['name']} | {rates} | {cpu[0]} | {cpu[1]} | {row['failed']} |")
     shares = ", ".join(f"{name} {share:.1%}" for name, share in results["idle"].items())
-    lines += ["", *table_of_bounded(results["latency"])]
+    lines += ["", *bounded_results_table(results["latency"])]
     loads = ", ".join(f"{name} {seconds:.1f} s" for name, seconds in results["load"].items())
     lines += ["", f"`pgbench -i`: {loads}."]
-    lines += ["", f"Idle, all three servers together, of one core: {shares}.", ""]
+    lines += ["", f"Idle CPU of all three servers, as a share of one core: {shares}.", ""]
     return "\n".join(lines)

@@ -1,9 +1,9 @@
-"""Queries over many rows: tables in the shape of TPC-H's, with as many lines as are asked for."""
+"""Analytical queries on TPC-H-like tables with a configurable number of line items."""
 
 import random
 from datetime import date, timedelta
 
-from peers import at_once
+from peers import run_in_parallel
 
 SCHEMA = """
 CREATE TABLE customer (c_custkey int PRIMARY KEY, c_mktsegment char(10) NOT NULL);
@@ -37,46 +37,47 @@ MODES = ["REG AIR", "AIR", "RAIL", "SHIP", "TRUCK", "MAIL", "FOB"]
 
 
 def write(root, lines):
-    """Writes a file for each table; returns their paths by table. The same on every run."""
-    draw = random.Random(1)
+    """Writes a deterministic input file for each table. Returns their paths by table."""
+    rng = random.Random(1)
     customers = max(lines // 40, 1)
     paths = {table: root / f"{table}.tsv" for table in ["customer", "orders", "lineitem"]}
     with open(paths["customer"], "w") as out:
         for key in range(1, customers + 1):
-            out.write(f"{key}\t{draw.choice(SEGMENTS)}\n")
+            out.write(f"{key}\t{rng.choice(SEGMENTS)}\n")
     with open(paths["orders"], "w") as orders, open(paths["lineitem"], "w") as lineitem:
         order = written = 0
         while written < lines:
             order += 1
-            ordered = date(1992, 1, 1) + timedelta(days=draw.randrange(2255))
-            orders.write(f"{order}\t{draw.randint(1, customers)}\t{ordered}\t0\n")
-            for number in range(1, min(draw.randint(1, 7), lines - written) + 1):
+            ordered = date(1992, 1, 1) + timedelta(days=rng.randrange(2255))
+            orders.write(f"{order}\t{rng.randint(1, customers)}\t{ordered}\t0\n")
+            for number in range(1, min(rng.randint(1, 7), lines - written) + 1):
                 written += 1
-                quantity, part = draw.randint(1, 50), draw.randint(1, 200_000)
+                quantity, part = rng.randint(1, 50), rng.randint(1, 200_000)
                 cents = (90_000 + part // 10 % 20_001 + 100 * (part % 1000)) * quantity
-                shipped = ordered + timedelta(days=draw.randint(1, 121))
+                shipped = ordered + timedelta(days=rng.randint(1, 121))
                 old = shipped <= date(1995, 6, 17)
                 lineitem.write(
-                    f"{order}\t{number}\t{part}\t{draw.randint(1, 10_000)}\t{quantity}\t{cents / 100:.2f}\t0.{draw.randint(0, 10):02}"
-                    f"\t0.{draw.randint(0, 8):02}\t{draw.choice('RA') if old else 'N'}\t{'F' if old else 'O'}\t{shipped}"
-                    f"\t{draw.choice(INSTRUCTIONS)}\t{draw.choice(MODES)}\t{'x' * draw.randint(10, 43)}\n"
+                    f"{order}\t{number}\t{part}\t{rng.randint(1, 10_000)}\t{quantity}\t{cents / 100:.2f}\t0.{rng.randint(0, 10):02}"
+                    f"\t0.{rng.randint(0, 8):02}\t{rng.choice('RA') if old else 'N'}\t{'F' if old else 'O'}\t{shipped}"
+                    f"\t{rng.choice(INSTRUCTIONS)}\t{rng.choice(MODES)}\t{'x' * rng.randint(10, 43)}\n"
                 )
     return paths
 
 
-def measure(peers, root, lines, runs, compared):
-    """Seconds of each query, warm, after both have given the same answer."""
+def measure(peers, root, lines, runs, compare):
+    """Checks that both databases return the same results, then times each query with warm caches.
+    """
     paths = write(root, lines)
     loads = [f"\\copy {table} from '{path}'" for table, path in paths.items()]
-    at_once(peers, lambda peer: peer.psql(SCHEMA, *loads, "ANALYZE"))
+    run_in_parallel(peers, lambda peer: peer.psql(SCHEMA, *loads, "ANALYZE"))
     results = []
     for name, query in QUERIES.items():
         answers = {peer.psql(query) for peer in peers}
         if len(answers) != 1:
-            raise SystemExit(f"{name}: the answers differ: {answers}")
+            raise SystemExit(f"{name}: the results differ: {answers}")
         times = {peer.name: [] for peer in peers}
         for _ in range(runs):
             for peer in peers:
                 times[peer.name].append(peer.timed(query))
-        results.append(compared(f"{name} over {lines:,} rows, seconds", times, less_is_better=True))
+        results.append(compare(f"{name} over {lines:,} rows, seconds", times, less_is_better=True))
     return results

@@ -9,7 +9,7 @@ import re
 import subprocess
 import sys
 
-from peers import at_once, progress
+from peers import run_in_parallel, progress
 
 HERE = pathlib.Path(__file__).resolve().parent
 WAREHOUSES = 2
@@ -24,11 +24,11 @@ CHECKS = [
 ]
 
 
-def measure(args, peers, compared):
+def measure(args, peers, compare):
     """Returns the result row, in transactions per second. Exits if a database is inconsistent."""
     items, customers = (1_000, 30) if args.smoke else (100_000, 3_000)
     sizes = [f"warehouses={WAREHOUSES}", f"items={items}", f"customers={customers}"]
-    at_once(peers, lambda peer: peer.psql_with(*(f"--set={size}" for size in sizes), "-f", str(HERE / "tpcc.sql")))
+    run_in_parallel(peers, lambda peer: peer.psql_with(*(f"--set={size}" for size in sizes), "-f", str(HERE / "tpcc.sql")))
     rates = {peer.name: [] for peer in peers}
     for _ in range(args.runs):
         for peer in peers:
@@ -40,7 +40,7 @@ def measure(args, peers, compared):
             sys.exit(f"{peer.name}: TPC-C consistency checks failed: {found}")
         peer.psql("DROP SCHEMA tpcc CASCADE")
     name = f"TPC-C, {WAREHOUSES} warehouses, read committed, {CLIENTS} clients, no manual ANALYZE"
-    return compared(name, rates, less_is_better=False)
+    return compare(name, rates, less_is_better=False)
 
 
 def run(peer, sizes, seconds):
