@@ -1,4 +1,4 @@
-// Hibernate: tables made, found as they are wanted and validated, a unit of work, locks, a scrollable query.
+// Hibernate: schema creation and validation, a unit of work, locking, and a scrollable query.
 
 import java.math.BigDecimal;
 import java.util.ArrayList;

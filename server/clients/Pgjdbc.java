@@ -1,4 +1,4 @@
-// pgjdbc: batches, rows fetched in pieces, generated keys, COPY, what DatabaseMetaData asks the catalog.
+// pgjdbc: batches, incremental fetches, generated keys, COPY, and DatabaseMetaData queries.
 
 import java.io.StringReader;
 import java.math.BigDecimal;

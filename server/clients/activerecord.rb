@@ -1,4 +1,4 @@
-# ActiveRecord: migrations under its advisory lock, records with relations, batches, what a constraint refuses.
+# ActiveRecord: migrations under an advisory lock, associations, batches, and constraint violations.
 require "active_record"
 
 ActiveRecord::Base.establish_connection(

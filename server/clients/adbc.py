@@ -1,4 +1,4 @@
-"""ADBC: Arrow tables in and out, by COPY in binary format."""
+"""ADBC: writes and reads Arrow tables with binary COPY."""
 
 import sys
 

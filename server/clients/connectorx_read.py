@@ -1,4 +1,4 @@
-"""ConnectorX: a query in parts, each by COPY in binary format, or by a cursor."""
+"""ConnectorX: a partitioned query, read with binary COPY and with a cursor."""
 
 import sys
 

@@ -1,4 +1,4 @@
-# DBD::Pg: arrays, COPY, savepoints, what it asks the catalog.
+# DBD::Pg: arrays, COPY, savepoints, and catalog queries.
 use strict;
 use warnings;
 use DBI;

@@ -1,4 +1,4 @@
-"""Django: its own migrations and a model's, queries, a cursor of the server, a test of what a constraint refuses."""
+"""Django: built-in and model migrations, queries, server-side cursors, constraint violations."""
 
 import sys
 

@@ -1,5 +1,5 @@
 <?php
-// PDO and Doctrine: a scrollable cursor, a schema that is made and found as it was asked for, what constraints refuse.
+// PDO and Doctrine: a scrollable cursor, schema creation and introspection, constraint violations.
 require_once "/usr/share/php/Doctrine/DBAL/autoload.php";
 
 use Doctrine\DBAL\DriverManager;

@@ -1,4 +1,5 @@
-// Drizzle: drizzle-kit makes the tables and finds nothing more to do, drizzle-orm writes and reads them.
+// Drizzle: drizzle-kit creates the tables and then finds no schema difference. drizzle-orm writes
+// and reads them.
 import assert from "node:assert";
 import { execFileSync } from "node:child_process";
 import { mkdtempSync, rmSync, symlinkSync, writeFileSync } from "node:fs";

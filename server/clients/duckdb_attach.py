@@ -1,11 +1,11 @@
-"""DuckDB: tables of the server as its own, read by COPY in binary format and written."""
+"""DuckDB: attaches the database, reads its tables with binary COPY, and writes to them."""
 
 import importlib.resources
 import sys
 
 import duckdb
 
-# DuckDB verifies whose it is.
+# DuckDB verifies the extension's signature.
 extension = importlib.resources.files("duckdb_extension_postgres_scanner") / "extensions" / f"v{duckdb.__version__}"
 database = duckdb.connect()
 database.execute(f"LOAD '{extension}/postgres_scanner.duckdb_extension'")

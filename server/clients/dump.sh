@@ -1,5 +1,5 @@
-# psql, pg_dump and pg_restore of PostgreSQL 18 and of the installed one: all that \d shows, and dumps that come back as they were,
-# also by several connections at once.
+# psql, pg_dump and pg_restore, from PostgreSQL 18 and from the installed version: the \d commands,
+# and dump and restore round trips, including parallel ones.
 set -euo pipefail
 folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT
@@ -32,7 +32,7 @@ INSERT INTO person (name, age, more) SELECT 'person ' || i, i, jsonb_build_objec
 INSERT INTO shop.letter (sender, price, home) SELECT i, i, ROW('street', i)::address FROM generate_series(1, 500) i;
 REFRESH MATERIALIZED VIEW totals;
 SQL
-# What differs from dump to dump, by intention.
+# Ignore the lines that intentionally differ between dumps.
 plain() { grep -v -E '^\\(un)?restrict |^-- Dumped'; }
 new="$CAIRN_CLIENTS/conda/bin"
 { for what in \\d \\d+ '\d+ person' '\d+ shop.letter' '\d+ happy' \\dt+ \\di+ \\ds \\dv+ \\dm+ \\df+ '\sf twice' '\sv happy' \\dT+ \\dD+ \\dn+ \\du+ \\dp \

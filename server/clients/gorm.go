@@ -1,4 +1,4 @@
-// GORM and lib/pq: tables migrated twice, associations, locks, COPY.
+// GORM and lib/pq: repeated migration, associations, locking, and COPY.
 package main
 
 import (

@@ -1,4 +1,4 @@
-// Queues of jobs in the database: graphile-worker and pg-boss, each with its own migrations.
+// Job queues: graphile-worker and pg-boss, each with its own migrations.
 import assert from "node:assert";
 import { createRequire } from "node:module";
 
@@ -16,7 +16,7 @@ const done = [];
 const utils = await makeWorkerUtils({ connectionString });
 await utils.migrate();
 await utils.addJob("note", { n: 1 });
-// The second takes the place of the first.
+// The second job replaces the first.
 for (const n of [2, 3]) await utils.addJob("note", { n }, { jobKey: "one", queueName: "q" });
 const taskList = { note: async ({ n }) => done.push(n) };
 const runner = await run({ connectionString, concurrency: 2, noHandleSignals: true, taskList });

@@ -1,4 +1,5 @@
-# Tools that migrate a schema under a lock of their own: dbmate, node-pg-migrate, Sqitch, yoyo, twice.
+# Migration tools that take their own lock: dbmate, node-pg-migrate, Sqitch and yoyo, each run
+# twice.
 set -euo pipefail
 folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT

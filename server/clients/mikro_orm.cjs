@@ -1,4 +1,4 @@
-// MikroORM: a schema that it makes and finds nothing more to do about, a unit of work.
+// MikroORM: schema creation with no remaining difference, and a unit of work.
 const assert = require("node:assert");
 const { EntitySchema, MikroORM } = require("@mikro-orm/postgresql");
 

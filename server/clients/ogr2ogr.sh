@@ -1,4 +1,4 @@
-# ogr2ogr: rows of a file written by COPY, read back by a cursor.
+# ogr2ogr: loads a file with COPY and reads it back with a cursor.
 set -euo pipefail
 export PG_USE_COPY=YES
 folder=$(mktemp -d)

@@ -1,4 +1,4 @@
-# PgBouncer: transactions of many clients over a few sessions, by pgbench and psql.
+# PgBouncer: transaction pooling of many pgbench and psql clients over a few sessions.
 set -euo pipefail
 folder=$(mktemp -d /tmp/cairn-pgbouncer-XXXXXX)
 pooled=$((20000 + RANDOM % 10000))

@@ -1,4 +1,4 @@
-// pgx: CopyFrom, batches, arrays and times in binary format, an error's code, a query given up.
+// pgx: CopyFrom, batches, binary arrays and timestamps, error codes, and query cancellation.
 package main
 
 import (

@@ -1,4 +1,4 @@
-# postgres_fdw: tables of the server inside a PostgreSQL of our own, read, joined and changed there.
+# postgres_fdw: a temporary PostgreSQL server reads, joins and modifies Cairn's tables.
 set -euo pipefail
 bin=$(ls -d /usr/lib/postgresql/*/bin | tail -n 1)
 folder=$(mktemp -d /tmp/cairn-fdw-XXXXXX)

@@ -1,4 +1,5 @@
-// Prisma: its schema pushed twice, then nested writes, transactions and relations with the client that it generates.
+// Prisma: pushes the schema twice, then tests nested writes, transactions and relations with the
+// generated client.
 import assert from "node:assert";
 import { execFileSync } from "node:child_process";
 import { mkdtempSync, rmSync, symlinkSync, writeFileSync } from "node:fs";

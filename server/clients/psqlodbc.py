@@ -1,4 +1,4 @@
-"""psqlODBC: a cursor of the server (UseDeclareFetch), values bound, the catalog functions of ODBC."""
+"""psqlODBC: server-side cursors (UseDeclareFetch), bound parameters, ODBC catalog functions."""
 
 import sys
 

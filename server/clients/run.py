@@ -1,8 +1,10 @@
 #!/usr/bin/env python3
-"""Has clients of every kind do their work, each with a node of its own. Usage: run.py BINARY [CLIENT…]
+"""Runs the client compatibility tests, each against a new node.
 
-A client is a file beside this one that takes the node's port. Those of PyPI, npm and conda-forge are
-installed by .ci/clients; the others are Debian's, and one that is not installed is a failure:
+Usage: run.py BINARY [CLIENT…]
+
+Each test is a file in this directory that takes the node's port. .ci/clients installs the packages
+from PyPI, npm and conda-forge. The others come from Debian, and a missing one fails its test:
 apt install gdal-bin golang-github-jackc-pgx-v4-dev golang-github-jinzhu-gorm-dev golang-go
 libdbd-pg-perl libhibernate3-java libjavassist-java libpostgresql-jdbc-java libpq-dev libslf4j-java
 odbc-postgresql pgbouncer php-cli php-doctrine-dbal php-pgsql postgresql ruby-activerecord ruby-pg
@@ -34,19 +36,19 @@ PROGRAMS = {
 
 
 def files():
-    """Those of the clients, by name."""
+    """Returns the paths of the tests by client name."""
     found = {path.stem.lower(): path for path in HERE.iterdir() if path.suffix in PROGRAMS and path.name != "run.py"}
     return dict(sorted(found.items()))
 
 
-def work(binary, path, environment, clients):
-    """What a client that failed said, or nothing."""
+def run_client(binary, path, environment, clients):
+    """Runs one test. Returns its output if it failed, otherwise None."""
     with tempfile.TemporaryDirectory() as store:
         start = [binary, "start", "--store", store, "--sql-addr", "127.0.0.1:0", "--rpc-addr", "127.0.0.1:0"]
         node = subprocess.Popen([*start, "--http-addr", "none"], stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
         try:
-            said = next(line for line in node.stdout if "connect " in line)
-            port = re.search(r"-p (\d+)", said).group(1)
+            banner = next(line for line in node.stdout if "connect " in line)
+            port = re.search(r"-p (\d+)", banner).group(1)
             program = [word.format(clients=clients) if "{clients}" in word else word for word in PROGRAMS[path.suffix]]
             command = [*program, str(path), port]
             done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=900)
@@ -71,11 +73,11 @@ def main():
     for name, path in files().items():
         if names and name not in names:
             continue
-        said = work(binary, path, environment, clients)
-        print(f"{name}: {'works' if said is None else 'FAILS'}", flush=True)
-        if said is not None:
+        failure = run_client(binary, path, environment, clients)
+        print(f"{name}: {'ok' if failure is None else 'FAILED'}", flush=True)
+        if failure is not None:
             failed += 1
-            print("\n".join("    " + line for line in said.splitlines()[-30:]), flush=True)
+            print("\n".join("    " + line for line in failure.splitlines()[-30:]), flush=True)
     sys.exit(1 if failed else 0)
 
 

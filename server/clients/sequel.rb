@@ -1,4 +1,4 @@
-# Sequel: tables made and altered, upserts, cursors, what it reads of the schema.
+# Sequel: creating and altering tables, upserts, cursors, and schema introspection.
 require "sequel"
 
 db = Sequel.connect("postgres://postgres@127.0.0.1:#{ARGV[0]}/postgres")

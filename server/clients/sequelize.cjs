@@ -1,4 +1,4 @@
-// Sequelize: tables synchronized and altered, documents and arrays searched, rows locked, its query interface.
+// Sequelize: schema synchronization, JSON and array queries, row locks, and the query interface.
 const assert = require("node:assert");
 const { DataTypes, Op, Sequelize } = require("sequelize");
 
@@ -33,7 +33,7 @@ async function main() {
 
   const schema = db.getQueryInterface();
   assert.equal((await schema.describeTable("users")).price.type, "NUMERIC");
-  // Each alteration makes the unique constraint once more, on PostgreSQL, too.
+  // Each alteration adds another copy of the unique constraint, as it does on PostgreSQL.
   assert.equal((await schema.showIndex("users")).length, 6);
   assert.equal((await schema.getForeignKeyReferencesForTable("posts"))[0].referencedTableName, "users");
   await schema.addColumn("posts", "likes", { type: DataTypes.INTEGER, defaultValue: 3 });

@@ -1,4 +1,4 @@
-"""SQLAlchemy: tables made, written, read, reflected; Alembic: a difference found and applied."""
+"""SQLAlchemy: DDL, writes, reads and reflection. Alembic: detects and applies a schema change."""
 
 import sys
 

@@ -1,4 +1,4 @@
-"""SQLModel over asyncpg: SQLAlchemy's asyncio, enums, streams of rows."""
+"""SQLModel over asyncpg: SQLAlchemy's asyncio API, enums, and streamed results."""
 
 import asyncio
 import decimal

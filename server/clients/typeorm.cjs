@@ -1,4 +1,5 @@
-// TypeORM: a schema that it makes and finds nothing more to do about, migrations, relations, locks, what a constraint refuses.
+// TypeORM: schema creation with no remaining difference, migrations, relations, locking, and
+// constraint violations.
 require("reflect-metadata");
 const assert = require("node:assert");
 const { DataSource, EntitySchema, Table, TableColumn, TableForeignKey, TableIndex } = require("typeorm");

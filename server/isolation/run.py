@@ -1,12 +1,14 @@
 #!/usr/bin/env python3
-"""Runs PostgreSQL's isolation specs with its own tester, and holds the output against what PostgreSQL expects.
+"""Runs PostgreSQL's isolation specs with isolationtester and compares with the expected output.
 
 Usage: run.py [--no-retries] BINARY FOLDER [SPEC…]
 
-FOLDER is src/test/isolation of PostgreSQL 15's sources (`apt-get source postgresql-15`); Debian's postgresql-15 has the
-tester. Sessions begin in READ COMMITTED, as there. What differs is left in FOLDER/results, for `diff` with FOLDER/expected.
-`differing.txt` says which specs differ, and why; the run fails where that is not true any more.
-With `--no-retries` sessions are shown the conflicts that a node gets past by itself, and the specs marked `*` there do not differ.
+FOLDER is src/test/isolation in the PostgreSQL 15 sources (`apt-get source postgresql-15`). Debian's
+postgresql-15 package provides the tester. Sessions default to READ COMMITTED, as in PostgreSQL.
+Output that differs is saved in FOLDER/results, for `diff` with FOLDER/expected.
+
+`differing.txt` lists the specs that differ, with reasons. The run fails if that list is out of
+date. `--no-retries` turns off automatic retries, and then the specs marked `*` must match.
 """
 
 import contextlib
@@ -19,16 +21,16 @@ import tempfile
 
 TESTER = "/usr/lib/postgresql/15/lib/pgxs/src/test/isolation/isolationtester"
 DIFFERING = pathlib.Path(__file__).with_name("differing.txt")
-# Some specs name it.
+# Some specs refer to the database by name.
 DATABASE = "isolation_regression"
-# Seconds: for a whole spec, and half of what a step may wait.
+# Timeouts in seconds. A step may wait for twice STEP_LIMIT.
 SPEC_LIMIT = 20
 STEP_LIMIT = 3
 
 
 @contextlib.contextmanager
 def node(binary):
-    """The port of a new node."""
+    """Starts a new node and yields its SQL port."""
     with tempfile.TemporaryDirectory() as store:
         start = [binary, "start", "--store", store, "--sql-addr", "127.0.0.1:0", "--rpc-addr", "127.0.0.1:0"]
         process = subprocess.Popen([*start, "--http-addr", "none"], stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
@@ -40,10 +42,10 @@ def node(binary):
 
 
 def output(port, spec, retries):
-    """What the tester says of a spec in a new database."""
+    """Runs a spec in a new database and returns the tester's output."""
     server = f"host=127.0.0.1 port={port} user=postgres"
-    anew = ["-c", f"DROP DATABASE IF EXISTS {DATABASE} WITH (FORCE)", "-c", f"CREATE DATABASE {DATABASE}"]
-    subprocess.run(["psql", "-qX", f"{server} dbname=postgres", *anew], check=True, capture_output=True)
+    recreate = ["-c", f"DROP DATABASE IF EXISTS {DATABASE} WITH (FORCE)", "-c", f"CREATE DATABASE {DATABASE}"]
+    subprocess.run(["psql", "-qX", f"{server} dbname=postgres", *recreate], check=True, capture_output=True)
     environment = os.environ | {
         "PGOPTIONS": r"-c default_transaction_isolation=read\ committed -c datestyle=Postgres,MDY"
         f" -c cairn.retry_conflicts={retries}",
@@ -52,12 +54,12 @@ def output(port, spec, retries):
     streams = {"input": spec.read_bytes(), "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
     try:
         return subprocess.run([TESTER, f"{server} dbname={DATABASE}"], env=environment, timeout=SPEC_LIMIT, **streams).stdout
-    except subprocess.TimeoutExpired as late:
-        return (late.stdout or b"") + b"out of time\n"
+    except subprocess.TimeoutExpired as timeout:
+        return (timeout.stdout or b"") + b"timed out\n"
 
 
 def is_as_expected(folder, name, found):
-    """Whether it is one of the outputs that PostgreSQL has for a spec. If not, it is left for people to read."""
+    """Returns whether `found` matches one of the spec's expected outputs, and saves it if not."""
     expected = [path for pattern in (f"{name}.out", f"{name}_[0-9].out") for path in (folder / "expected").glob(pattern)]
     result = folder / "results" / f"{name}.out"
     result.unlink(missing_ok=True)
@@ -68,7 +70,7 @@ def is_as_expected(folder, name, found):
 
 
 def reasons(retries):
-    """Why specs differ, by their names."""
+    """Returns the reason for each known difference, by spec name."""
     lines = [line for line in DIFFERING.read_text().splitlines() if line and not line.startswith("#")]
     listed = (line.split(maxsplit=1) for line in lines)
     return {name.rstrip("*"): why for name, why in listed if retries or not name.endswith("*")}
@@ -87,13 +89,13 @@ def main():
             same += is_same
             if is_same == (name in known):
                 surprises.append(name)
-                verdict = "THE SAME, THOUGH LISTED" if is_same else "DIFFERS, THOUGH NOT LISTED"
+                verdict = "UNEXPECTED MATCH" if is_same else "UNEXPECTED DIFFERENCE"
             else:
-                verdict = "the same" if is_same else f"differs: {known[name]}"
+                verdict = "ok" if is_same else f"differs: {known[name]}"
             print(f"{name}: {verdict}", flush=True)
-    print(f"{same} of {len(names)} are the same")
+    print(f"{same} of {len(names)} specs match")
     if surprises:
-        sys.exit(f"not as {DIFFERING.name} says: {', '.join(surprises)}")
+        sys.exit(f"results disagree with {DIFFERING.name}: {', '.join(surprises)}")
 
 
 if __name__ == "__main__":

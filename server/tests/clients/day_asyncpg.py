@@ -1,4 +1,4 @@
-"""A day's work with asyncpg: python day_asyncpg.py PORT"""
+"""A typical application workload with asyncpg. Usage: python day_asyncpg.py PORT"""
 import asyncio
 import datetime
 import decimal
@@ -28,7 +28,7 @@ async def work():
         found = await db.fetch("SELECT * FROM readings ORDER BY at")
         assert [tuple(row) for row in found] == rows
 
-        # By the copy protocol out, of a query with a parameter.
+        # COPY TO from a parameterized query.
         out = io.BytesIO()
         await db.copy_from_query("SELECT sensor FROM readings WHERE sensor < $1", 3, output=out, format="csv")
         assert len(out.getvalue().split()) == 600
@@ -64,7 +64,7 @@ async def work():
         assert await db.fetchval("CALL add_to($1, $2)", 3, None) == 5
         await db.execute("DROP PROCEDURE add_to; DROP TABLE sums")
 
-    # Ten at a time add to one row.
+    # Ten concurrent updates of one row.
     async def add(n):
         async with pool.acquire() as db:
             await db.execute("UPDATE readings SET value = value + $1 WHERE sensor = 0 AND at = $2", float(n), start)

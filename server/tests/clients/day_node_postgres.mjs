@@ -1,4 +1,5 @@
-// A day's work with node-postgres: node day_node_postgres.mjs PORT, with NODE_PATH's modules beside it
+// A typical application workload with node-postgres, which is loaded from NODE_PATH.
+// Usage: node day_node_postgres.mjs PORT
 import assert from "node:assert";
 import { createRequire } from "node:module";
 
@@ -26,7 +27,7 @@ for (const least of [0, 25, 0]) {
   assert.deepEqual(fields.map((field) => field.name), ["page", "visits"]);
 }
 
-// A list as one parameter, and a set-returning function beside it.
+// An array parameter, and two set-returning functions in one select list.
 const { rows: chosen } = await pool.query("SELECT unnest($1::text[]) AS page, generate_series(1, 3) AS n", [["/a", "/b"]]);
 assert.deepEqual(chosen, [{ page: "/a", n: 1 }, { page: "/b", n: 2 }, { page: null, n: 3 }]);
 
@@ -43,7 +44,7 @@ try {
   client.release();
 }
 
-// Transfers that meet each other: each is there once.
+// Each of the conflicting updates takes effect exactly once.
 await Promise.all(
   Array.from({ length: 20 }, () => pool.query("UPDATE visits SET seconds = seconds + 1 WHERE id = (SELECT min(id) FROM visits)")),
 );

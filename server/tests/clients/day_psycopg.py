@@ -1,4 +1,4 @@
-"""A day's work with psycopg 3: python day_psycopg.py PORT"""
+"""A typical application workload with psycopg 3. Usage: python day_psycopg.py PORT"""
 import datetime
 import decimal
 import sys
@@ -36,12 +36,12 @@ with psycopg.connect(conninfo) as db:
                     copy.write_row(order)
     db.commit()
 
-    # What was written comes back, in both formats.
+    # Values round-trip in text and binary format.
     for binary in (False, True):
         rows = db.execute("SELECT * FROM orders ORDER BY id", binary=binary).fetchall()
         assert rows == orders, f"binary: {binary}"
 
-    # A cursor on the server, forward and back.
+    # A scrollable server-side cursor.
     with db.cursor("found", scrollable=True) as cursor:
         cursor.execute("SELECT id FROM orders WHERE customer = %s ORDER BY id", ["customer 3"])
         first = cursor.fetchmany(10)
@@ -49,7 +49,7 @@ with psycopg.connect(conninfo) as db:
         assert cursor.fetchmany(10) == first
         assert len(first) + len(cursor.fetchall()) == 71
 
-    # An error leaves the transaction to its savepoint.
+    # An error rolls the transaction back to its savepoint.
     with db.transaction():
         db.execute("UPDATE orders SET total = total + 1 WHERE customer = 'customer 1'")
         try:
@@ -71,14 +71,14 @@ with psycopg.connect(conninfo) as db:
         assert len(found) == 7 and all(row["totals"] == sorted(row["totals"], reverse=True) for row in found)
     db.rollback()
 
-    # Who migrates excludes others who do.
+    # Advisory locks, as migration tools use them for mutual exclusion.
     with psycopg.connect(conninfo) as other:
         db.execute("SELECT pg_advisory_lock(42)")
         assert other.execute("SELECT pg_try_advisory_lock(42)").fetchone() == (False,)
         assert db.execute("SELECT pg_advisory_unlock(42)").fetchone() == (True,)
         assert other.execute("SELECT pg_try_advisory_xact_lock(42)").fetchone() == (True,)
     db.execute("DROP TABLE orders")
-# A client of another encoding has it wherever there is text, in both formats.
+# The client encoding applies to all text, in both formats.
 with psycopg.connect(conninfo, autocommit=True, client_encoding="latin9") as db:
     db.execute('CREATE TEMP TABLE "prix €" (t text, a text[], n int)')
     row = ("5 €", ["œ", None, "é"], -2)

@@ -1,4 +1,4 @@
--- What is dumped and restored in dump.rs. Names are such that their order is not that in which they need one another.
+-- Input of the dump and restore test. The names sort differently from the dependency order.
 CREATE SCHEMA "Zoo keeper";
 CREATE TYPE a_pair AS (x int, y text);
 CREATE TYPE z_size AS ENUM ('small', 'it''s large');
@@ -51,12 +51,12 @@ INSERT INTO journal (line, raw) VALUES (E'two\nlines', '\x00ff'), (NULL, NULL);
 SELECT nextval('loose'), nextval('loose');
 REFRESH MATERIALIZED VIEW totals;
 
--- Bodies that are no strings.
+-- SQL-standard function bodies.
 CREATE TABLE tally AS SELECT 1 AS n;
 CREATE FUNCTION doubled(n int) RETURNS int RETURN 2 * n;
 CREATE FUNCTION tallied() RETURNS bigint BEGIN ATOMIC SELECT count(*) FROM tally; END;
 
--- A range of users, and rows of a domain that calls a function.
+-- A user-defined range type, and a column whose domain calls a function.
 CREATE TYPE float_span AS RANGE (subtype = float8);
 CREATE FUNCTION is_even(n int) RETURNS bool LANGUAGE plpgsql AS 'BEGIN RETURN n % 2 = 0; END';
 CREATE DOMAIN even AS int CHECK (is_even(VALUE));

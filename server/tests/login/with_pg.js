@@ -1,4 +1,4 @@
-// Logs in with node-postgres, bound to the node's certificate.
+// Logs in with node-postgres, using channel binding.
 const fs = require("fs");
 const { Client } = require("pg");
 

@@ -1,4 +1,4 @@
-"""Logs in with psycopg, bound to the node's certificate, and has what is under way canceled."""
+"""Logs in with psycopg, using channel binding, and sends a cancel request."""
 
 import os
 

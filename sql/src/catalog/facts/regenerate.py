@@ -1,5 +1,7 @@
 #!/usr/bin/env python3
-"""Writes the tables beside it from the catalog of a PostgreSQL 15; `mod.rs` says how they are read.
+"""Regenerates the tables in this directory from the catalog of a PostgreSQL 15 server.
+
+`mod.rs` describes the format.
 
 Usage: PGHOST=… PGPORT=… PGUSER=… ./regenerate.py
 """
@@ -8,7 +10,8 @@ import json
 import pathlib
 import subprocess
 
-# Columns that seldom vary come last. Functions are given by number; what initdb makes has other OIDs from release to release.
+# Columns that rarely vary come last. Functions are referenced by OID. Objects created by initdb are
+# excluded because their OIDs change between releases.
 TABLES = {
     "functions": ("pg_proc WHERE oid < 10000", """oid proname proargtypes prorettype provolatile proleakproof proisstrict proparallel
         prokind procost proretset prorows prosupport::oid provariadic pronargdefaults proargnames proargmodes proallargtypes"""),
@@ -24,7 +27,7 @@ TABLES = {
 }
 
 
-def written(value):
+def encode(value):
     return {None: r"\N", "": r"\e", "true": "t", "false": "f"}.get(value, value)
 
 
@@ -33,9 +36,9 @@ for name, (source, columns) in TABLES.items():
     cells = ", ".join(f"{column}::text" for column in columns)
     query = f"SELECT to_json(ARRAY[{cells}]) FROM {source} ORDER BY {columns[0]}"
     lines = subprocess.check_output(["psql", "-XAtc", query], text=True).splitlines()
-    rows = [[written(value) for value in json.loads(line)] for line in lines]
-    usual = [collections.Counter(values).most_common(1)[0][0] for values in zip(*rows)]
-    rows = [["" if value == other and place else value for place, (value, other) in enumerate(zip(row, usual))] for row in rows]
-    lines = [[column.removesuffix("::oid") for column in columns], usual] + rows
+    rows = [[encode(value) for value in json.loads(line)] for line in lines]
+    defaults = [collections.Counter(values).most_common(1)[0][0] for values in zip(*rows)]
+    rows = [["" if value == other and place else value for place, (value, other) in enumerate(zip(row, defaults))] for row in rows]
+    lines = [[column.removesuffix("::oid") for column in columns], defaults] + rows
     text = "".join("\t".join(line).rstrip("\t") + "\n" for line in lines)
     pathlib.Path(__file__).with_name(f"{name}.txt").write_text(text)

@@ -1,10 +1,11 @@
 #!/usr/bin/env python3
-"""Writes `binary.txt`: what a PostgreSQL 15 makes of every binary operator over every pair of types.
+"""Writes `binary.txt`: PostgreSQL 15's result for every binary operator and pair of types.
 
 Usage: PGHOST=… PGPORT=… PGUSER=… ./regenerate.py
 
-First come the operands, each with its name; then left, operator, right, type and value, or ERROR and the
-SQLSTATE, between tabs. Pairs that are not listed have no such operator (42883).
+The file starts with one operand per type. Each following line has tab-separated fields: left type,
+operator, right type, and either the result type and value or ERROR and the SQLSTATE. Combinations
+that are not listed have no such operator (42883).
 """
 import pathlib
 import subprocess
