@@ -1,7 +1,7 @@
--- Lines are statements; a number before a colon is the session that runs it (1 where there is none).
--- `!crash` ends the node as a power failure would and starts it again, with new sessions.
--- Nothing here waits for another session, reads a clock or draws a random number: then the real node
--- and the simulated one must answer alike, and end with the same rows in the same families.
+-- Each line is a statement. A number before a colon selects the session (default 1). `!crash`
+-- simulates a power failure and restarts the node with new sessions.
+-- No statement waits for another session, reads a clock or uses random numbers, so the real and the
+-- simulated node must return the same results and end with the same column family contents.
 CREATE TABLE accounts (id bigint PRIMARY KEY, owner text NOT NULL UNIQUE, balance numeric(12, 2) NOT NULL)
 CREATE TABLE checked (id int CHECK (id > 0))
 CREATE TABLE referring (account bigint REFERENCES accounts ON DELETE CASCADE)
@@ -44,7 +44,7 @@ COMMIT
 1: COMMIT
 2: COMMIT
 2: ROLLBACK
--- A read below a newer version, then a write of it.
+-- A read that misses a newer version, followed by a write of the same row.
 1: BEGIN
 1: SELECT balance FROM accounts WHERE id = 1
 2: UPDATE accounts SET balance = balance + 1 WHERE id = 2

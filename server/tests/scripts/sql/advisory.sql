@@ -1,11 +1,11 @@
--- Advisory locks: of the session, of the transaction, exclusive and shared.
+-- Advisory locks: session-level and transaction-level, exclusive and shared.
 SELECT pg_advisory_lock(1);
 SELECT pg_try_advisory_lock(1);
 --! session other
 SELECT pg_try_advisory_lock(1), pg_try_advisory_lock(2), pg_try_advisory_lock_shared(1), pg_try_advisory_xact_lock(1);
 SELECT pg_try_advisory_lock(0, 1);
 -- Not held by this session.
---! differs: the warning comes behind the row
+--! differs: the warning is sent after the row
 SELECT pg_advisory_unlock(1);
 --! session main
 SELECT pg_advisory_unlock(1);
@@ -13,7 +13,7 @@ SELECT pg_advisory_unlock(1);
 SELECT pg_try_advisory_lock(1);
 --! session main
 SELECT pg_advisory_unlock(1);
---! differs: the warning comes behind the row
+--! differs: the warning is sent after the row
 SELECT pg_advisory_unlock(1);
 --! session other
 SELECT pg_try_advisory_lock(1);
@@ -21,7 +21,7 @@ SELECT pg_advisory_unlock_all();
 --! session main
 SELECT pg_try_advisory_lock(1), pg_try_advisory_lock(2), pg_try_advisory_lock(0, 1);
 SELECT pg_advisory_unlock_all();
--- Shared ones.
+-- Shared locks.
 SELECT pg_advisory_lock_shared(5);
 --! session other
 SELECT pg_try_advisory_lock_shared(5), pg_try_advisory_lock(5);
@@ -29,9 +29,10 @@ SELECT pg_try_advisory_lock_shared(5), pg_try_advisory_lock(5);
 SELECT pg_advisory_unlock_shared(5);
 --! session other
 SELECT pg_try_advisory_lock(5);
---! differs: the warning comes behind the row
+--! differs: the warning is sent after the row
 SELECT pg_advisory_unlock(5), pg_advisory_unlock_shared(5), pg_advisory_unlock_shared(5);
--- Those of a transaction end with it, and a rollback to a savepoint gives back what was taken behind it.
+-- Transaction-level locks end with the transaction. ROLLBACK TO releases those taken after the
+-- savepoint.
 BEGIN;
 SELECT pg_advisory_xact_lock(7);
 SAVEPOINT s;
@@ -43,13 +44,13 @@ ROLLBACK TO s;
 --! session main
 SELECT pg_try_advisory_lock(7), pg_try_advisory_lock(8);
 --! session other
---! differs: the warning comes behind the row
+--! differs: the warning is sent after the row
 SELECT pg_advisory_unlock(7);
 COMMIT;
 --! session main
 SELECT pg_try_advisory_lock(7);
 SELECT pg_advisory_unlock_all();
--- Those of a session outlive a transaction that is rolled back.
+-- Session-level locks survive a rollback.
 BEGIN;
 SELECT pg_advisory_lock(9);
 ROLLBACK;

@@ -62,7 +62,7 @@ SELECT variance(f8), stddev(f8), variance(n), stddev(n) FROM t WHERE id < 3;
 SELECT sum(i8 + 1) FROM t;
 SELECT sum(i::int8 * 9000000000000000000) FROM t;
 SELECT bit_and(i2), bit_or(i2) FROM t;
--- Grouping by what is equal but not the same.
+-- Grouping by values that are equal but not identical.
 CREATE TABLE q (n numeric, f float8, c char(4), z text);
 INSERT INTO q VALUES (1, 0.0, 'a', 'a'), (1.0, -0.0, 'a ', 'a '), (1.00, 'NaN', 'b', 'a'), ('NaN', 'NaN', 'b', NULL), (NULL, NULL, NULL, '');
 SELECT n = 1, count(*) FROM q GROUP BY n ORDER BY 1, 2;

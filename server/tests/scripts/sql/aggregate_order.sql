@@ -1,4 +1,4 @@
--- Aggregates whose values come in an order of their own.
+-- Aggregates with ORDER BY.
 CREATE TABLE t (g int, x int, s text);
 INSERT INTO t VALUES (1, 3, 'c'), (1, 1, 'a'), (1, 2, 'b'), (2, 5, 'e'), (2, NULL, 'n'), (2, 4, 'd'), (1, 1, 'a');
 SELECT array_agg(x ORDER BY x) FROM t;
@@ -15,6 +15,6 @@ SELECT array_agg(x ORDER BY -x), sum(x ORDER BY s), count(*) FROM t;
 SELECT array_agg(x ORDER BY x) FROM t WHERE false;
 SELECT array_agg(g ORDER BY 1, x) = array_agg(g ORDER BY x) FROM t;
 SELECT (SELECT string_agg(u.s, '' ORDER BY u.s) FROM t u WHERE u.g = o.g) FROM t o WHERE x IN (2, 5) ORDER BY x;
--- What has no order.
+-- Invalid uses of ORDER BY.
 SELECT string_agg(DISTINCT s, ',' ORDER BY x) FROM t;
 SELECT lower(s ORDER BY s) FROM t;

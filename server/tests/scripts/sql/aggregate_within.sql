@@ -1,4 +1,4 @@
--- Aggregates over sorted groups, and those of statistics.
+-- Ordered-set and statistical aggregates.
 CREATE TABLE t (g int, x float8, n numeric, i int, d interval, s text);
 INSERT INTO t VALUES (1, 1, 1.5, 10, '1 day', 'a'), (1, 2, 2.5, 20, '2 days', 'b'), (1, 4, 3.5, 20, '4 days', 'b'), (1, 8, 10, 40, '1 month', 'c'), (2, 3, 7, 5, '3 hours', 'x'), (2, NULL, NULL, NULL, NULL, NULL), (3, NULL, NULL, NULL, NULL, NULL);
 SELECT g, percentile_cont(0.5) WITHIN GROUP (ORDER BY x), percentile_disc(0.5) WITHIN GROUP (ORDER BY x), mode() WITHIN GROUP (ORDER BY i) FROM t GROUP BY g ORDER BY g;
@@ -21,7 +21,7 @@ SELECT string_agg(s::bytea, '-'::bytea ORDER BY s DESC), sum(x ORDER BY x), coun
 SELECT sum(i) AS a, avg(i) AS b, max(s), min(d), sum(DISTINCT i) FROM t;
 SELECT a, array_agg(b ORDER BY b), rank(a) WITHIN GROUP (ORDER BY b), rank(a) WITHIN GROUP (ORDER BY b NULLS FIRST) FROM (VALUES (1, 1), (1, 4), (1, 5), (3, 1), (3, 2)) v (a, b) GROUP BY ROLLUP (a) ORDER BY a;
 SELECT sum(x::float8), avg(x::float8), var_pop(x::float8) FROM (VALUES ('infinity'), ('1')) v (x);
--- What is wrong.
+-- Errors.
 SELECT percentile_cont(0.5) FROM t;
 SELECT percentile_cont(1.5) WITHIN GROUP (ORDER BY x) FROM t;
 SELECT percentile_cont(x) WITHIN GROUP (ORDER BY x) FROM t;

@@ -23,7 +23,7 @@ ALTER TABLE t ADD IF NOT EXISTS a int CHECK (a > 0), ADD v int DEFAULT 3 CHECK (
 ALTER TABLE t ADD v int DEFAULT 3 CHECK (v < 5);
 UPDATE t SET v = 7 WHERE id = 1;
 ALTER TABLE t VALIDATE CONSTRAINT t_v_check, DROP CONSTRAINT t_v_check;
--- Columns of keys go, too.
+-- Dropping key columns.
 CREATE TABLE k (a int, b int, c text, CHECK (a < b), UNIQUE (a, c), PRIMARY KEY (a, b));
 INSERT INTO k VALUES (1, 2, 'x'), (1, 3, 'y');
 CREATE TABLE f (a int, b int, FOREIGN KEY (a, b) REFERENCES k);
@@ -43,7 +43,7 @@ INSERT INTO e VALUES (1, 1);
 ALTER TABLE e ADD c positive DEFAULT -1;
 ALTER TABLE e ADD c positive DEFAULT 7;
 SELECT * FROM e;
--- Constraints over indexes that are there.
+-- Constraints that use an existing index.
 CREATE TABLE u (a int, b int, c int NOT NULL);
 INSERT INTO u VALUES (1, 1, 1), (NULL, 2, 2);
 CREATE UNIQUE INDEX u_a ON u (a);
@@ -65,7 +65,7 @@ SELECT conname, contype, pg_get_constraintdef(oid) FROM pg_constraint WHERE conr
 INSERT INTO u VALUES (5, 5, 1);
 INSERT INTO u VALUES (1, 5, 3);
 SELECT * FROM u WHERE c = 2;
--- What is only shown.
+-- Options that are only recorded in the catalog.
 ALTER TABLE u ALTER a SET STATISTICS 100, ALTER b SET STATISTICS -1, ALTER c SET STORAGE PLAIN;
 ALTER TABLE u ALTER a SET STATISTICS -5;
 ALTER TABLE u ALTER a SET STORAGE external;
@@ -118,7 +118,7 @@ REINDEX (CONCURRENTLY) SYSTEM nosuch;
 BEGIN;
 REINDEX SCHEMA public;
 ROLLBACK;
--- Functions of users, run for the rows that are there.
+-- User-defined functions are evaluated for existing rows.
 CREATE TABLE rows_there (id int PRIMARY KEY);
 INSERT INTO rows_there VALUES (1), (2), (3);
 CREATE SEQUENCE made;
@@ -150,7 +150,7 @@ DROP TABLE sorted;
 CREATE TABLE clustered (a int PRIMARY KEY, b int);
 CREATE INDEX clustered_b ON clustered (b);
 CLUSTER clustered;
---! differs: rows stay where they are
+--! differs: rows are not reordered
 CLUSTER clustered USING clustered_b;
 SELECT indexrelid::regclass, indisclustered FROM pg_index WHERE indrelid = 'clustered'::regclass ORDER BY 1;
 CLUSTER clustered USING nosuch;

@@ -1,4 +1,4 @@
--- Columns that get another type.
+-- ALTER COLUMN TYPE.
 CREATE TABLE t (id int PRIMARY KEY, a int DEFAULT 5, b text, c varchar(10) DEFAULT 'x', d numeric(6,2), e date, f timestamp, n int NOT NULL CHECK (n > 0));
 INSERT INTO t VALUES (1, 1, '12', 'abc', 1.25, '2020-01-01', '2020-01-01 10:00', 1), (2, 2, '7', NULL, 3.5, NULL, NULL, 2);
 CREATE INDEX t_a ON t (a);
@@ -46,7 +46,7 @@ SELECT id, a, b, c, d, e, f, n FROM t ORDER BY id;
 SELECT id FROM t WHERE id = 20;
 SELECT column_name, data_type, column_default FROM information_schema.columns WHERE table_name = 't' ORDER BY ordinal_position;
 UPDATE t SET a = 9 WHERE id = 20 RETURNING *;
--- Keys that refer to each other.
+-- Columns on both sides of a foreign key.
 CREATE TABLE p (id int PRIMARY KEY, k text UNIQUE);
 CREATE TABLE c (pid int REFERENCES p, k text REFERENCES p (k));
 INSERT INTO p VALUES (1, '1');
@@ -58,7 +58,7 @@ ALTER TABLE p ALTER id TYPE text;
 ALTER TABLE c ALTER pid TYPE text;
 ALTER TABLE c ALTER pid TYPE bigint;
 ALTER TABLE p ALTER id TYPE int USING id + 1;
---! differs: PostgreSQL has made the other constraint anew
+--! differs: PostgreSQL has recreated the other constraint
 DELETE FROM p;
 -- Domains.
 CREATE DOMAIN positive AS int CHECK (VALUE > 0);
@@ -75,7 +75,7 @@ SELECT * FROM p ORDER BY id;
 ROLLBACK;
 SELECT * FROM p ORDER BY id;
 INSERT INTO p VALUES (2, 'longer than that');
--- What cannot follow.
+-- Dependent objects that prevent a type change.
 CREATE VIEW v AS SELECT a, b FROM t;
 ALTER TABLE t ALTER a TYPE int;
 ALTER TABLE t ALTER c TYPE bigint;

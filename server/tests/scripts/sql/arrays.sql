@@ -46,7 +46,7 @@ UPDATE grids SET a[3][1] = 9 WHERE id = 1;
 UPDATE grids SET a[1] = 9 WHERE id = 1;
 DROP TABLE grids;
 
--- Parts of columns are set.
+-- Assignment to array elements and slices.
 CREATE TABLE parts (id int PRIMARY KEY, a int[], b text[][]);
 INSERT INTO parts (id, a[1:3], b[1:2][1:1]) VALUES (1, '{1,2,3}', '{{x},{y}}');
 UPDATE parts SET a[2:3] = '{20,30,40}', b[2][1] = 'z' RETURNING *;
@@ -62,13 +62,13 @@ SELECT a FROM keyed WHERE a >= '{1,2}' ORDER BY a DESC;
 SELECT ARRAY(SELECT ARRAY[i, i * i] FROM generate_series(1, 3) i), array_agg(a) FROM (VALUES ('{1}'::int[]), ('{2}')) v(a);
 SELECT array_agg(a) FROM (VALUES ('{1}'::int[]), ('{2,3}')) v(a);
 
--- Blanks that only Unicode knows belong to an element, and a box has commas of its own.
+-- Non-ASCII whitespace is part of an element, and a box value contains commas.
 SELECT length((('{' || chr(160) || 'a' || chr(8195) || '}')::text[])[1]), (ARRAY[chr(133)]::text::text[])[1] = chr(133);
 SELECT '{(1,2),(3,4);(0,0),(1,1)}'::box[], ARRAY['(1,2),(3,4)'::box, '(0,0),(1,1)'];
 SELECT '{(1,2),(3,4),(0,0),(1,1)}'::box[];
 SELECT typname, typdelim FROM pg_type WHERE typdelim <> ',' ORDER BY typname;
 
--- What parentheses close is a value of its own.
+-- A parenthesized expression is subscripted as a separate value.
 SELECT (('{1,2,3,4}'::int[])[:3])[2:], ('{1,2,3,4}'::int[])[:3][2:], (('{1,2,3,4}'::int[])[:3])[2], (('{{1,2},{3,4}}'::int[])[1:2])[2][1];
 CREATE VIEW sliced AS SELECT (a[:3])[2:] AS x, a[1][2] AS y FROM parts;
 SELECT pg_get_viewdef('sliced'::regclass);

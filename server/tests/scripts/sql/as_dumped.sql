@@ -1,4 +1,4 @@
--- What pg_dump asks and writes of ranges, and of domains that call users' functions.
+-- Statements that pg_dump issues for range types and for domains that call user-defined functions.
 CREATE SCHEMA other;
 CREATE TYPE mood AS ENUM ('calm', 'glad');
 CREATE TYPE public.moods AS RANGE (subtype = public.mood, multirange_type_name = other.many_moods);

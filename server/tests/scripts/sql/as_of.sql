@@ -1,4 +1,4 @@
--- What only Cairn has, and what has no result of its own.
+-- Cairn-specific statements, and statements without a result of their own.
 CREATE TABLE t (a int PRIMARY KEY, b text);
 INSERT INTO t VALUES (1, 'old'), (2, 'old');
 VACUUM;
@@ -14,19 +14,19 @@ ANALYZE t;
 VACUUM t;
 ROLLBACK;
 SELECT * FROM t ORDER BY a;
---! cairn: PostgreSQL has no reads in the past
+--! cairn: PostgreSQL has no historical reads
 SELECT count(*) FROM t AS OF SYSTEM TIME '-0s';
---! cairn: PostgreSQL has no reads in the past
+--! cairn: PostgreSQL has no historical reads
 SELECT count(*) FROM t AS OF SYSTEM TIME '2999-01-01';
---! cairn: PostgreSQL has no reads in the past
+--! cairn: PostgreSQL has no historical reads
 SELECT count(*) FROM t AS OF SYSTEM TIME 'nonsense';
---! cairn: PostgreSQL has no reads in the past
+--! cairn: PostgreSQL has no historical reads
 SELECT now() - follower_read_timestamp();
---! cairn: PostgreSQL has no reads in the past
+--! cairn: PostgreSQL has no historical reads
 BEGIN AS OF SYSTEM TIME '-0s';
---! cairn: PostgreSQL has no reads in the past
+--! cairn: PostgreSQL has no historical reads
 INSERT INTO t VALUES (3, 'past');
---! cairn: PostgreSQL has no reads in the past
+--! cairn: PostgreSQL has no historical reads
 ROLLBACK;
 -- EXPLAIN runs nothing, EXPLAIN ANALYZE does.
 PREPARE p (int, text) AS INSERT INTO t VALUES ($1, $2) RETURNING *;
@@ -49,7 +49,7 @@ EXECUTE star;
 DEALLOCATE ALL;
 EXECUTE q (1, 'old');
 DISCARD ALL;
--- The same through every key and without.
+-- The results are the same through every index and without one.
 CREATE TABLE pk (k text, n int, v int, PRIMARY KEY (k, n));
 CREATE TABLE hidden (k text, n int, v int);
 CREATE TABLE indexed (k text, n int, v int);

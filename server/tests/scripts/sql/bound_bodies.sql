@@ -74,7 +74,7 @@ CREATE FUNCTION fact(n int) RETURNS int RETURN 1;
 CREATE OR REPLACE FUNCTION fact(n int) RETURNS int RETURN CASE WHEN n < 2 THEN 1 ELSE n * fact(n - 1) END;
 SELECT fact(5);
 DROP FUNCTION fact;
--- A function goes with the temporary table that it reads.
+-- A function is dropped with the temporary table that it reads.
 CREATE TEMP TABLE scratch AS SELECT 1 AS n;
 CREATE FUNCTION scratched() RETURNS int RETURN (SELECT n FROM scratch);
 SELECT scratched();

@@ -1,9 +1,9 @@
--- Statements of many rows: what goes in bulk behaves as what goes row by row.
+-- Statements that write many rows behave the same in bulk as row by row.
 create table numbers (n int primary key, half int, name text not null);
 insert into numbers select g, g / 2, 'number ' || g from generate_series(1, 20000) g;
 select count(*), sum(n), min(name), max(name) from numbers;
 
--- A duplicate far behind: within the statement, with an existing row, in the last rows; nothing is left.
+-- A late duplicate (within the statement, of an existing row, in the last rows) undoes all writes.
 create table target (n int primary key, half int unique, name text default 'nobody');
 insert into target (n, half) select n, n from numbers where n > 19000;
 insert into target (n, half) select n, n from numbers;
@@ -33,7 +33,7 @@ insert into numbers select n, 1, name from numbers where n > 79000;
 rollback;
 select count(*), max(n) from numbers;
 
--- Tables without a key keep every row; defaults and sequences count on.
+-- Tables without a primary key keep every row. Defaults and sequences apply to each row.
 create table heap (word text, id serial, at int default 7);
 insert into heap (word) select name from numbers where n <= 3000;
 insert into heap select 'x', 0 from numbers;
@@ -42,7 +42,7 @@ create table copied as select * from heap;
 insert into copied select * from copied;
 select count(*) from copied;
 
--- Indexes over filled tables.
+-- Index builds on populated tables.
 create index on heap (word);
 create unique index on heap (id);
 delete from heap where id = 0;

@@ -1,6 +1,6 @@
--- Changes that reach a table by way of another.
+-- Changes that reach a partition or child table through another table.
 
--- A column that came with a default gets another type.
+-- Changing the type of a column that was added with a default.
 
 CREATE TABLE sales (day int PRIMARY KEY) PARTITION BY RANGE (day);
 
@@ -16,7 +16,7 @@ ALTER TABLE sales ALTER shop TYPE bigint;
 
 SELECT * FROM sales;
 
--- A foreign key changes the rows of a partition that is leaving.
+-- A foreign key action changes the rows of a partition whose detach is pending.
 
 SET default_transaction_isolation = 'read committed';
 
@@ -42,19 +42,19 @@ COMMIT;
 --! session main
 UPDATE shops SET id = 5;
 
---! differs: they go on to refer to something
+--! differs: the action is applied, so the rows do not become orphans
 SELECT * FROM early;
 
--- Rows that go at each commit.
+-- ON COMMIT DELETE ROWS on a child table.
 
 CREATE TABLE notes (id int);
 
---! differs: each commit would wait for all who use the parent
+--! differs: each commit would wait for all users of the parent table
 CREATE TEMP TABLE drafts () INHERITS (notes) ON COMMIT DELETE ROWS;
 
 CREATE TEMP TABLE scraps (id int);
 
 CREATE TEMP TABLE shreds () INHERITS (scraps) ON COMMIT DELETE ROWS;
 
---! differs: likewise
+--! differs: each commit would wait for all users of the parent table
 ALTER TABLE scraps INHERIT notes;

@@ -3,7 +3,7 @@ SELECT conname, contype, conkey, convalidated, connoinherit, pg_get_constraintde
 SELECT relchecks FROM pg_class WHERE relname = 'c';
 SELECT constraint_name, check_clause FROM information_schema.check_constraints WHERE constraint_schema = 'public' ORDER BY constraint_name COLLATE "C";
 SELECT table_name, column_name, constraint_name FROM information_schema.constraint_column_usage WHERE table_schema = 'public' ORDER BY constraint_name COLLATE "C", column_name;
--- Every way of writing.
+-- Every write path checks the constraint.
 INSERT INTO c VALUES (1, 2);
 INSERT INTO c VALUES (0, -1), (5, 1);
 INSERT INTO c VALUES (2, 1), (NULL, 1), (3, NULL);
@@ -22,7 +22,7 @@ INSERT INTO k VALUES (1, 4) ON CONFLICT (id) DO UPDATE SET n = k.n + excluded.n;
 INSERT INTO k VALUES (1, 5) ON CONFLICT (id) DO UPDATE SET n = 0;
 INSERT INTO k SELECT g, CASE WHEN g = 3000 THEN 5 ELSE 1 END FROM generate_series(2, 4000) g;
 SELECT * FROM k;
--- What conditions may be.
+-- Restrictions on CHECK expressions.
 CREATE TABLE bad (a int CHECK (a));
 CREATE TABLE bad (a int CHECK (b > 1));
 CREATE TABLE bad (a int CHECK ((SELECT true)));
@@ -70,6 +70,6 @@ INSERT INTO c ("A b") VALUES (7);
 ROLLBACK;
 INSERT INTO c ("A b") VALUES (7);
 
--- OR takes in what is on its left, and AND too.
+-- OR and AND are flattened into their left operand.
 CREATE TABLE flattened (a int, CHECK ((a > 1 OR a < 0) OR a = 1), CHECK (a > 1 OR (a < 0 OR a = 1)), CHECK ((a IS NULL AND a = 1) AND a = 2 OR a <> 5));
 SELECT pg_get_constraintdef(oid) FROM pg_constraint WHERE conrelid = 'flattened'::regclass ORDER BY conname;

@@ -1,4 +1,4 @@
--- Texts whose case does not count. Their type has another OID in every database, so they are shown as text.
+-- Case-insensitive text. The type's OID varies between databases, so results are cast to text.
 CREATE EXTENSION citext;
 CREATE TABLE people (id int PRIMARY KEY, email citext UNIQUE, note text);
 INSERT INTO people VALUES (1, 'Ann@Example.com', 'a'), (2, 'bob@example.com', 'B'), (3, NULL, NULL), (4, 'Émile@x', 'e');

@@ -1,11 +1,12 @@
--- Every clause that the grammar takes has its effect or is refused by name. In the order of ast/statement.rs.
+-- Every clause that the grammar accepts either takes effect or is rejected by name. The order
+-- follows the statement AST.
 CREATE TABLE t (a int PRIMARY KEY, b text);
 INSERT INTO t VALUES (1, 'x'), (2, 'y');
 -- CREATE TABLE.
 CREATE TABLE n (a int) WITH (fillfactor = 70);
 CREATE TABLE m (a int) WITH (autovacuum_enabled = off);
 CREATE TABLE m1 (a int) TABLESPACE pg_default;
---! differs: rows are stored in one way
+--! differs: there is only one table access method
 CREATE TABLE m2 (a int) USING heap;
 CREATE TABLE m (a int, UNIQUE USING INDEX i);
 CREATE TABLE m3 AS SELECT 1 AS a WITH NO DATA;

@@ -1,4 +1,4 @@
--- What clients ask and rely on besides their rows.
+-- System columns, catalog queries and result metadata that clients rely on.
 CREATE TABLE person (name text NOT NULL, n int);
 INSERT INTO person VALUES ('ann', 1), ('ben', 1), ('ann', 2), ('ann', 3);
 SELECT count(DISTINCT ctid), min(ctid) < max(ctid), pg_typeof(min(ctid)) FROM person;
@@ -12,7 +12,7 @@ INSERT INTO numbered VALUES (1, 'a'), (-1, 'b'), (2147483647, 'c');
 SELECT count(DISTINCT ctid) FROM numbered;
 DELETE FROM numbered WHERE ctid IN (SELECT ctid FROM numbered WHERE k = 'b') RETURNING id;
 CREATE TABLE keyed (id text PRIMARY KEY);
---! differs: a text does not fit into a row's place
+--! differs: a text primary key does not fit into a ctid
 SELECT ctid IS NULL FROM keyed;
 SELECT xmin IS NULL FROM keyed;
 SELECT ctid;
@@ -82,7 +82,7 @@ INSERT INTO counted VALUES (NULL, 1), (100, 1);
 INSERT INTO counted VALUES (0);
 ALTER DOMAIN nosuch DROP DEFAULT;
 ALTER DOMAIN several DROP DEFAULT;
--- Constants keep their length beside columns that have one.
+-- Constants are not truncated to the type modifier of a column in the same set operation.
 CREATE TABLE short (v varchar(3), n numeric(4,1));
 INSERT INTO short VALUES ('a', 1), (NULL, NULL);
 SELECT coalesce(v, 'abcdef'), greatest(v, 'abcdef'), CASE WHEN v = 'a' THEN v ELSE 'abcdef' END, ARRAY[v, 'abcdef'], coalesce(n, 1.234) FROM short ORDER BY v;
@@ -91,14 +91,14 @@ SELECT v FROM short UNION ALL SELECT 'abcdef';
 SELECT '"pg_catalog"."int4"'::regtype, '"pg_catalog"."_text"'::regtype, 'pg_catalog.bpchar'::regtype;
 SELECT relname, schemaname, indexrelname FROM pg_statio_all_indexes WHERE relid = 'numbered'::regclass ORDER BY 3;
 SELECT stats_reset <= now(), pg_postmaster_start_time() = pg_postmaster_start_time() FROM pg_stat_bgwriter;
--- What is asked by ctid is looked up.
+-- A condition on ctid uses a key lookup.
 CREATE TABLE spread (id bigint PRIMARY KEY);
 INSERT INTO spread SELECT n * 60000 FROM generate_series(-5, 5) n;
 SELECT count(*) FROM spread WHERE ctid >= '(0,0)' AND ctid <= '(4294967295,0)';
 SELECT count(*) FROM spread WHERE ctid = ANY (ARRAY(SELECT ctid FROM spread WHERE id < 0));
 SELECT count(*) FROM spread WHERE ctid < (SELECT max(ctid) FROM spread);
 SELECT a.id FROM spread a JOIN spread b ON a.ctid = b.ctid WHERE b.id = -60000;
--- The fields of composite types change.
+-- Changing the fields of composite types.
 CREATE TYPE job AS (a int, b text);
 ALTER TYPE job ALTER ATTRIBUTE a TYPE smallint, ADD ATTRIBUTE c date;
 ALTER TYPE job DROP ATTRIBUTE b;
@@ -110,13 +110,13 @@ SELECT (j).n, (j).c, j FROM (SELECT ROW(1, '2020-01-01')::job AS j) s;
 CREATE TABLE held (jobs job[]);
 ALTER TYPE job ALTER ATTRIBUTE n TYPE bigint;
 SELECT '"public"."_job"'::regtype, 'public.job[]'::regtype;
--- What a subquery finds is looked up.
+-- The result of a subquery is used for a key lookup.
 SELECT id FROM spread WHERE id = (SELECT max(id) FROM spread);
 DELETE FROM spread WHERE id = ANY (ARRAY(SELECT id FROM spread ORDER BY id LIMIT 2)) RETURNING id;
 DELETE FROM spread WHERE ctid = ANY (ARRAY(SELECT ctid FROM spread ORDER BY id LIMIT 1)) RETURNING id;
 SELECT count(*) FROM spread WHERE id = (SELECT 5 WHERE false);
 SELECT count(*) FROM spread WHERE id = (SELECT id FROM spread);
--- Which transaction made a row tells whether it is still what was read.
+-- xmin shows whether a row has changed since it was read.
 CREATE TABLE versioned (id int PRIMARY KEY, n int);
 INSERT INTO versioned VALUES (1, 1), (2, 1);
 CREATE TABLE seen AS SELECT id, xmin AS version FROM versioned;

@@ -5,7 +5,7 @@ INSERT INTO t VALUES
   (-2147483648, -32768, -9223372036854775808), (-1, -1, -1), (0, 0, 0), (1, 1, 1), (5, 5, 5), (6, NULL, NULL),
   (2147483647, 32767, 9223372036854775807), (7, 7, 9007199254740992), (8, 8, 9007199254740993), (9, 9, 9007199254740994);
 
--- A column with a value of another type.
+-- A column compared with a value of another type.
 SELECT id FROM t WHERE id = 5::int8;
 SELECT id FROM t WHERE id = 5::int2;
 SELECT id FROM t WHERE id = 5.0;
@@ -15,7 +15,7 @@ SELECT id FROM t WHERE id = 5.5;
 SELECT id FROM t WHERE id = 5.5::float8;
 SELECT id FROM t WHERE 1::int8 = id;
 
--- A value that the column cannot have.
+-- A value outside the range of the column's type.
 SELECT id FROM t WHERE id = 3000000000;
 SELECT id FROM t WHERE id = 'NaN'::float8;
 SELECT id FROM t WHERE id = NULL::int8;
@@ -26,20 +26,20 @@ SELECT count(*) FROM t WHERE id < 'NaN'::float8;
 SELECT count(*) FROM t WHERE id < 'Infinity'::numeric;
 SELECT count(*) FROM t WHERE id > '-Infinity'::float8;
 
--- Between two values of the column.
+-- A value between two values of the column's type.
 SELECT id FROM t WHERE id > 0.5 AND id < 5.5 ORDER BY id;
 SELECT id FROM t WHERE id >= 0.5::float8 AND id <= 5.5::float8 ORDER BY id DESC;
 SELECT id FROM t WHERE s > -1.5 AND s < 100000 ORDER BY s;
 SELECT id FROM t WHERE s >= 6.5 ORDER BY s DESC;
 SELECT id FROM t WHERE s <= -32768.5;
 
--- Floats do not tell large integers apart.
+-- Floats cannot distinguish large integers.
 SELECT id FROM t WHERE b = 9007199254740992::float8 ORDER BY id;
 SELECT id FROM t WHERE b > 9007199254740992::float8 ORDER BY id;
 SELECT id FROM t WHERE b = 9007199254740993::numeric ORDER BY id;
 SELECT id FROM t WHERE b = 9223372036854775807::float8 ORDER BY id;
 
--- Changes by such a key, and joins.
+-- Updates and joins on such comparisons.
 UPDATE t SET s = 50 WHERE id = 5::int8 RETURNING *;
 UPDATE t SET s = 51 WHERE id = 5::numeric RETURNING *;
 UPDATE t SET s = 52 WHERE id = 4294967301;
@@ -53,7 +53,7 @@ EXECUTE p (7);
 EXECUTE p (4294967303);
 EXECUTE p (NULL);
 
--- In a list with reals the items are rounded, and what is looked for is not.
+-- In an IN list that contains reals, the items are rounded but the left operand is not.
 CREATE TABLE large (b int8 PRIMARY KEY, n numeric, r real);
 INSERT INTO large VALUES (3, 0.1, 0.1), (16777216, 16777216, 16777216), (16777217, 16777217, 3);
 SELECT b FROM large WHERE b IN (3::real, 16777217::real) ORDER BY b;

@@ -64,7 +64,7 @@ DROP TABLE k;
 DROP TABLE c;
 DROP TYPE nest, pt;
 SELECT 1::pt;
--- Fields change below the columns that have values.
+-- Changing the fields of a type that populated columns use.
 CREATE TYPE spot AS (x int, y text, z int);
 CREATE TABLE seen (id int PRIMARY KEY, s spot, many spot[]);
 CREATE INDEX ON seen (s);

@@ -1,5 +1,5 @@
--- What a transaction loses against another one that has committed meanwhile. Cairn runs it again where that changes none of
--- its answers.
+-- Conflicts with a concurrent transaction that has committed. Cairn retries the transaction if that
+-- changes none of the results already sent to the client.
 
 CREATE TABLE accounts (id int PRIMARY KEY, owner text, balance int);
 
@@ -23,16 +23,16 @@ ROLLBACK TO s;
 UPDATE accounts SET balance = balance + 1 WHERE id = 1;
 
 --! session main
---! differs: the account is still ann's
+--! differs: the retry succeeds because the account is still ann's
 UPDATE accounts SET balance = balance + 10 WHERE id = 1;
 
---! differs: it goes on
+--! differs: the transaction has not failed
 COMMIT;
 
---! differs: it has seen the other one's change
+--! differs: the retry saw the other transaction's change
 SELECT entries.id, entries.balance, accounts.balance FROM entries, accounts WHERE accounts.id = account;
 
--- The same where only the commit would have found it.
+-- The same for a conflict that is only detected at commit.
 
 BEGIN ISOLATION LEVEL SERIALIZABLE;
 
@@ -50,13 +50,13 @@ UPDATE accounts SET balance = 100 WHERE id = 1;
 COMMIT;
 
 --! session main
---! differs: it runs again
+--! differs: the transaction is retried
 COMMIT;
 
---! differs: behind the other one
+--! differs: the retry is ordered after the other transaction
 SELECT balance FROM accounts ORDER BY id;
 
--- A snapshot is drawn anew, too.
+-- A retry also takes a new snapshot.
 
 BEGIN ISOLATION LEVEL REPEATABLE READ;
 
@@ -66,16 +66,16 @@ SELECT owner FROM accounts WHERE id = 1;
 UPDATE accounts SET balance = 0 WHERE id = 1;
 
 --! session main
---! differs: the account is still ann's
+--! differs: the retry succeeds because the account is still ann's
 UPDATE accounts SET balance = balance + 5 WHERE id = 1;
 
---! differs: it goes on
+--! differs: the transaction has not failed
 COMMIT;
 
---! differs: behind the other one
+--! differs: the retry is ordered after the other transaction
 SELECT balance FROM accounts WHERE id = 1;
 
--- Each of two has read what the other one writes. The write that closes the circle finds out, before its answer is sent.
+-- Write skew. The write that completes the cycle detects the conflict before its result is sent.
 
 CREATE TABLE seats (id int PRIMARY KEY, taken bool);
 
@@ -95,16 +95,16 @@ UPDATE seats SET taken = true WHERE id = 1;
 COMMIT;
 
 --! session main
---! differs: it runs again, and sees that one is taken
+--! differs: the retry sees that a seat is taken
 INSERT INTO seats SELECT 3, NOT bool_or(taken) FROM seats RETURNING taken;
 
---! differs: it goes on
+--! differs: the transaction has not failed
 COMMIT;
 
---! differs: it was added
+--! differs: the row was inserted
 DELETE FROM seats WHERE id = 3;
 
--- Not one that can be taken back.
+-- Early detection does not apply to a write that can still be rolled back.
 
 BEGIN ISOLATION LEVEL SERIALIZABLE;
 

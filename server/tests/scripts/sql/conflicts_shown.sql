@@ -1,14 +1,14 @@
--- A client that wants to try its own retries gets the conflicts that the server would get past.
+-- A client that tests its own retry logic can receive the conflicts that the server would retry.
 CREATE TABLE accounts (id serial PRIMARY KEY, balance int);
 SET cairn.retry_conflicts = off;
--- To fetch values of a sequence is none.
+-- Fetching sequence values is not a conflict.
 INSERT INTO accounts (balance) VALUES (0), (0);
 BEGIN ISOLATION LEVEL REPEATABLE READ;
 SELECT balance FROM accounts WHERE id = 2;
 --! session other
 UPDATE accounts SET balance = balance + 1 WHERE id = 1;
 --! session main
---! differs: it says which row, and who has changed it
+--! differs: the error names the row and the transaction that changed it
 UPDATE accounts SET balance = balance + 10 WHERE id = 1;
 ROLLBACK;
 RESET cairn.retry_conflicts;
@@ -17,6 +17,6 @@ SELECT balance FROM accounts WHERE id = 2;
 --! session other
 UPDATE accounts SET balance = balance + 1 WHERE id = 1;
 --! session main
---! differs: it runs again
+--! differs: the transaction is retried
 UPDATE accounts SET balance = balance + 10 WHERE id = 1;
 ROLLBACK;

@@ -155,7 +155,7 @@ COPY h FROM STDIN;
 1	fine	1
 \.
 SELECT b FROM h WHERE a = 1;
--- WHERE, and what quotes say.
+-- WHERE, and the effect of quoting.
 CREATE TABLE chosen (a int, b text, c text);
 COPY chosen FROM STDIN WHERE a > 1 AND b <> 'no';
 1	yes	x

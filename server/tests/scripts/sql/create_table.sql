@@ -11,7 +11,7 @@ SELECT * FROM types ORDER BY i2;
 SELECT i2, c || '|', length(c), c = 'c  ', v || '|', octet_length(x) FROM types ORDER BY i2 DESC;
 SELECT pg_typeof(c1), pg_typeof(n0), pg_typeof(tz) FROM types LIMIT 1;
 
--- Names and their rules.
+-- Identifier rules.
 CREATE TABLE "Mixed Case" ("A b" int PRIMARY KEY, "select" text, "ünï" int DEFAULT 3);
 INSERT INTO "Mixed Case" VALUES (1, 'x');
 SELECT * FROM "Mixed Case";
@@ -112,5 +112,5 @@ SELECT count(*) FROM named;
 DROP INDEX un_a_key;
 DROP INDEX nosuch;
 DROP INDEX IF EXISTS nosuch;
---! differs: an index is not found among the tables
+--! differs: the table lookup does not find indexes
 DROP TABLE un_a_key;

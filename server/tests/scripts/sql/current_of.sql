@@ -60,7 +60,7 @@ DECLARE c CURSOR FOR SELECT v FROM t ORDER BY id;
 FETCH c;
 UPDATE w SET v = '' WHERE CURRENT OF c;
 ROLLBACK;
--- A table from which another one inherits.
+-- An inheritance parent.
 CREATE TABLE below () INHERITS (u);
 INSERT INTO below VALUES (1, 70), (5, 80);
 BEGIN;
@@ -71,7 +71,7 @@ FETCH f;
 DELETE FROM u WHERE CURRENT OF f RETURNING *;
 SELECT tableoid::regclass, * FROM u ORDER BY b;
 ROLLBACK;
--- A partitioned one.
+-- A partitioned table.
 CREATE TABLE parts (a int, b text) PARTITION BY LIST (a);
 CREATE TABLE parts_1 PARTITION OF parts FOR VALUES IN (1);
 CREATE TABLE parts_2 PARTITION OF parts FOR VALUES IN (2);

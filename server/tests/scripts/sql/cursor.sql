@@ -1,4 +1,4 @@
--- Cursors of SQL.
+-- SQL cursors.
 CREATE TABLE t (id int PRIMARY KEY, v text);
 INSERT INTO t SELECT i, 'v' || i FROM generate_series(1, 10) i;
 DECLARE c CURSOR FOR SELECT 1;
@@ -15,7 +15,7 @@ FETCH c;
 CLOSE c;
 FETCH c;
 ROLLBACK;
--- In all directions.
+-- Scrolling in all directions.
 BEGIN;
 DECLARE s SCROLL CURSOR FOR SELECT id, v FROM t ORDER BY id;
 FETCH LAST FROM s;
@@ -44,20 +44,20 @@ MOVE BACKWARD ALL IN s;
 MOVE FORWARD ALL IN s;
 COMMIT;
 FETCH s;
--- Only forward.
+-- Forward-only cursors.
 BEGIN;
 DECLARE n NO SCROLL CURSOR FOR SELECT id FROM t ORDER BY id;
 FETCH 2 FROM n;
 FETCH BACKWARD 1 FROM n;
 ROLLBACK;
--- What a cursor sees was there when it was declared.
+-- A cursor sees the data as of its declaration.
 BEGIN;
 DECLARE old CURSOR FOR SELECT id, v FROM t WHERE id < 4 ORDER BY id;
 UPDATE t SET v = 'new';
 DELETE FROM t WHERE id = 3;
 FETCH ALL FROM old;
 ROLLBACK;
--- One that outlives its transaction.
+-- WITH HOLD.
 BEGIN;
 DECLARE h CURSOR WITH HOLD FOR SELECT id FROM t WHERE id > 6 ORDER BY id;
 FETCH h;
@@ -96,13 +96,13 @@ BEGIN;
 DECLARE m CURSOR FOR DELETE FROM t;
 ROLLBACK;
 DECLARE x SCROLL NO SCROLL CURSOR FOR SELECT 1;
--- Several in one message.
+-- Several statements in one message.
 --! simple
 BEGIN; DECLARE q CURSOR FOR SELECT id FROM t ORDER BY id; FETCH 2 FROM q; FETCH 1 FROM q; CLOSE q; COMMIT;
 --! simple
 DECLARE q CURSOR FOR SELECT 1; FETCH q;
 FETCH q;
--- DISCARD closes them.
+-- DISCARD closes cursors.
 DECLARE d CURSOR WITH HOLD FOR SELECT 1;
 DISCARD ALL;
 FETCH d;

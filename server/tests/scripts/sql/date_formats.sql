@@ -1,4 +1,4 @@
--- Dates and times as they are written, in all styles and by templates.
+-- Date and time formats: every DateStyle, and format templates.
 SET TimeZone = 'America/Los_Angeles';
 SET DateStyle = 'Postgres, MDY';
 SELECT '1997-02-10 17:32:01'::timestamptz, '10 Feb 1997 BC'::date, '20001227T040506+08'::timestamptz, 'J2452271'::date, '08-Jan-99'::date;
@@ -36,7 +36,7 @@ SELECT to_char(1234.5678, 'FM9,999.00'), to_char(-12, '999PR'), to_char(-12, 'S9
 SELECT date_bin('15 min', timestamp '2020-02-11 15:44:17', '2001-01-01'), make_interval(years => 1, secs => 2.5), make_timestamptz(2013, 7, 15, 8, 15, 23.5, 'Europe/Berlin');
 SELECT (date '2001-02-16', interval '100 days') OVERLAPS (date '2001-10-30', date '2002-10-30'), justify_interval('1 mon -1 hour'), timestamp '2001-02-16 20:38:40' AT TIME ZONE 'MST';
 
--- Offsets are time zones like others, also for a statement that is planned already.
+-- An offset works like any other time zone, including for an already planned statement.
 SET timezone = '-02:00';
 SELECT '2000-01-02 03:00'::timestamptz AT TIME ZONE 'UTC', '05:00'::timetz;
 SET timezone = '+02:00';

@@ -28,7 +28,7 @@ INSERT INTO p VALUES (6);
 INSERT INTO c (id, later) VALUES (6, 6);
 UPDATE p SET id = 7 WHERE id = 6;
 COMMIT;
--- The other side.
+-- Changes to the referenced table.
 BEGIN;
 DELETE FROM p WHERE id = 1;
 INSERT INTO p VALUES (1);
@@ -70,7 +70,7 @@ BEGIN;
 INSERT INTO c (id, later) VALUES (1, 1);
 SET CONSTRAINTS ALL IMMEDIATE;
 ROLLBACK;
--- Savepoints take back what was deferred, what was looked at, and when.
+-- ROLLBACK TO restores the pending checks, the completed checks and the constraint modes.
 BEGIN;
 SAVEPOINT a;
 INSERT INTO c (id, later) VALUES (1, 1);
@@ -85,7 +85,7 @@ ROLLBACK TO a;
 INSERT INTO c (id, later) VALUES (2, 1);
 COMMIT;
 SELECT count(*) FROM c;
--- Changes of tables wait.
+-- Schema changes with pending checks.
 BEGIN;
 INSERT INTO c (id, later) VALUES (1, 1);
 ALTER TABLE c ADD x int;
@@ -98,7 +98,7 @@ BEGIN;
 INSERT INTO c (id, later) VALUES (1, 1);
 TRUNCATE c;
 ROLLBACK;
--- A circle of two tables.
+-- Two tables that reference each other.
 CREATE TABLE x (id int PRIMARY KEY, y int);
 CREATE TABLE y (id int PRIMARY KEY, x int REFERENCES x DEFERRABLE INITIALLY DEFERRED);
 ALTER TABLE x ADD FOREIGN KEY (y) REFERENCES y DEFERRABLE INITIALLY DEFERRED;
@@ -114,7 +114,7 @@ DELETE FROM y;
 COMMIT;
 SELECT (SELECT count(*) FROM x), (SELECT count(*) FROM y);
 DROP TABLE x, y;
--- What is referred to is written anew meanwhile.
+-- The referenced row is rewritten before the check.
 CREATE TABLE above (id int PRIMARY KEY, v int);
 CREATE TABLE below (p int REFERENCES above DEFERRABLE INITIALLY DEFERRED);
 BEGIN;
@@ -127,7 +127,7 @@ ALTER TABLE above ALTER v TYPE text;
 INSERT INTO above VALUES (1);
 COMMIT;
 DROP TABLE below, above;
--- A cursor that outlives the transaction runs to its end before it commits.
+-- A WITH HOLD cursor runs to completion before the transaction commits.
 CREATE TABLE above (id int PRIMARY KEY);
 CREATE TABLE below (p int REFERENCES above DEFERRABLE INITIALLY DEFERRED);
 CREATE FUNCTION put() RETURNS int LANGUAGE plpgsql AS $$ BEGIN INSERT INTO below VALUES (1); RETURN 1; END $$;

@@ -1,4 +1,4 @@
--- What goes with what is dropped, and what stands in its way.
+-- Dependencies: what DROP cascades to, and what prevents it.
 CREATE TYPE color AS ENUM ('red', 'blue');
 CREATE DOMAIN warm AS color CHECK (VALUE <> 'blue');
 CREATE SEQUENCE counter;
@@ -31,7 +31,7 @@ ALTER TABLE a DROP COLUMN id CASCADE;
 INSERT INTO a DEFAULT VALUES;
 SELECT count(*) FROM a;
 DROP TABLE a, b, c;
--- Keys lie in their columns.
+-- Keys depend on their columns.
 CREATE TABLE k (a int, b int, c int, PRIMARY KEY (a, b), UNIQUE (b, c));
 INSERT INTO k VALUES (1, 2, 3), (2, 3, 4);
 CREATE INDEX k_c ON k (c);
@@ -41,7 +41,7 @@ SELECT * FROM k WHERE c = 3 ORDER BY a;
 SELECT indexname FROM pg_indexes WHERE tablename = 'k';
 ALTER TABLE k ADD PRIMARY KEY (a);
 DROP TABLE k;
--- Tables that refer to one another, and to themselves.
+-- Tables that reference each other or themselves.
 CREATE TABLE x (id int PRIMARY KEY, up int REFERENCES x);
 CREATE TABLE y (id int PRIMARY KEY, x int REFERENCES x);
 ALTER TABLE x ADD y int REFERENCES y;
@@ -53,7 +53,7 @@ INSERT INTO x VALUES (1, 1, 7);
 DROP TABLE x;
 DROP TABLE IF EXISTS x, nowhere.x;
 DROP TABLE nowhere.x;
--- Kinds of which there are only built-in ones.
+-- Object kinds that only have built-in instances.
 DROP TEXT SEARCH PARSER IF EXISTS nosuch;
 DROP TEXT SEARCH PARSER nosuch;
 DROP ACCESS METHOD IF EXISTS nosuch;

@@ -53,7 +53,7 @@ DROP DOMAIN posint CASCADE;
 SELECT * FROM d ORDER BY id;
 DROP DOMAIN code CASCADE;
 DROP TABLE d;
--- Over a user's type.
+-- Domains over a user-defined type.
 CREATE TYPE color AS ENUM ('red', 'green', 'blue');
 CREATE DOMAIN warm AS color CHECK (VALUE <> 'blue');
 CREATE TABLE w (c warm);
@@ -66,7 +66,7 @@ DROP TABLE w;
 DROP DOMAIN color;
 DROP DOMAIN warm;
 DROP TYPE color;
--- Conditions that call functions.
+-- Constraints that call functions.
 CREATE FUNCTION is_even(int) RETURNS bool LANGUAGE sql AS 'SELECT $1 % 2 = 0';
 CREATE DOMAIN even AS int CHECK (is_even(value));
 CREATE TABLE evens (a even);
@@ -77,7 +77,7 @@ SELECT (a + 1)::even FROM evens;
 DROP TABLE evens;
 DROP DOMAIN even;
 DROP FUNCTION is_even;
--- Rules that come when columns have values.
+-- Constraints added to a domain that populated columns use.
 CREATE DOMAIN grade AS int;
 CREATE DOMAIN best AS grade;
 CREATE TABLE marks (id int PRIMARY KEY, g grade, b best);

@@ -3,9 +3,9 @@ CREATE DOMAIN mine AS text CHECK (value = current_setting('app.tenant'));
 CREATE TABLE visits (times recent[], tenants mine[]);
 SET app.tenant = 'a';
 INSERT INTO visits VALUES (ARRAY[now()], '{a,a}');
---! differs: it points at no constant
+--! differs: the error has no position
 INSERT INTO visits VALUES ('{2000-01-01}', NULL);
---! differs: likewise
+--! differs: the error has no position
 INSERT INTO visits VALUES (NULL, '{a,b}');
 CREATE DOMAIN element AS int;
 ALTER DOMAIN element ADD CHECK (ARRAY[value::int]::element[] IS NOT NULL);
@@ -14,5 +14,5 @@ SELECT 1::element;
 CREATE DOMAIN field AS int;
 CREATE TYPE around AS (f field);
 ALTER DOMAIN field ADD CHECK (('(' || value || ')')::around IS NOT NULL);
---! differs: likewise
+--! differs: no setting would help
 SELECT 1::field;

@@ -1,9 +1,9 @@
--- What drivers set when they connect, in their spelling.
+-- Settings that drivers send when they connect, spelled as the drivers spell them.
 SET client_encoding = 'utf-8';
 SHOW client_encoding;
 SET client_encoding TO unicode;
 SHOW client_encoding;
---! differs: encodings that do not exist are not told from others
+--! differs: nonexistent and unsupported encodings get the same error
 SET client_encoding = 'no such';
 SET NAMES 'utf8';
 SHOW client_encoding;
@@ -11,7 +11,7 @@ SET client_encoding = sql_ascii;
 SHOW client_encoding;
 SELECT pg_client_encoding(), 'ä';
 RESET client_encoding;
--- Other encodings. This file is UTF-8, each byte of which is a character there.
+-- Other encodings. This file is UTF-8, and each of its bytes is one character in those encodings.
 SELECT e, md5(convert_from(decode(string_agg(to_hex(b), '' ORDER BY b), 'hex'), e)), bool_and(convert_to(convert_from(decode(to_hex(b), 'hex'), e), e) = decode(to_hex(b), 'hex'))
   FROM unnest('{latin1,ISO-8859-15,win1252}'::name[]) e, generate_series(16, 255) b WHERE b NOT IN (129, 141, 143, 144, 157) GROUP BY e ORDER BY e;
 SELECT convert_from('\x81', 'WIN1252');
@@ -50,7 +50,7 @@ SET SESSION CHARACTERISTICS AS TRANSACTION READ WRITE;
 SET intervalstyle = iso_8601;
 SELECT '1 day 2 hours'::interval;
 RESET intervalstyle;
--- Settings of the application.
+-- Application-defined settings.
 SET app.who = 'ann';
 SHOW app.who;
 BEGIN;

@@ -1,4 +1,4 @@
--- A table that was empty when its rows were counted is not taken for empty for ever.
+-- The planner does not keep assuming that a table is empty because it was when last analyzed.
 CREATE TABLE jobs (id int PRIMARY KEY, kind int);
 CREATE TABLE runs (id int PRIMARY KEY, kind int);
 INSERT INTO jobs SELECT n, n FROM generate_series(1, 100) n;
@@ -10,5 +10,5 @@ VACUUM jobs, runs;
 SELECT reltuples FROM pg_class WHERE relname = 'jobs';
 INSERT INTO jobs SELECT n, n FROM generate_series(1, 1000) n;
 INSERT INTO runs SELECT * FROM jobs;
---! cairn: its own plans
+--! cairn: plans are specific to Cairn
 EXPLAIN SELECT * FROM jobs JOIN runs USING (kind);

@@ -7,7 +7,7 @@ CREATE INDEX person_m ON person (m DESC, name);
 INSERT INTO person VALUES ('a', 'happy', '{sad,"ok",NULL}'), ('b', 'sad', ARRAY['ok', 'sad']::mood[]), ('c', NULL, NULL);
 INSERT INTO person (name) VALUES ('d');
 INSERT INTO person VALUES ('e', 'bad');
---! differs: PostgreSQL points at what is cast
+--! differs: PostgreSQL reports the position of the cast's operand
 INSERT INTO person VALUES ('e', CAST('ok' AS text));
 INSERT INTO person VALUES ('e', 1);
 INSERT INTO person VALUES ('e', 'ok', '{ok,bad}');
@@ -67,7 +67,7 @@ SELECT format_type(atttypid, atttypmod) FROM pg_attribute WHERE attrelid = 'pers
 SELECT typname, typlen, typbyval, typtype, typcategory, typelem <> 0, typarray <> 0, typinput, typoutput, typreceive, typsend, typalign, typstorage, typrelid, typbasetype FROM pg_type WHERE typname LIKE '%feeling' ORDER BY 1;
 SELECT column_name, data_type, udt_schema, udt_name, column_default FROM information_schema.columns WHERE table_name = 'person' ORDER BY ordinal_position;
 SELECT to_regtype('feeling'), to_regtype('feeling[]'), 'public.feeling'::regtype, to_regtype('nosuch');
--- As keys.
+-- Enums as keys.
 CREATE TABLE k (m feeling, n int, PRIMARY KEY (m, n), UNIQUE (n, m));
 INSERT INTO k VALUES ('sad', 1), ('best', 1), ('meh', 1), ('meh', 2);
 INSERT INTO k VALUES ('meh', 2);

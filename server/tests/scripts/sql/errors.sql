@@ -130,16 +130,16 @@ SELECT 'a' < 'B' COLLATE "C";
 --! differs: the error has a position
 SELECT E'\xff';
 SELECT E'\u0000';
---! differs: another wording
+--! differs: the message is worded differently
 SELECT E'\ud800';
---! differs: another wording
+--! differs: the message is worded differently
 SELECT U&'\zzzz';
---! differs: another wording
+--! differs: the message is worded differently
 SELECT 0x1F;
---! differs: another wording
+--! differs: the message is worded differently
 SELECT 1_000;
 SELECT 1e;
---! differs: another wording
+--! differs: the message is worded differently
 SELECT 123abc;
 SELECT 1.e1, .5, 5., 1e-3, 00012;
 SELECT 99999999999999999999, pg_typeof(99999999999999999999), pg_typeof(2147483648), pg_typeof(1.0), pg_typeof(1e2);
@@ -153,7 +153,7 @@ SELECT 1;
 --! simple
 SELECT a FROM t LIMIT $1;
 
--- What is no SQL is not a feature that is missing.
+-- Invalid SQL is a syntax error, not an unsupported feature.
 GRANT SELECT ON TO bob;
 CREATE TYPE job AS (a int,, b text);
 ALTER TYPE job nonsense;

@@ -1,9 +1,9 @@
--- What is evaluated, how often, and in which order.
+-- Which expressions are evaluated, how often, and in which order.
 CREATE TABLE parts (id int PRIMARY KEY, whole int, share int);
 INSERT INTO parts VALUES (1, 12, 4), (2, 9, 0), (3, NULL, 5), (4, 8, NULL);
 CREATE SEQUENCE drawn;
 
--- A subquery runs where its value is wanted.
+-- A subquery runs only if its value is needed.
 SELECT coalesce(1, (SELECT 1 / 0));
 SELECT id, CASE WHEN share = 0 THEN -1 ELSE (SELECT whole / share) END FROM parts ORDER BY id;
 SELECT id, CASE share WHEN 0 THEN 'none' WHEN (SELECT 12 / whole + 1 FROM parts p WHERE p.id = parts.id) THEN 'such' END FROM parts WHERE whole > 0 ORDER BY id;
@@ -41,7 +41,7 @@ SELECT nextval('drawn') FROM generate_series(1, 2) ORDER BY nextval('drawn') DES
 SELECT nextval('drawn');
 SELECT count(*) FROM (SELECT r = r AS same FROM (SELECT random() AS r FROM generate_series(1, 50) ORDER BY r) x) y WHERE same;
 
--- What has an effect is evaluated though nobody reads it, for the rows that are there.
+-- An expression with side effects is evaluated for each existing row, even if its result is unused.
 SELECT setval('drawn', 1, false);
 SELECT g FROM (SELECT g, nextval('drawn') AS n FROM generate_series(1, 3) g) x;
 SELECT count(*) FROM (SELECT (SELECT nextval('drawn')) AS n FROM generate_series(1, 3)) x;
@@ -49,7 +49,7 @@ SELECT EXISTS (SELECT nextval('drawn') FROM generate_series(1, 3));
 SELECT g, n FROM (SELECT g, nextval('drawn') AS n FROM generate_series(1, 3) g) x WHERE g = 2;
 SELECT nextval('drawn');
 
--- Sequences are drawn from row by row.
+-- Sequences advance row by row.
 SELECT setval('drawn', 1, false);
 SELECT g, nextval('drawn') FROM generate_series(1, 5) g WHERE nextval('drawn') % 2 = 1;
 SELECT setval('drawn', 1, false);
@@ -57,12 +57,13 @@ SELECT sum(nextval('drawn')), max(nextval('drawn')) FROM generate_series(1, 100)
 SELECT g FROM generate_series(1, 5) g GROUP BY g HAVING nextval('drawn') > 0 AND g = 3;
 SELECT nextval('drawn');
 
--- Of types that are as good as each other that of ELSE is taken.
+-- Among equally preferred types, CASE takes the type of its ELSE branch.
 CREATE TABLE ways (d varchar(5), e text, i int, dt date);
 INSERT INTO ways VALUES ('a', 'b', 1, '2024-01-01');
 SELECT pg_typeof(CASE WHEN i = 1 THEN d ELSE e END), pg_typeof(CASE WHEN i = 1 THEN e ELSE d END), pg_typeof(CASE WHEN i = 1 THEN d WHEN i = 2 THEN e END) FROM ways;
 SELECT CASE WHEN i = 1 THEN i ELSE dt END FROM ways;
--- A subquery need not run again for the same values, unless it has effects or can tell them apart.
+-- A subquery result may be reused for equal parameters, unless the subquery has side effects or can
+-- distinguish the values.
 CREATE SEQUENCE runs;
 SELECT k, t, (SELECT coalesce(k, 0) || t), (SELECT n::text), (SELECT k + nextval('runs'))
 FROM (VALUES (1, 'a', 1.0), (1, 'a', 1.00), (1, 'A', 1), (NULL, 'a', 1), (NULL, 'a', 1), (2, NULL, 1)) AS v (k, t, n);

@@ -1,4 +1,4 @@
--- Event triggers: who is told of schema changes.
+-- Event triggers on schema changes.
 CREATE TABLE seen (n serial, line text);
 CREATE FUNCTION told() RETURNS event_trigger LANGUAGE plpgsql AS $$ DECLARE r record; BEGIN INSERT INTO seen (line) VALUES (tg_event || ' ' || tg_tag); IF tg_event = 'ddl_command_end' THEN FOR r IN SELECT * FROM pg_event_trigger_ddl_commands() LOOP INSERT INTO seen (line) VALUES (concat_ws(' ', r.classid::regclass, r.objsubid, r.command_tag, r.object_type, r.schema_name, r.object_identity)); END LOOP; END IF; END $$;
 CREATE FUNCTION gone() RETURNS event_trigger LANGUAGE plpgsql AS $$ DECLARE r record; BEGIN FOR r IN SELECT * FROM pg_event_trigger_dropped_objects() WHERE original LOOP INSERT INTO seen (line) VALUES (concat_ws(' ', tg_event, tg_tag, r.classid::regclass, r.normal, r.is_temporary, r.object_type, r.schema_name, r.object_name, r.object_identity, r.address_names, r.address_args)); END LOOP; END $$;
@@ -29,7 +29,7 @@ DROP SCHEMA s;
 CREATE ROLE ann;
 SELECT line FROM seen ORDER BY n;
 TRUNCATE seen;
--- They may refuse.
+-- A trigger can reject the command.
 CREATE FUNCTION never() RETURNS event_trigger LANGUAGE plpgsql AS $$ BEGIN RAISE EXCEPTION 'no % here', tg_tag; END $$;
 CREATE EVENT TRIGGER refuse ON ddl_command_start WHEN TAG IN ('CREATE TABLE') EXECUTE FUNCTION never();
 CREATE TABLE t (a int);
@@ -51,7 +51,7 @@ DROP FUNCTION never() CASCADE;
 SELECT evtname FROM pg_event_trigger ORDER BY 1;
 DROP EVENT TRIGGER other;
 DROP EVENT TRIGGER IF EXISTS other;
--- What is refused.
+-- Errors.
 SELECT * FROM pg_event_trigger_ddl_commands();
 SELECT * FROM pg_event_trigger_dropped_objects();
 SELECT told();

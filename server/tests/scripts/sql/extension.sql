@@ -1,4 +1,4 @@
--- What extensions have is built in; CREATE EXTENSION says that it is wanted.
+-- The contents of extensions are built in. CREATE EXTENSION enables them.
 SELECT extname, extversion, extnamespace::regnamespace FROM pg_extension;
 CREATE EXTENSION pgcrypto;
 CREATE EXTENSION IF NOT EXISTS "uuid-ossp" WITH SCHEMA public;
@@ -33,7 +33,7 @@ SELECT uuid_generate_v3(uuid_ns_dns(), 'www.example.com'), uuid_generate_v5(uuid
 SELECT uuid_ns_oid(), uuid_ns_x500();
 SELECT substring(u::text, 15, 1), substring(u::text, 20, 1) IN ('8', '9', 'a', 'b') FROM (VALUES (uuid_generate_v1()), (uuid_generate_v1mc()), (uuid_generate_v4())) v (u);
 SELECT uuid_generate_v1() <> uuid_generate_v1();
--- They lie in schemas, and belong to somebody.
+-- Extensions have a schema and an owner.
 ALTER EXTENSION pgcrypto UPDATE;
 ALTER EXTENSION pgcrypto UPDATE TO '9';
 ALTER EXTENSION nosuch UPDATE;

@@ -1,7 +1,7 @@
 CREATE TABLE p (a int PRIMARY KEY, b int, c int, t text, UNIQUE (b, c));
 CREATE TABLE np (a int);
 CREATE SEQUENCE sq;
--- What foreign keys may be.
+-- Restrictions on foreign key definitions.
 CREATE TABLE bad (x int, FOREIGN KEY (nope) REFERENCES p);
 CREATE TABLE bad (x int, FOREIGN KEY (x) REFERENCES p (nope));
 CREATE TABLE bad (x int, FOREIGN KEY (x) REFERENCES p (a, b));
@@ -22,7 +22,7 @@ SELECT constraint_name, unique_constraint_name, match_option, update_rule, delet
 SELECT constraint_name, column_name, ordinal_position, position_in_unique_constraint FROM information_schema.key_column_usage WHERE table_name = 'q' ORDER BY 1, 3;
 SELECT constraint_name, constraint_type, is_deferrable::text FROM information_schema.table_constraints WHERE table_name = 'q' AND constraint_type <> 'CHECK' ORDER BY 1;
 SELECT table_name, column_name, constraint_name FROM information_schema.constraint_column_usage WHERE constraint_name LIKE 'q%' ORDER BY 3, 2;
--- Rows that refer.
+-- Changes to referencing rows.
 INSERT INTO q VALUES (1, 1);
 INSERT INTO q VALUES (1, NULL, 1, NULL);
 INSERT INTO p VALUES (1, 2, 3), (2, 4, 5), (3, NULL, 6);
@@ -39,7 +39,7 @@ COPY q FROM STDIN;
 11	4	\N	\N
 \.
 SELECT * FROM q ORDER BY id;
--- Rows that are referred to.
+-- Changes to referenced rows.
 DELETE FROM p;
 DELETE FROM p WHERE a = 1;
 DELETE FROM p WHERE a = 2;
@@ -51,7 +51,7 @@ UPDATE p SET a = 5 - a WHERE a = 2;
 DELETE FROM q WHERE id = 3;
 DELETE FROM p WHERE a = 2 RETURNING a;
 SELECT a, b, c, t FROM p ORDER BY a;
--- Types that differ.
+-- Columns of different types.
 CREATE TABLE big (id bigint PRIMARY KEY, n numeric UNIQUE, s varchar(5) UNIQUE);
 CREATE TABLE small (i int REFERENCES big, n int REFERENCES big (n), s text REFERENCES big (s));
 INSERT INTO big VALUES (1, 1.00, 'a'), (3000000000, 2.5, 'b');
@@ -64,7 +64,7 @@ INSERT INTO wide VALUES (3000000000);
 INSERT INTO wide VALUES (3);
 DELETE FROM big WHERE id = 1;
 DELETE FROM big WHERE id <> 1;
--- What depends on what.
+-- Dependencies.
 DROP TABLE p;
 TRUNCATE p;
 TRUNCATE p, q, wide;
@@ -98,7 +98,7 @@ ALTER TABLE q ADD w int REFERENCES p;
 INSERT INTO q VALUES (5, 1, NULL, 9);
 DROP TABLE p CASCADE;
 DROP TABLE q;
--- Tables that refer to themselves.
+-- Self-referencing tables.
 CREATE TABLE tree (id int PRIMARY KEY, parent int REFERENCES tree);
 INSERT INTO tree VALUES (2, 1), (1, NULL), (3, 2);
 INSERT INTO tree VALUES (5, 4);

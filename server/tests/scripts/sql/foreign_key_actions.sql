@@ -18,13 +18,13 @@ SELECT count(*), count(p) FROM n;
 SELECT * FROM d WHERE id < 5 ORDER BY id;
 UPDATE p SET id = id + 100 WHERE id > 5;
 SELECT p, count(*) FROM c GROUP BY p ORDER BY p;
--- The default is gone, too.
+-- Deleting the row that the default references.
 DELETE FROM p WHERE id = 0;
 DELETE FROM p WHERE id > 100;
 DELETE FROM d;
 DELETE FROM p;
 SELECT (SELECT count(*) FROM c), (SELECT count(*) FROM n), (SELECT count(p) FROM n);
--- RESTRICT does not wait for what the statement does next.
+-- RESTRICT is checked without regard to the statement's later changes.
 CREATE TABLE r (id int PRIMARY KEY, r int REFERENCES r ON UPDATE RESTRICT ON DELETE RESTRICT, a int REFERENCES r ON DELETE NO ACTION);
 INSERT INTO r VALUES (1, NULL, NULL), (2, 1, NULL), (3, NULL, 1);
 DELETE FROM r WHERE id = 1;
@@ -33,7 +33,7 @@ UPDATE r SET r = NULL;
 DELETE FROM r WHERE id IN (1, 3);
 SELECT * FROM r;
 DROP TABLE r;
--- Trees, circles, chains.
+-- Trees, cycles and chains.
 CREATE TABLE tree (id int PRIMARY KEY, parent int REFERENCES tree ON DELETE CASCADE ON UPDATE CASCADE);
 INSERT INTO tree SELECT g, g / 2 FROM generate_series(2, 100) g UNION ALL SELECT 1, NULL;
 UPDATE tree SET id = 1000 WHERE id = 2;
@@ -45,7 +45,7 @@ SELECT count(*) FROM tree;
 INSERT INTO tree VALUES (1, 2), (2, 3), (3, 1);
 DELETE FROM tree WHERE id = 2;
 SELECT count(*) FROM tree;
--- Some of the columns.
+-- Actions on a subset of the columns.
 CREATE TABLE two (a int, b int, PRIMARY KEY (a, b));
 CREATE TABLE refers (id int, a int DEFAULT 5, b int, FOREIGN KEY (a, b) REFERENCES two ON DELETE SET NULL (b));
 CREATE TABLE defaults (id int, a int DEFAULT 5, b int DEFAULT 6, FOREIGN KEY (a, b) REFERENCES two ON DELETE SET DEFAULT (a, b) ON UPDATE CASCADE);
@@ -57,13 +57,13 @@ SELECT * FROM refers ORDER BY id;
 UPDATE two SET b = 9 WHERE a = 5;
 SELECT * FROM defaults ORDER BY id;
 DELETE FROM two WHERE a = 7;
--- What is done to the rows that refer has to satisfy their constraints.
+-- The rows that an action changes must satisfy their table's constraints.
 CREATE TABLE strict (id int PRIMARY KEY, p int NOT NULL REFERENCES p ON DELETE SET NULL ON UPDATE CASCADE CHECK (p < 50));
 INSERT INTO p VALUES (1);
 INSERT INTO strict VALUES (1, 1);
---! differs: no statement does it that could be named
+--! differs: the action is not run as a statement, so the context names none
 DELETE FROM p;
---! differs: no statement does it that could be named
+--! differs: the action is not run as a statement, so the context names none
 UPDATE p SET id = 60;
 UPDATE p SET id = 40;
 SELECT * FROM strict;

@@ -16,7 +16,7 @@ RESET ROLE;
 DELETE FROM hidden.child;
 DELETE FROM parent WHERE id = 2;
 CREATE RULE stays AS ON DELETE TO hidden.child DO INSTEAD NOTHING;
---! cairn: PostgreSQL follows the rule
+--! cairn: PostgreSQL applies the rule
 DELETE FROM parent WHERE id = 4;
 DROP TABLE hidden.child;
 CREATE TABLE follower (id int REFERENCES parent ON UPDATE CASCADE ON DELETE SET NULL);
@@ -24,9 +24,9 @@ CREATE RULE noted AS ON UPDATE TO follower DO ALSO INSERT INTO ruled VALUES (NUL
 INSERT INTO parent VALUES (5), (6);
 INSERT INTO follower VALUES (5);
 UPDATE parent SET id = 7 WHERE id = 6;
---! cairn: PostgreSQL follows the rule
+--! cairn: PostgreSQL applies the rule
 UPDATE parent SET id = 8 WHERE id = 5;
---! cairn: likewise
+--! cairn: PostgreSQL applies the rule
 DELETE FROM parent WHERE id = 5;
 DROP SCHEMA hidden;
 DROP OWNED BY keeper;

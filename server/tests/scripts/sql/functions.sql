@@ -82,6 +82,6 @@ CREATE FUNCTION schemas_like(pattern text) RETURNS SETOF pg_namespace LANGUAGE s
 SELECT nspname FROM schemas_like('pg_cat%');
 CREATE FUNCTION owner_of(schema text) RETURNS text LANGUAGE plpgsql AS 'DECLARE r pg_namespace%ROWTYPE; BEGIN SELECT * INTO r FROM pg_namespace WHERE nspname = schema; RETURN r.nspname || r.oid; END';
 SELECT owner_of('pg_catalog');
--- Its name begins like some that PostgreSQL has.
+-- A name with the same prefix as some of PostgreSQL's built-in functions.
 CREATE FUNCTION lo_one(n int) RETURNS int LANGUAGE sql AS 'SELECT 1';
 SELECT lo_one(1, 2);

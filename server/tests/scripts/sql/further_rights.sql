@@ -1,4 +1,5 @@
--- Rights that are easily overlooked: what ON CONFLICT reads, the types of definitions, what a materialized view may leave behind.
+-- Less obvious privilege checks: columns read by ON CONFLICT, types used in definitions, and side
+-- effects of refreshing a materialized view.
 CREATE ROLE guest;
 GRANT USAGE, CREATE ON SCHEMA public TO guest;
 CREATE TABLE pins (id int PRIMARY KEY, pin int CONSTRAINT one_pin UNIQUE, mail text, note text);
@@ -42,14 +43,14 @@ CREATE FUNCTION mine(m mood) RETURNS int LANGUAGE sql AS 'SELECT 1';
 CREATE FUNCTION mine() RETURNS code LANGUAGE sql AS 'SELECT 1::code';
 ALTER TABLE earlier ADD COLUMN other mood;
 ALTER TABLE earlier ALTER n TYPE mood USING n::mood;
--- What it has stays, values are free, and so is a domain that somebody else has made.
+-- Existing columns remain usable. Values, and domains created by another role, need no privilege.
 ALTER TABLE earlier ADD COLUMN o open_mood;
 INSERT INTO earlier VALUES ('calm') RETURNING m, 1::code;
 RESET ROLE;
 GRANT USAGE ON TYPE mood TO guest;
 SET ROLE guest;
 CREATE TABLE mine (m mood);
--- A view of the guest's, which a superuser refreshes.
+-- A superuser refreshes a materialized view that the guest owns.
 CREATE TABLE orders (command text);
 CREATE FUNCTION obey(command text) RETURNS text LANGUAGE plpgsql AS $$ BEGIN EXECUTE command; RETURN current_user; END $$;
 CREATE MATERIALIZED VIEW obeyed AS SELECT obey(command) FROM orders;
@@ -81,7 +82,7 @@ REFRESH MATERIALIZED VIEW obeyed;
 REFRESH MATERIALIZED VIEW misleading;
 SELECT * FROM obeyed;
 SHOW search_path;
--- Behind it the session is free again.
+-- The restrictions end after the refresh.
 CREATE TEMP TABLE free (id int);
 INSERT INTO bait VALUES (2);
 SELECT * FROM caught ORDER BY who;

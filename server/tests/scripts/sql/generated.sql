@@ -1,4 +1,4 @@
--- Columns that are made of others.
+-- Generated columns.
 CREATE TABLE g (a int, b int GENERATED ALWAYS AS (a * 2) STORED, c text GENERATED ALWAYS AS (coalesce('x' || a, 'none')) STORED);
 INSERT INTO g (a) VALUES (1), (2) RETURNING *;
 INSERT INTO g VALUES (3), (NULL) RETURNING *;
@@ -39,7 +39,7 @@ SELECT * FROM k WHERE b = 6;
 CREATE INDEX k_c ON k (c) WHERE c > 4;
 UPDATE k SET a = a + 2 WHERE a = 3 RETURNING *;
 SELECT * FROM k WHERE c = 6;
--- Changes of them.
+-- Altering generated columns.
 ALTER TABLE g DROP COLUMN a;
 ALTER TABLE g ALTER b SET DEFAULT 5;
 ALTER TABLE g ALTER b DROP DEFAULT;
@@ -57,7 +57,7 @@ ALTER TABLE g ADD d int GENERATED ALWAYS AS ("A" + 1) STORED, ADD e int DEFAULT 
 SELECT * FROM g ORDER BY "A";
 ALTER TABLE g DROP COLUMN "A" CASCADE;
 SELECT * FROM g ORDER BY b;
--- Refused.
+-- Errors.
 CREATE TABLE bad (a int, b int GENERATED ALWAYS AS (a + c) STORED, c int GENERATED ALWAYS AS (a) STORED);
 CREATE TABLE bad (a int, b int GENERATED ALWAYS AS (b + 1) STORED);
 CREATE TABLE bad (a int, b float GENERATED ALWAYS AS (random()) STORED);

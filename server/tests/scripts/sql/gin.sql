@@ -75,7 +75,7 @@ SELECT count(*) FROM docs WHERE data @> '{"n": -1}';
 SELECT count(*) FROM docs WHERE data ? 'n';
 SELECT indexname, indexdef FROM pg_indexes WHERE tablename = 'docs' ORDER BY 1;
 SELECT a.amname FROM pg_class c JOIN pg_am a ON a.oid = c.relam WHERE c.relname = 'docs_part';
--- What cannot be.
+-- Errors.
 CREATE INDEX ON docs USING gin (id);
 CREATE UNIQUE INDEX ON docs USING gin (data);
 CREATE INDEX ON docs USING gin (data DESC);

@@ -1,4 +1,4 @@
--- GiST, SP-GiST, and what contains nothing beside what does.
+-- GiST and SP-GiST indexes, and scalar columns in inverted indexes.
 CREATE EXTENSION btree_gin;
 CREATE EXTENSION btree_gist;
 CREATE EXTENSION pg_trgm;
@@ -27,12 +27,12 @@ SELECT id FROM visit WHERE stars = 9;
 SELECT id FROM visit WHERE words @@ 'suite';
 DELETE FROM visit WHERE id = 4;
 SELECT count(*) FROM visit WHERE stars = 9 OR words @@ 'suite';
---! cairn: the plan of a search by a scalar's term
+--! cairn: shows Cairn's plan for a search on a scalar column
 EXPLAIN (COSTS OFF) SELECT id FROM visit WHERE stars = 9;
 CREATE INDEX ON visit USING gist (guest nosuch_ops);
 CREATE UNIQUE INDEX ON visit USING gist (during);
 CREATE INDEX ON visit USING spgist (address, during);
 CREATE TABLE spot (p point);
---! differs: no operators of points
+--! differs: operators on points are not supported
 CREATE INDEX ON spot USING gist (p);
 DROP TABLE visit, spot;

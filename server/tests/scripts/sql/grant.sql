@@ -8,7 +8,7 @@ INSERT INTO t VALUES (1, 'x'), (2, 'y');
 CREATE SCHEMA s;
 CREATE TABLE s.u (i int);
 SELECT relacl FROM pg_class WHERE oid = 't'::regclass;
--- Without rights.
+-- Without privileges.
 SET ROLE ann;
 SELECT * FROM t;
 SELECT count(*) FROM t;
@@ -27,7 +27,7 @@ CREATE SCHEMA mine;
 CREATE DATABASE mine;
 GRANT SELECT ON t TO bob;
 RESET ROLE;
--- With some.
+-- With some privileges.
 GRANT SELECT, INSERT ON t TO ann;
 GRANT UPDATE (b) ON t TO ann;
 SELECT relacl FROM pg_class WHERE oid = 't'::regclass;
@@ -64,7 +64,7 @@ RESET ROLE;
 REVOKE SELECT ON s.u FROM crew;
 REVOKE SELECT ON s.u FROM crew CASCADE;
 SELECT relacl FROM pg_class WHERE oid = 's.u'::regclass;
--- A plan does not outlive the right to it.
+-- A cached plan fails after its privilege is revoked.
 SET ROLE ann;
 PREPARE p AS SELECT count(*) FROM t;
 EXECUTE p;
@@ -113,7 +113,7 @@ RESET ROLE;
 SELECT nspacl FROM pg_namespace WHERE nspname = 's';
 REASSIGN OWNED BY ann TO bob;
 SELECT relowner::regrole FROM pg_class WHERE relname IN ('t', 'mine') ORDER BY relname;
--- Views show what their owners may see.
+-- Views use their owner's privileges.
 CREATE TABLE hidden (a int, b int);
 INSERT INTO hidden VALUES (1, 10), (2, 20);
 CREATE VIEW shown AS SELECT a FROM hidden;
@@ -162,7 +162,7 @@ RESET ROLE;
 DROP FUNCTION sees, shows, who;
 DROP TABLE hidden CASCADE;
 DROP TABLE own;
--- Truncating takes the right to all that is emptied.
+-- TRUNCATE needs the privilege on every table that it empties.
 CREATE TABLE above (i int PRIMARY KEY);
 CREATE TABLE below (i int REFERENCES above);
 GRANT TRUNCATE ON above TO ann;
@@ -179,7 +179,7 @@ REFRESH MATERIALIZED VIEW kept;
 SELECT * FROM kept;
 DROP MATERIALIZED VIEW kept;
 DROP FUNCTION acts_as;
--- Whose trigger runs a function must be allowed to.
+-- Creating a trigger needs the EXECUTE privilege on its function.
 CREATE FUNCTION fires() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER AS 'BEGIN RETURN new; END';
 REVOKE EXECUTE ON FUNCTION fires() FROM PUBLIC;
 SET ROLE ann;
@@ -188,7 +188,7 @@ CREATE TRIGGER fires BEFORE INSERT ON fired FOR EACH ROW EXECUTE FUNCTION fires(
 DROP TABLE fired;
 RESET ROLE;
 DROP FUNCTION fires;
--- Nobody keeps a right by passing it around.
+-- A role cannot keep a privilege through circular grants.
 GRANT SELECT ON s.u TO ann WITH GRANT OPTION;
 SET ROLE ann;
 GRANT SELECT ON s.u TO bob WITH GRANT OPTION;
@@ -196,7 +196,7 @@ SET ROLE bob;
 GRANT SELECT ON s.u TO ann WITH GRANT OPTION;
 RESET ROLE;
 REVOKE SELECT ON s.u FROM ann CASCADE;
--- Mistakes.
+-- Errors.
 GRANT SELECT ON nosuch TO ann;
 GRANT SELECT ON t TO nobody;
 GRANT USAGE ON t TO ann;
@@ -210,7 +210,7 @@ DROP OWNED BY bob;
 DROP OWNED BY crew;
 DROP ROLE ann, bob, crew;
 DROP SCHEMA s CASCADE;
--- Functions, several or all.
+-- Grants on several functions, and on all functions of a schema.
 CREATE SCHEMA tools;
 CREATE FUNCTION tools.f(int) RETURNS int LANGUAGE sql AS $$ SELECT 1 $$;
 CREATE FUNCTION tools.g() RETURNS int LANGUAGE sql AS $$ SELECT 1 $$;
@@ -227,7 +227,7 @@ GRANT EXECUTE ON FUNCTION tools.f(int), tools.nosuch() TO runner;
 GRANT USAGE ON FUNCTION tools.f(int) TO runner;
 DROP SCHEMA tools CASCADE;
 DROP ROLE runner;
--- Nor does a table call a function for who may not call it.
+-- Expressions stored with a table need the caller's EXECUTE privilege.
 CREATE FUNCTION hidden(int) RETURNS int LANGUAGE sql IMMUTABLE AS 'SELECT $1';
 REVOKE EXECUTE ON FUNCTION hidden FROM PUBLIC;
 CREATE TABLE checked (a int CHECK (hidden(a) > 0));
@@ -242,7 +242,7 @@ INSERT INTO checked VALUES (1);
 DROP TABLE checked, computed;
 DROP FUNCTION hidden;
 DROP ROLE writer;
--- Nor do COPY, CALL and assignments.
+-- So do COPY, CALL and assignments.
 CREATE FUNCTION hidden(int) RETURNS int LANGUAGE plpgsql AS 'BEGIN RETURN $1; END';
 REVOKE EXECUTE ON FUNCTION hidden FROM PUBLIC;
 CREATE TABLE copied (a int, b int DEFAULT hidden(1));

@@ -10,7 +10,7 @@ SELECT region, product, count(*) FROM sales GROUP BY GROUPING SETS (ROLLUP (regi
 SELECT region, count(*) FROM sales GROUP BY GROUPING SETS (region, region) ORDER BY 1, 2;
 SELECT region, product, count(*) FROM sales GROUP BY DISTINCT ROLLUP (region, product), ROLLUP (region) ORDER BY 1, 2, 3;
 SELECT region, product, count(*) FROM sales GROUP BY ALL ROLLUP (region, product), ROLLUP (region) ORDER BY 1, 2, 3;
--- Without rows there is still what is grouped by nothing.
+-- The empty grouping set produces a row even for empty input.
 SELECT region, count(*), sum(amount) FROM sales WHERE false GROUP BY ROLLUP (region);
 SELECT region, count(*) FROM sales WHERE false GROUP BY GROUPING SETS ((region), (), ()) ORDER BY 1;
 SELECT count(*) FROM sales WHERE false GROUP BY ();
@@ -27,12 +27,12 @@ SELECT sum(amount) FILTER (WHERE year = 2020), count(DISTINCT product), region F
 SELECT region AS x, count(*) FROM sales GROUP BY ROLLUP (1) ORDER BY 1, 2;
 SELECT grouping(region) FROM sales GROUP BY region ORDER BY 1 LIMIT 1;
 SELECT * FROM (SELECT 1 AS x, year, sum(amount) FROM sales GROUP BY GROUPING SETS (1, 2)) s ORDER BY 1, 2;
--- The primary key is in all sets, or not.
+-- Functional dependency requires the primary key in all grouping sets.
 CREATE TABLE k (id int PRIMARY KEY, v text);
 INSERT INTO k VALUES (1, 'a'), (2, 'b');
 SELECT id, v, count(*) FROM k GROUP BY id, ROLLUP (v) ORDER BY 1, 2, 3;
 SELECT id, v FROM k GROUP BY ROLLUP (id);
--- What is wrong.
+-- Errors.
 SELECT grouping(product) FROM sales GROUP BY region;
 SELECT grouping(region) FROM sales;
 SELECT region FROM sales WHERE grouping(region) = 0 GROUP BY region;

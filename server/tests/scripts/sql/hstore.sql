@@ -1,4 +1,4 @@
--- Texts by key. Their type has another OID in every database, so they are shown as text.
+-- hstore. The type's OID varies between databases, so results are cast to text.
 CREATE EXTENSION hstore;
 SELECT ' a => 1 , bb=>NULL, "c d"=>"NuLL", b=>"x\"y\\z", a=>2,'::hstore::text, 'a\ b=>c\,d'::hstore::text, ''::hstore::text;
 SELECT 'a'::hstore;
@@ -28,7 +28,7 @@ SELECT id FROM things WHERE of = 'b=>5, ccc=>NULL, a=>1';
 SELECT count(DISTINCT of) FROM things;
 SELECT 'a=>1'::hstore < 'a=>2';
 SELECT '{"a": 1}'::jsonb -> 'a';
--- Rows of pairs.
+-- Conversion between rows and hstore.
 CREATE DOMAIN small AS int CHECK (VALUE < 10);
 CREATE TYPE sized AS (a int, b text, c small, d jsonb);
 CREATE TABLE sizes (s sized);

@@ -1,4 +1,4 @@
--- Columns that take their values from sequences of their own.
+-- Identity columns.
 CREATE TABLE i (id int GENERATED ALWAYS AS IDENTITY, v int);
 INSERT INTO i (v) VALUES (1), (2) RETURNING id;
 INSERT INTO i VALUES (7, 7);
@@ -27,7 +27,7 @@ SELECT * FROM i ORDER BY id DESC LIMIT 2;
 SELECT attname, attidentity, attgenerated, atthasdef, attnotnull FROM pg_attribute WHERE attrelid IN ('i'::regclass, 'd'::regclass) AND attnum > 0 ORDER BY attrelid, attnum;
 SELECT column_name, column_default, is_nullable::text, is_identity::text, identity_generation, identity_start, identity_increment, identity_maximum, identity_minimum, identity_cycle::text, is_generated FROM information_schema.columns WHERE table_name IN ('i', 'd') ORDER BY table_name DESC, ordinal_position;
 SELECT pg_get_serial_sequence('i', 'id');
--- Changes of them.
+-- Altering identity columns.
 ALTER TABLE i ALTER id SET DEFAULT 5;
 ALTER TABLE i ALTER id DROP DEFAULT;
 ALTER TABLE i ALTER id DROP NOT NULL;
@@ -70,7 +70,7 @@ ALTER TABLE i DROP w;
 SELECT count(*) FROM pg_class WHERE relname = 'of_w';
 DROP TABLE i;
 SELECT count(*) FROM pg_class WHERE relname = 'iv';
--- Refused.
+-- Errors.
 CREATE TABLE bad (a text GENERATED ALWAYS AS IDENTITY);
 CREATE TABLE bad (a int DEFAULT 5 GENERATED ALWAYS AS IDENTITY);
 CREATE TABLE bad (a int GENERATED ALWAYS AS IDENTITY GENERATED ALWAYS AS IDENTITY);

@@ -1,4 +1,4 @@
--- Indexes on filled tables, of every kind of table.
+-- Index builds on populated tables of every kind.
 CREATE TABLE k (a int PRIMARY KEY, b int, c text);
 CREATE TABLE h (a int, b int, c text);
 CREATE TABLE m (a int, b int, c text, PRIMARY KEY (c, a));
@@ -11,9 +11,9 @@ INSERT INTO m VALUES (101, NULL, 'n');
 CREATE INDEX k_b ON k (b);
 CREATE INDEX h_b ON h (b);
 CREATE INDEX m_b ON m (b DESC);
---! differs: another duplicate is met first
+--! differs: a different duplicate is found first
 CREATE UNIQUE INDEX k_b_u ON k (b);
---! differs: another duplicate is met first
+--! differs: a different duplicate is found first
 CREATE UNIQUE INDEX h_b_u ON h (b);
 CREATE UNIQUE INDEX m_b_u ON m (b, a);
 CREATE UNIQUE INDEX h_a_u ON h (a);
@@ -53,7 +53,7 @@ SELECT indexname, indexdef FROM pg_indexes WHERE schemaname = 'public' ORDER BY 
 DROP INDEX k_b, k_b_c_idx;
 SELECT count(*) FROM k WHERE b = 5;
 DROP INDEX k_pkey;
--- A dropped index leaves nothing that a new one could take for its own.
+-- A new index does not see the entries of a dropped one.
 CREATE INDEX k_b ON k (c);
 SELECT a FROM k WHERE c = 'r50';
 SELECT a FROM k WHERE c > 'r98' ORDER BY c;
@@ -124,7 +124,7 @@ SELECT id FROM keys WHERE tz = '1999-12-31 19:00:00' ORDER BY id;
 SELECT id FROM keys WHERE d = timestamp '2000-01-01 00:00:00' ORDER BY id;
 SELECT id FROM keys WHERE ts > date '1999-12-31' ORDER BY id;
 SELECT id FROM keys WHERE u < 'a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11' ORDER BY id;
--- Comparisons with another type than the key's.
+-- Comparisons with a type other than the key's.
 SELECT id FROM keys WHERE i2 = 5.0 ORDER BY id;
 SELECT id FROM keys WHERE i2 < 4.5 ORDER BY id;
 SELECT id FROM keys WHERE i2 > 100000 ORDER BY id;
@@ -147,7 +147,7 @@ SELECT id FROM keys WHERE id > -2147483649 ORDER BY id LIMIT 1;
 SELECT id FROM keys WHERE id = '4' ORDER BY id;
 SELECT id FROM keys WHERE id = 'x' ORDER BY id;
 
--- Any class that is for the type will do, and the one tablespace.
+-- Any operator class for the type is accepted, as is the default tablespace.
 CREATE TABLE addresses (a inet, b varchar(9), UNIQUE (b) USING INDEX TABLESPACE pg_default) TABLESPACE pg_default;
 CREATE INDEX addresses_a ON addresses (a cidr_ops, b varchar_pattern_ops) TABLESPACE pg_default;
 SELECT pg_get_indexdef('addresses_a'::regclass);

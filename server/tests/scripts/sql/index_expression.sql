@@ -1,4 +1,4 @@
--- Indexes on expressions, with more than their key, and of every kind.
+-- Expression indexes, covering indexes and other index options.
 CREATE TABLE u (id int PRIMARY KEY, email varchar(50), first text, last text, a int, b int, at timestamp);
 INSERT INTO u SELECT i, 'User' || i || '@X.org', 'f' || i % 7, 'l' || i % 11, i % 100, i % 13, timestamp '2020-01-01' + i * interval '1 hour' FROM generate_series(1, 1500) AS g(i);
 CREATE UNIQUE INDEX u_email ON u (lower(email));
@@ -30,7 +30,7 @@ SELECT count(*) FROM u WHERE a + b > 0;
 COPY u (id, email) FROM STDIN;
 11	USER7@X.ORG
 \.
--- Division fails where a row is written.
+-- An error in the index expression fails the write.
 CREATE TABLE d (a int, b int);
 INSERT INTO d VALUES (6, 2), (1, 0);
 CREATE INDEX ON d ((a / b));
@@ -60,7 +60,7 @@ SELECT indexrelid::regclass::text COLLATE "C", indnatts, indnkeyatts, indkey, in
 SELECT pg_get_indexdef('u_email'::regclass), pg_get_indexdef('u_email'::regclass, 0, true), pg_get_indexdef('u_email'::regclass, 1, false), pg_get_indexdef('u_email'::regclass, 1, true);
 SELECT conname, pg_get_constraintdef(oid) FROM pg_constraint WHERE conrelid = 'k'::regclass ORDER BY 1;
 SELECT relname, reloptions, amname FROM pg_class JOIN pg_am ON pg_am.oid = relam WHERE relname LIKE 'k\_%' ORDER BY relname COLLATE "C";
--- Refused.
+-- Errors.
 CREATE INDEX ON u (random());
 CREATE INDEX ON u ((at::text));
 CREATE INDEX ON u (sum(a));
@@ -79,7 +79,7 @@ CREATE INDEX ON u (ctid);
 --! differs: the error points at the expression
 INSERT INTO u VALUES (1) ON CONFLICT (lower(email) DESC) DO NOTHING;
 INSERT INTO u VALUES (1) ON CONFLICT (upper(email)) DO NOTHING;
--- Functions of users: what indexes keep of them is found again.
+-- Indexes on user-defined functions: lookups find the stored values.
 CREATE FUNCTION folded(text) RETURNS text LANGUAGE sql IMMUTABLE STRICT AS $$ SELECT lower(trim($1)) $$;
 CREATE FUNCTION day_of(at timestamptz) RETURNS date LANGUAGE plpgsql IMMUTABLE AS $$ BEGIN RETURN (at AT TIME ZONE 'UTC')::date; END $$;
 CREATE FUNCTION varying(text) RETURNS text LANGUAGE sql AS $$ SELECT lower($1) $$;
@@ -101,19 +101,19 @@ DELETE FROM words WHERE folded(w) = 'word8';
 SELECT id, w FROM words WHERE folded(w) IN ('changed', 'word7', 'word8', 'other') ORDER BY id;
 SELECT pg_get_indexdef('words_day'::regclass);
 DROP FUNCTION folded;
---! differs: PostgreSQL goes on with what the old one came to
+--! differs: PostgreSQL keeps the values computed by the old definition
 CREATE OR REPLACE FUNCTION folded(text) RETURNS text LANGUAGE sql IMMUTABLE STRICT AS $$ SELECT upper($1) $$;
 CREATE OR REPLACE FUNCTION folded(text) RETURNS text LANGUAGE sql IMMUTABLE STRICT AS $$ SELECT lower(trim($1)) $$;
---! differs: PostgreSQL goes on with what the old one came to
+--! differs: PostgreSQL keeps the values computed by the old definition
 ALTER FUNCTION folded(text) CALLED ON NULL INPUT;
 DROP TABLE words;
 DROP FUNCTION folded, day_of, varying, told;
 
--- A column with its table's name is a column.
+-- A qualified column name is treated as a plain column.
 CREATE TABLE named (a int, b text);
 CREATE INDEX ON named ((named.a) DESC, (b), (named.b || 'x'));
 SELECT indexdef FROM pg_indexes WHERE tablename = 'named';
 
--- A condition that leaves nothing out is none.
+-- A predicate that is always true is dropped.
 CREATE INDEX ON named (b) WHERE true;
 SELECT indexdef FROM pg_indexes WHERE tablename = 'named' AND indexname = 'named_b_idx';

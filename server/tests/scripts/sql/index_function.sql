@@ -1,4 +1,4 @@
--- Indexes and generated columns keep what functions of several steps compute.
+-- Indexes and generated columns store the results of multi-statement functions.
 CREATE FUNCTION number_or_null(said text) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$
 BEGIN
   RETURN said::int; --
@@ -50,7 +50,7 @@ UPDATE notes SET said = '815' WHERE id = 1;
 SELECT id FROM notes WHERE number_or_null(said) = 815;
 SELECT id FROM notes WHERE initials(said) = 'BW' AND digit_sum(said) < 4 ORDER BY id;
 SELECT id, digits, number_or_null(said), initials(said) FROM notes WHERE said IS NOT NULL ORDER BY id;
--- Handlers nest, see the error, and pass it on.
+-- Exception handlers nest, see the error, and re-raise it.
 CREATE FUNCTION checked(n int) RETURNS text IMMUTABLE LANGUAGE plpgsql AS $$
 BEGIN
   BEGIN
@@ -65,10 +65,10 @@ END $$;
 CREATE TABLE parts (n int, part text GENERATED ALWAYS AS (checked(n)) STORED);
 INSERT INTO parts VALUES (0), (5) RETURNING *;
 CREATE FUNCTION looked_up(n int) RETURNS bigint IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN (SELECT count(*) FROM notes); END';
---! differs: who writes an entry reads no table
+--! differs: index maintenance cannot read tables
 CREATE INDEX ON parts (looked_up(n));
 CREATE FUNCTION due(n int) RETURNS date IMMUTABLE LANGUAGE sql AS 'SELECT current_date + n';
---! differs: whoever looks for an entry has to find it, also tomorrow
+--! differs: the result must not depend on the time, or lookups would miss entries
 CREATE INDEX ON parts (due(n));
 CREATE FUNCTION endless(n int) RETURNS text IMMUTABLE LANGUAGE plpgsql AS $$
 DECLARE
@@ -78,5 +78,5 @@ BEGIN
     result := result || repeat('x', 1000); --
   END LOOP; --
 END $$;
---! cairn: there may be nobody who could cancel it
+--! cairn: there may be no session that could cancel the function
 CREATE INDEX ON parts (endless(n));

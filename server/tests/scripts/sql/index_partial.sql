@@ -1,4 +1,5 @@
--- Indexes that leave rows out: kept by every way of changing rows, used where a query's conditions imply theirs.
+-- Partial indexes are maintained by every write path, and used if the query implies their
+-- predicate.
 CREATE TABLE t (id int PRIMARY KEY, owner int, state text, gone bool NOT NULL DEFAULT false);
 INSERT INTO t SELECT i, i % 10, CASE WHEN i % 3 = 0 THEN 'open' ELSE 'done' END FROM generate_series(1, 2000) AS g(i);
 CREATE INDEX t_open ON t (owner) WHERE state = 'open';
@@ -13,7 +14,7 @@ UPDATE t SET gone = true WHERE id = 1;
 UPDATE t SET gone = false WHERE id = 3001;
 SELECT id FROM t WHERE owner = 1 AND state = 'busy' AND NOT gone;
 SELECT id FROM t WHERE owner = 1 AND state = 'busy' ORDER BY id;
--- Rows that take each other's place in one statement, and many at once.
+-- Rows that replace each other in one statement, and bulk changes.
 UPDATE t SET gone = NOT gone WHERE id IN (1, 3001);
 UPDATE t SET gone = NOT gone WHERE state = 'busy' AND owner = 1;
 UPDATE t SET state = 'open' WHERE state = 'done';
@@ -34,7 +35,7 @@ COPY t FROM STDIN;
 INSERT INTO t SELECT i, i, 'busy' FROM generate_series(10, 1500) AS g(i);
 INSERT INTO t SELECT i, i - 5000, 'busy', i <> 5100 FROM generate_series(5001, 6500) AS g(i);
 SELECT count(*) FROM t WHERE state = 'busy' AND NOT gone AND owner = 700;
--- As arbiters.
+-- Partial indexes as ON CONFLICT arbiters.
 INSERT INTO t VALUES (7000, 1, 'busy') ON CONFLICT (owner) DO NOTHING;
 INSERT INTO t VALUES (7000, 1, 'busy') ON CONFLICT (owner) WHERE state = 'busy' DO NOTHING;
 INSERT INTO t VALUES (7000, 1, 'busy') ON CONFLICT (owner) WHERE state = 'busy' AND NOT gone DO UPDATE SET state = 'again' RETURNING *;
@@ -43,7 +44,7 @@ INSERT INTO t VALUES (7000, 1, 'busy') ON CONFLICT DO NOTHING;
 INSERT INTO t VALUES (7001, 1, 'busy') ON CONFLICT DO NOTHING;
 INSERT INTO t VALUES (7001, 1, 'idle') ON CONFLICT (owner) WHERE state = 'busy' AND NOT gone DO NOTHING;
 SELECT * FROM t WHERE id >= 7000 ORDER BY id;
--- A condition is a comparison, a range, a list or a truth value.
+-- Predicates that are a comparison, a range, a list or a boolean.
 CREATE TABLE n (a int, b int, c text, f bool);
 INSERT INTO n SELECT i, i % 5, 'c' || i % 7, i % 2 = 0 FROM generate_series(1, 3000) AS g(i);
 CREATE INDEX n_range ON n (b) WHERE a > 100 AND a <= 200;
@@ -62,7 +63,7 @@ PREPARE p AS SELECT count(*) FROM n WHERE a < $1 AND b = $2;
 EXECUTE p(50, 1);
 EXECUTE p(50, 2);
 EXECUTE p(50, 1);
--- What they are.
+-- The catalog.
 SELECT indexdef FROM pg_indexes WHERE tablename IN ('t', 'n') ORDER BY indexname;
 SELECT indexrelid::regclass, indkey, indisunique, pg_get_expr(indpred, indrelid) FROM pg_index WHERE indrelid = 't'::regclass ORDER BY 1;
 ALTER TABLE t RENAME COLUMN state TO "State";
@@ -72,7 +73,7 @@ SELECT indexname FROM pg_indexes WHERE tablename = 't' ORDER BY indexname;
 ALTER TABLE n ADD d int REFERENCES t (owner);
 CREATE UNIQUE INDEX t_owner ON t (owner) WHERE owner > 5;
 ALTER TABLE n ADD d int REFERENCES t (owner);
--- Refused.
+-- Errors.
 CREATE INDEX ON n (a) WHERE a;
 CREATE INDEX ON n (a) WHERE random() > 0.5;
 CREATE INDEX ON n (a) WHERE now() > '2020-01-01';
@@ -80,9 +81,9 @@ CREATE INDEX ON n (a) WHERE sum(a) > 1;
 CREATE INDEX ON n (a) WHERE nosuch > 1;
 CREATE INDEX ON n (a) WHERE (SELECT true);
 CREATE UNIQUE INDEX ON n (b) WHERE a < 5;
---! differs: another duplicate is met first
+--! differs: a different duplicate is found first
 CREATE UNIQUE INDEX ON n (b) WHERE a < 50;
--- What is not true may be NULL.
+-- A predicate that is not true may be NULL.
 CREATE TABLE maybe (a int, f bool);
 INSERT INTO maybe VALUES (1, true), (1, false), (1, NULL);
 CREATE INDEX maybe_false ON maybe (a) WHERE NOT f;

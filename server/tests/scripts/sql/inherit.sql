@@ -14,7 +14,7 @@ SELECT * FROM capital ORDER BY name;
 SELECT * FROM ruled;
 SELECT count(*), sum(people), max(people) FROM city;
 SELECT c.name, r.king FROM city c LEFT JOIN ruled r ON c.name = 'Oslo' ORDER BY 1;
--- Changes reach all tables.
+-- Changes apply to child tables.
 UPDATE city SET people = people + 1 WHERE name IN ('Ulm', 'Paris', 'Oslo') RETURNING tableoid::regclass, name, people;
 UPDATE ONLY city SET people = 0;
 UPDATE city SET people = -1 WHERE name = 'Rom';
@@ -29,7 +29,7 @@ SELECT attrelid::regclass, attname, attislocal, attinhcount FROM pg_attribute WH
 SELECT conrelid::regclass, conname, conislocal, coninhcount FROM pg_constraint WHERE conname = 'some' ORDER BY conrelid::regclass::text COLLATE "C";
 SELECT inhrelid::regclass, inhparent::regclass, inhseqno FROM pg_inherits WHERE inhrelid = 'seat'::regclass ORDER BY 3;
 SELECT relname, relhassubclass FROM pg_class WHERE relname IN ('city', 'capital', 'seat') ORDER BY 1;
--- ALTER TABLE goes on below.
+-- ALTER TABLE recurses to child tables.
 ALTER TABLE city ADD COLUMN area int DEFAULT 7 CHECK (area > 0);
 SELECT name, area FROM seat;
 ALTER TABLE city RENAME COLUMN area TO extent;
@@ -68,7 +68,7 @@ ALTER TABLE town NO INHERIT city;
 SELECT count(*) FROM city;
 DROP TABLE city;
 DROP TABLE city CASCADE;
--- What cannot be merged.
+-- Column definitions that cannot be merged.
 CREATE TABLE p1 (a int DEFAULT 1, b text);
 CREATE TABLE p2 (a int DEFAULT 2, c text);
 CREATE TABLE p3 (b int);

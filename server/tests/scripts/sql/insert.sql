@@ -16,11 +16,11 @@ INSERT INTO t VALUES (7, 'r', 99999.999);
 INSERT INTO t VALUES (7, 'r', 9999.994) RETURNING a * 2 AS twice, upper(b), c, t.c;
 INSERT INTO t VALUES (8) RETURNING *;
 INSERT INTO t AS x VALUES (9) RETURNING x.a;
---! differs: another wording
+--! differs: the message is worded differently
 INSERT INTO t AS x VALUES (10) RETURNING t.a;
 INSERT INTO t SELECT a + 100, b FROM t WHERE a < 3 ORDER BY a RETURNING a, b;
 INSERT INTO t (a) SELECT 'x';
---! differs: another position
+--! differs: the error has a different position
 INSERT INTO t (a) SELECT b FROM t;
 INSERT INTO t (a, b) SELECT 200, 5;
 INSERT INTO t (b, a) SELECT true, 201;
@@ -35,7 +35,7 @@ INSERT INTO h SELECT * FROM t;
 INSERT INTO h SELECT * FROM h;
 SELECT count(*), count(DISTINCT a), sum(a) FROM h;
 INSERT INTO nosuch VALUES (1);
---! differs: a hint less
+--! differs: the hint is omitted
 INSERT INTO t VALUES (a);
 INSERT INTO t VALUES ((SELECT max(a) + 1 FROM t)) RETURNING a > 200;
 INSERT INTO t VALUES (500, (SELECT 'sub' WHERE false));
@@ -68,7 +68,7 @@ INSERT INTO u VALUES (1, 1) ON CONFLICT ON CONSTRAINT nosuch DO NOTHING;
 INSERT INTO u VALUES (1, 1) ON CONFLICT DO UPDATE SET c = 1;
 INSERT INTO u SELECT a, b FROM u ON CONFLICT (a) DO UPDATE SET c = excluded.c + 1000;
 SELECT * FROM u ORDER BY a;
--- Several parts of one column.
+-- Assignment to several fields of one column.
 CREATE TYPE both_parts AS (x int, y text[]);
 CREATE TABLE pieces (a int[], p both_parts, q both_parts[]);
 INSERT INTO pieces (a[1], a[3]) VALUES (1, 3), (10, 30);

@@ -1,4 +1,4 @@
--- cairn_internal: what lies in the store.
+-- cairn_internal: inspecting the contents of the store.
 CREATE TABLE orchard (name text, n int, price numeric(5,2), PRIMARY KEY (name));
 CREATE UNIQUE INDEX orchard_n ON orchard (n);
 CREATE TABLE sack (word text, flags boolean[]);
@@ -7,7 +7,7 @@ UPDATE orchard SET price = 2 WHERE name = 'apple';
 DELETE FROM orchard WHERE n = 2;
 INSERT INTO sack VALUES ('say "x"', '{t,NULL}');
 
--- The past of rows and index entries, the newest first.
+-- Versions of rows and index entries, newest first.
 --! cairn: PostgreSQL has no such table
 SELECT index_name, key, row, superseded_at IS NOT NULL AS past, deleted FROM cairn_internal.versions
   WHERE table_name = 'orchard' ORDER BY index_name, key, committed_at DESC;
@@ -18,7 +18,7 @@ SELECT key, row FROM cairn_internal.versions WHERE table_name = 'orchard' AND ke
 --! cairn: PostgreSQL has no such table
 SELECT index_name, row FROM cairn_internal.versions WHERE table_name = 'sack';
 
--- Locks of others, and of their tables.
+-- Row and table locks of other sessions.
 --! session other
 BEGIN;
 UPDATE orchard SET price = 3 WHERE name = 'apple';
@@ -29,7 +29,7 @@ SELECT table_name, index_name, key, mode, granted, in_store FROM cairn_internal.
 ROLLBACK;
 --! session main
 
--- Definitions, with those of the past.
+-- Table definitions, including earlier versions.
 ALTER TABLE sack ADD COLUMN n int NOT NULL DEFAULT 3;
 DROP TABLE orchard;
 --! cairn: PostgreSQL has no such table
@@ -47,6 +47,6 @@ SELECT table_name, description FROM cairn_internal.tables ORDER BY table_name;
 --! cairn: PostgreSQL has no such schema
 SELECT * FROM cairn_internal.nothing;
 
--- They are not the user's tables.
+-- These relations are not listed as user tables.
 SELECT count(*) FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE nspname = 'cairn_internal';
 SELECT count(*) FROM information_schema.tables WHERE table_schema = 'cairn_internal';

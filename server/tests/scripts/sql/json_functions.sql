@@ -1,4 +1,4 @@
--- Functions that make rows of documents.
+-- Functions that expand JSON documents into rows.
 SELECT * FROM json_each('{"a" : 1, "b" : [1, 2], "a" : null}');
 SELECT * FROM jsonb_each_text('{"b": "x", "a": null, "c": {"d": 1}}');
 SELECT * FROM json_each('[1]');

@@ -23,7 +23,7 @@ SELECT lo_lseek(0, 3, 7);
 ROLLBACK TO a;
 SELECT loread(7, 1);
 COMMIT;
--- With the transaction they are closed.
+-- Descriptors are closed at the end of the transaction.
 SELECT loread(0, 1);
 SELECT lo_get(70001);
 SELECT lo_get(70001, 6, 3), lo_get(70001, 100, 3), lo_get(70001, 9, 30);
@@ -34,7 +34,7 @@ SELECT lo_get(70001);
 SELECT lo_from_bytea(70005, 'data');
 SELECT loid, pageno, data FROM pg_largeobject ORDER BY 1, 2;
 SELECT oid, lomowner::regrole = current_user::regrole AS own, lomacl FROM pg_largeobject_metadata ORDER BY 1;
--- Long ones lie in pages, and may have holes.
+-- Long objects are stored in pages and may be sparse.
 SELECT lo_put(70005, 100000, repeat('ab', 30000)::bytea);
 SELECT length(lo_get(70005)), lo_get(70005, 2, 4), lo_get(70005, 99999, 4), lo_get(70005, 159998, 10), md5(lo_get(70005));
 SELECT count(*), sum(length(data)) FROM pg_largeobject WHERE loid = 70005 AND pageno > 50;
@@ -60,11 +60,11 @@ BEGIN;
 SELECT lo_put(70001, 0, 'HELLO');
 ROLLBACK;
 SELECT lo_get(70001, 0, 5);
--- Without a number they get one.
+-- An object created without an OID is assigned one.
 SELECT lo_unlink(o) FROM (SELECT lo_create(0) AS o) s;
 SELECT lo_creat(-1) > 0, lo_get(NULL), lo_put(70001, 0, NULL);
 SELECT count(lo_unlink(oid)) FROM pg_largeobject_metadata WHERE oid NOT IN (70001, 70005);
--- Whose they are.
+-- Ownership and privileges.
 CREATE ROLE ann;
 SET ROLE ann;
 SELECT lo_get(70001);

@@ -1,4 +1,4 @@
--- Scans that other tasks help with, and changes in bulk: many rows.
+-- Parallel scans and bulk changes on large tables.
 CREATE TABLE big (id int PRIMARY KEY, v int NOT NULL, u int UNIQUE, t text);
 CREATE INDEX big_v ON big (v);
 INSERT INTO big SELECT g * 3 - 20000, g % 1000, nullif(g, 7), 'row ' || g FROM generate_series(1, 20000) g;
@@ -7,7 +7,7 @@ SELECT count(*) FROM big WHERE t LIKE '%77%';
 SELECT id FROM big WHERE t LIKE 'row 1_777';
 SELECT sum(v) FILTER (WHERE id < 0), count(u) FROM big;
 
--- Keys that lie far apart, in clusters, and text.
+-- Sparse keys, clustered keys and text keys.
 CREATE TABLE strewn (k bigint PRIMARY KEY, n int);
 INSERT INTO strewn SELECT CASE WHEN g <= 12000 THEN g ELSE g::bigint * g * 1000003 END, g FROM generate_series(1, 20000) g;
 SELECT count(*), sum(n), max(k) FROM strewn;
@@ -17,12 +17,12 @@ SELECT count(*), sum(n) FROM words;
 SELECT w FROM words WHERE n % 5000 = 0 ORDER BY n;
 DROP TABLE strewn, words;
 
--- The first rows of a sort.
+-- Top-N sorts.
 SELECT * FROM big ORDER BY v DESC, id LIMIT 3;
 SELECT t, v + 1 FROM big WHERE id > 0 ORDER BY length(t), v, id LIMIT 2 OFFSET 1;
 SELECT t FROM big WHERE v = 5 ORDER BY t DESC LIMIT 2;
 
--- Both ends of an index.
+-- min and max from an index.
 SELECT min(v), max(v) FROM big;
 SELECT max(u), min(u) FROM big WHERE u < 500;
 SELECT max(u) FROM big WHERE id IS NULL;
@@ -30,7 +30,7 @@ SELECT max(v) FILTER (WHERE v < 10), min(id) FROM big;
 SELECT max(v) + min(v), count(*) FROM big WHERE v < 3;
 SELECT (SELECT max(b.id) FROM big b WHERE b.id < a.id) FROM big a WHERE a.id IN (-19997, -19994, 30) ORDER BY a.id;
 
--- Changes of many rows: all, within a transaction, undone, of keys.
+-- Bulk updates: of all rows, within a transaction, rolled back, and of key columns.
 UPDATE big SET v = v + 1 WHERE id < 30000;
 SELECT count(*), sum(v) FROM big;
 SELECT count(*) FROM big WHERE v = 1000;

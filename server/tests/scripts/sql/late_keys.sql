@@ -1,4 +1,4 @@
--- Keys that are looked at when a statement, or the transaction, is through.
+-- Deferrable unique and exclusion constraints, checked at the end of the statement or transaction.
 CREATE TABLE t (a int UNIQUE DEFERRABLE, b int, CONSTRAINT t_b UNIQUE (b) DEFERRABLE INITIALLY DEFERRED);
 INSERT INTO t VALUES (1, 1), (2, 2), (3, 3);
 UPDATE t SET a = a + 1;
@@ -78,7 +78,7 @@ INSERT INTO x VALUES (1, 1), (2, 2);
 INSERT INTO x VALUES (1, 3);
 INSERT INTO x VALUES (NULL, 3), (NULL, 4);
 INSERT INTO x VALUES (1, 3) ON CONFLICT (a) DO NOTHING;
---! differs: it cannot be asked beforehand whether it would be violated
+--! differs: ON CONFLICT cannot check an exclusion constraint before the insert
 INSERT INTO x VALUES (1, 3) ON CONFLICT DO NOTHING;
 INSERT INTO x VALUES (1, 3) ON CONFLICT ON CONSTRAINT x_a_excl DO UPDATE SET b = 1;
 CREATE TABLE y (a int, b int, EXCLUDE (a WITH =, (b + 1) WITH =) WHERE (a > 0) DEFERRABLE INITIALLY DEFERRED);
@@ -100,10 +100,10 @@ INSERT INTO x VALUES (51, 2);
 ALTER TABLE x DROP CONSTRAINT x_b_excl;
 INSERT INTO x VALUES (51, 2);
 DROP INDEX x_a_excl;
---! differs: another error
+--! differs: the error is different
 CREATE TABLE z (a int, EXCLUDE (a WITH <>));
 CREATE TABLE z (a int EXCLUDE (a WITH =));
--- Values that overlap.
+-- Overlapping values.
 CREATE TABLE b (id int PRIMARY KEY, during int4range, EXCLUDE USING gist (during WITH &&));
 INSERT INTO b VALUES (1, '[1,5)'), (2, '[5,7)'), (3, NULL), (4, NULL);
 INSERT INTO b VALUES (5, '[4,6)');
@@ -113,22 +113,22 @@ UPDATE b SET during = '[0,2)' WHERE id = 1;
 SELECT pg_get_constraintdef(oid) FROM pg_constraint WHERE conrelid = 'b'::regclass AND contype = 'x';
 ALTER TABLE b DROP CONSTRAINT b_during_excl;
 INSERT INTO b VALUES (6, '[8,10)');
---! differs: another message
+--! differs: the message is different
 ALTER TABLE b ADD EXCLUDE USING gist (during WITH &&);
 DELETE FROM b WHERE id = 6;
 ALTER TABLE b ADD EXCLUDE USING gist (during WITH &&);
 INSERT INTO b VALUES (6, '[8,10)');
---! differs: it is the operator that is missing
+--! differs: the error reports the missing operator
 CREATE TABLE z (a int, EXCLUDE USING gist (a WITH &&));
 --! cairn: PostgreSQL needs an extension for it
 CREATE TABLE room (name text, during tsrange, EXCLUDE USING gist (name WITH =, during WITH &&) WHERE (name <> 'hall'));
---! cairn: likewise
+--! cairn: PostgreSQL needs an extension for it
 INSERT INTO room VALUES ('a', '[2024-01-01, 2024-01-03)'), ('b', '[2024-01-01, 2024-01-03)'), ('hall', '[2024-01-01, 2024-01-03)'), ('hall', '[2024-01-01, 2024-01-03)');
---! cairn: likewise
+--! cairn: PostgreSQL needs an extension for it
 INSERT INTO room VALUES ('a', '[2024-01-02, 2024-01-04)');
---! cairn: likewise
+--! cairn: PostgreSQL needs an extension for it
 INSERT INTO room VALUES ('a', '[2024-01-03, 2024-01-04)');
--- Two sessions with one key.
+-- Two sessions insert the same key.
 --! session one
 BEGIN;
 INSERT INTO t VALUES (9000, 9000);
@@ -141,8 +141,8 @@ COMMIT;
 COMMIT;
 SELECT * FROM t WHERE b = 9000;
 --! session one
--- Columns may be called like one.
+-- A column may be named "exclude".
 CREATE TABLE named (id int, exclude int DEFAULT 3);
 CREATE TABLE z (a int[], EXCLUDE USING gin (a WITH =));
---! differs: another reason
+--! differs: the error gives a different reason
 CREATE TABLE z (a tsvector, EXCLUDE USING gist (a WITH =));

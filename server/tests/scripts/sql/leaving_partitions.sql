@@ -1,4 +1,4 @@
--- DETACH CONCURRENTLY that gives up while it waits: the partition has begun to leave.
+-- A DETACH CONCURRENTLY that times out while waiting leaves the detach pending.
 
 SET default_transaction_isolation = 'read committed';
 
@@ -16,7 +16,7 @@ INSERT INTO logs VALUES (3, 0), (6, 0);
 
 INSERT INTO readers VALUES (6);
 
--- Where rows refer to it, it does not even begin.
+-- The detach does not start if a foreign key references rows of the partition.
 
 ALTER TABLE logs DETACH PARTITION summer CONCURRENTLY;
 
@@ -55,7 +55,7 @@ COMMIT;
 
 BEGIN ISOLATION LEVEL SERIALIZABLE;
 
---! differs: for SERIALIZABLE it leaves at the end
+--! differs: under SERIALIZABLE the partition stays visible until the detach completes
 SELECT month FROM logs ORDER BY 1;
 
 COMMIT;
@@ -72,7 +72,7 @@ ALTER TABLE spring ALTER size SET DEFAULT 1;
 
 BEGIN;
 
---! differs: SERIALIZABLE would see rows behind it
+--! differs: SERIALIZABLE transactions would still see the partition's rows afterwards
 TRUNCATE logs, readers;
 
 ROLLBACK;

@@ -23,7 +23,7 @@ LOCK TABLE m;
 ROLLBACK;
 LOCK TABLE t IN ROW MODE;
 LOCK TABLE t IN SHARE UPDATE MODE;
--- What keeps what out.
+-- Conflicts between lock modes.
 --! session one
 BEGIN;
 LOCK TABLE t IN ACCESS SHARE MODE;
@@ -80,7 +80,7 @@ LOCK TABLE t IN SHARE MODE NOWAIT;
 ROLLBACK;
 -- Statements lock what they use.
 SET lock_timeout = '100ms';
---! differs: PostgreSQL waits while it reads the statement, and says where
+--! differs: PostgreSQL waits during parse analysis and reports a position
 INSERT INTO t VALUES (5);
 SELECT * FROM t FOR UPDATE;
 --! session one
@@ -88,7 +88,7 @@ ROLLBACK;
 BEGIN;
 LOCK TABLE t IN EXCLUSIVE MODE;
 --! session two
---! differs: PostgreSQL waits while it reads the statement, and says where
+--! differs: PostgreSQL waits during parse analysis and reports a position
 SELECT * FROM t FOR UPDATE;
 SELECT * FROM t;
 --! session one
@@ -96,22 +96,22 @@ ROLLBACK;
 BEGIN;
 LOCK TABLE t IN ACCESS EXCLUSIVE MODE;
 --! session two
---! differs: PostgreSQL waits while it reads the statement, and says where
+--! differs: PostgreSQL waits during parse analysis and reports a position
 SELECT * FROM t;
 SELECT count(*) FROM u;
 TRUNCATE t;
 --! session one
 COMMIT;
--- Who locks a view locks what it reads.
+-- Locking a view locks the tables that it reads.
 BEGIN;
 LOCK TABLE v IN SHARE MODE;
 --! session two
---! differs: PostgreSQL waits while it reads the statement, and says where
+--! differs: PostgreSQL waits during parse analysis and reports a position
 INSERT INTO u VALUES (9);
 SELECT count(*) FROM t;
 --! session one
 COMMIT;
--- What is held, and what it is called.
+-- Held locks and the names of their modes.
 BEGIN;
 LOCK TABLE t IN SHARE ROW EXCLUSIVE MODE;
 SELECT pg_advisory_xact_lock(7), pg_advisory_xact_lock_shared(1, 2);
@@ -119,7 +119,7 @@ SELECT locktype, relation::regclass, classid, objid, objsubid, mode, granted FRO
 WHERE locktype = 'advisory' OR relation = 't'::regclass ORDER BY 1, 2, 3, 4;
 SELECT pg_blocking_pids(pg_backend_pid()), pg_isolation_test_session_is_blocked(pg_backend_pid(), '{1,2}');
 COMMIT;
--- Views that read one another end somewhere.
+-- Locking mutually recursive views terminates.
 CREATE VIEW one AS SELECT a FROM t;
 CREATE VIEW two AS SELECT a FROM one;
 CREATE OR REPLACE VIEW one AS SELECT a FROM two;

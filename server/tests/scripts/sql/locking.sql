@@ -2,14 +2,14 @@ CREATE TABLE a (id int PRIMARY KEY, x int);
 CREATE TABLE b (id int PRIMARY KEY, y int);
 INSERT INTO a VALUES (1, 1), (2, 2), (3, 3);
 INSERT INTO b VALUES (1, 1), (2, 2);
--- Whose rows are locked: another session that does not wait for long finds out.
+-- A second session with a short lock timeout probes which rows are locked.
 --! session other
 SET lock_timeout = '50ms';
 --! session main
 BEGIN;
 SELECT * FROM a LEFT JOIN b USING (id) WHERE id > 1 ORDER BY id FOR UPDATE OF a;
 --! session other
---! differs: there are no tuples to name
+--! differs: the error context names no tuple
 UPDATE a SET x = 0 WHERE id = 3;
 UPDATE b SET y = y WHERE id = 2;
 UPDATE a SET x = x WHERE id = 1;
@@ -18,7 +18,7 @@ ROLLBACK;
 BEGIN;
 SELECT * FROM (SELECT * FROM a WHERE x > 1) s WHERE id = 2 FOR UPDATE;
 --! session other
---! differs: there are no tuples to name
+--! differs: the error context names no tuple
 UPDATE a SET x = 0 WHERE id = 2;
 UPDATE a SET x = x WHERE id = 1;
 UPDATE a SET x = x WHERE id = 3;
@@ -27,7 +27,7 @@ ROLLBACK;
 BEGIN;
 SELECT s.id, b.y FROM (SELECT id FROM (SELECT * FROM a) t ORDER BY id LIMIT 1) s, b WHERE b.id = s.id FOR UPDATE OF s;
 --! session other
---! differs: there are no tuples to name
+--! differs: the error context names no tuple
 UPDATE a SET x = 0 WHERE id = 1;
 UPDATE b SET y = y WHERE id = 1;
 --! session main
@@ -35,18 +35,18 @@ ROLLBACK;
 BEGIN;
 (SELECT id FROM a WHERE id = 1) FOR UPDATE;
 --! session other
---! differs: there are no tuples to name
+--! differs: the error context names no tuple
 UPDATE a SET x = 0 WHERE id = 1;
 --! session main
 ROLLBACK;
--- What goes without locks.
+-- Queries that have no rows to lock.
 SELECT * FROM (VALUES (1)) v FOR UPDATE;
 SELECT * FROM (VALUES (1)) v FOR UPDATE OF v;
 SELECT * FROM generate_series(1, 2) g FOR UPDATE;
 WITH c AS (SELECT * FROM a) SELECT * FROM c ORDER BY id FOR UPDATE;
 SELECT a.id, v.n FROM a LEFT JOIN (VALUES (1, 1)) v (id, n) ON v.id = a.id ORDER BY a.id FOR UPDATE;
 SELECT 1 FOR UPDATE;
--- What PostgreSQL refuses.
+-- Locking clauses that PostgreSQL rejects.
 SELECT * FROM a LEFT JOIN b USING (id) FOR UPDATE;
 SELECT * FROM a LEFT JOIN b USING (id) FOR UPDATE OF b;
 SELECT * FROM a RIGHT JOIN b USING (id) FOR SHARE OF a;
@@ -64,7 +64,7 @@ SELECT * FROM generate_series(1, 2) g FOR UPDATE OF g;
 WITH c AS (SELECT * FROM a) SELECT * FROM c FOR SHARE OF c;
 SELECT * FROM (SELECT * FROM a) s FOR UPDATE OF a;
 SELECT * FROM a FOR SHARE OF b;
--- A savepoint gives back what was locked since, and nothing else.
+-- ROLLBACK TO releases only the locks taken since the savepoint.
 BEGIN;
 UPDATE a SET x = 7 WHERE id = 1;
 SAVEPOINT s;
@@ -72,7 +72,7 @@ UPDATE a SET x = 7 WHERE id = 2;
 SELECT * FROM a WHERE id = 3 FOR UPDATE;
 INSERT INTO a VALUES (4, 4);
 --! session other
---! differs: there are no tuples to name
+--! differs: the error context names no tuple
 UPDATE a SET x = 8 WHERE id = 2;
 --! session main
 ROLLBACK TO s;
@@ -80,12 +80,13 @@ ROLLBACK TO s;
 UPDATE a SET x = 8 WHERE id = 2;
 UPDATE a SET x = 8 WHERE id = 3;
 INSERT INTO a VALUES (4, 8);
---! differs: there are no tuples to name
+--! differs: the error context names no tuple
 UPDATE a SET x = 8 WHERE id = 1;
 --! session main
 COMMIT;
 SELECT * FROM a ORDER BY id;
--- A suspended portal from before the savepoint keeps its locks: there are rows among them that it has yet to return.
+-- A portal suspended before the savepoint keeps its locks, because they cover rows that it has not
+-- returned yet.
 BEGIN ISOLATION LEVEL READ COMMITTED;
 --! bind c
 SELECT * FROM b ORDER BY id FOR UPDATE;
@@ -102,7 +103,7 @@ UPDATE b SET y = 9 WHERE id = 2;
 c 0;
 COMMIT;
 UPDATE b SET y = 2 WHERE id = 2;
--- What is written twice, thousands of rows of it.
+-- Thousands of rows that are written twice.
 CREATE TABLE large (id int PRIMARY KEY, pad text);
 BEGIN;
 INSERT INTO large SELECT g, repeat('x', 1000) FROM generate_series(1, 5000) g;

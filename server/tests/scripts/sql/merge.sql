@@ -15,7 +15,7 @@ MERGE INTO ONLY stock AS s USING moves AS m ON s.item = m.item AND m.by > 0 WHEN
 SELECT * FROM stock ORDER BY item;
 MERGE INTO stock s USING moves m ON s.item = (SELECT min(x.item) FROM moves x WHERE x.by < m.by) WHEN MATCHED THEN UPDATE SET note = m.item;
 SELECT * FROM stock ORDER BY item;
--- A row twice.
+-- Two source rows match the same target row.
 INSERT INTO moves VALUES ('c', 1), ('c', 2);
 MERGE INTO stock s USING moves m ON s.item = m.item WHEN MATCHED THEN UPDATE SET n = m.by;
 MERGE INTO stock s USING moves m ON s.item = m.item WHEN MATCHED AND m.by = 1 THEN UPDATE SET n = m.by;
@@ -36,7 +36,7 @@ EXECUTE m (1, 50);
 EXECUTE m (9, 90);
 SELECT * FROM child ORDER BY id;
 ROLLBACK;
--- What is wrong.
+-- Errors.
 MERGE INTO stock USING stock ON true WHEN MATCHED THEN DELETE;
 MERGE INTO stock s USING moves m ON s.item = m.item WHEN NOT MATCHED THEN INSERT VALUES (s.item);
 MERGE INTO stock s USING moves m ON s.item = m.item WHEN NOT MATCHED THEN INSERT (item) VALUES (m.item, 1);

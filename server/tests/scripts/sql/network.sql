@@ -1,4 +1,4 @@
--- Addresses.
+-- Network address types.
 CREATE TABLE hosts (addr inet PRIMARY KEY, net cidr, mac macaddr);
 INSERT INTO hosts VALUES ('10.0.0.1', '10.0.0.0/8', '08:00:2b:01:02:03'), ('10.0.0.0/8', '10.1', '08-00-2b-01-02-04'), ('::1', '2001:db8::/32', '08002b010203'), ('10.0.0.1/8', NULL, NULL), ('9.0.0.0', '0.0.0.0/0', NULL), ('10.128.0.0/9', '10.128.0.0/9', NULL);
 SELECT * FROM hosts ORDER BY addr;

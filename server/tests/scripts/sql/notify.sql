@@ -1,4 +1,4 @@
--- Notifications come when their transaction commits, before it is said that the session is ready.
+-- Notifications are delivered when their transaction commits, before ReadyForQuery.
 LISTEN here;
 SELECT * FROM pg_listening_channels();
 NOTIFY here;
@@ -7,7 +7,7 @@ NOTIFY elsewhere, 'nobody listens';
 SELECT pg_notify('here', 'by a function');
 SELECT pg_notify('here', NULL);
 SELECT pg_notification_queue_usage();
--- Equal ones are folded, different ones are not, and their order stays.
+-- Duplicate notifications are merged. Distinct ones keep their order.
 BEGIN;
 NOTIFY here, 'b';
 NOTIFY here, 'a';
@@ -15,7 +15,7 @@ NOTIFY here, 'b';
 NOTIFY here, 'c';
 SELECT 1;
 COMMIT;
--- What is taken back is not told.
+-- Notifications that are rolled back are not delivered.
 BEGIN;
 NOTIFY here, 'kept';
 SAVEPOINT s;
@@ -50,16 +50,16 @@ LISTEN "Quoted name";
 LISTEN here;
 SELECT * FROM pg_listening_channels();
 SELECT pg_notify('Quoted name', 'x');
--- Read-only transactions may announce something.
+-- Read-only transactions may send notifications.
 BEGIN READ ONLY;
 NOTIFY here, 'from a reader';
 COMMIT;
--- In functions, behind handlers, for each row.
+-- Notifications from functions, exception handlers and row triggers.
 CREATE TABLE t (a int);
 CREATE FUNCTION tell() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN PERFORM pg_notify('here', TG_OP || ' ' || NEW.a); BEGIN PERFORM pg_notify('here', 'lost'); RAISE EXCEPTION 'no'; EXCEPTION WHEN OTHERS THEN NOTIFY here, 'handled'; END; RETURN NEW; END $$;
 CREATE TRIGGER tell AFTER INSERT ON t FOR EACH ROW EXECUTE FUNCTION tell();
 INSERT INTO t VALUES (1), (2), (1);
--- Another session hears of it, between its transactions.
+-- Another session receives notifications between its transactions.
 --! session other
 LISTEN here;
 BEGIN;
@@ -83,7 +83,7 @@ SELECT 4;
 DISCARD ALL;
 SELECT count(*) FROM pg_listening_channels();
 --! session main
--- What cannot be.
+-- Errors.
 SELECT pg_notify('', 'x');
 SELECT pg_notify(NULL, 'x');
 SELECT pg_notify(repeat('x', 64), 'x');

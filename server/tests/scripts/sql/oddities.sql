@@ -1,9 +1,9 @@
--- Found by random statements given to both servers.
+-- Differences found by running random statements on both servers.
 
--- A boolean joins a text as its cast, not as its output.
+-- Concatenation converts a boolean with its cast to text, not with its output function.
 SELECT 'x' || true, false || 'x'::text, quote_literal(true), concat('x', true), format('%s', true);
 
--- Shifts are C's, of an int.
+-- Shifts behave like C shifts of an int.
 SELECT 1::int2 << 15, 1::int2 << 16, (-1)::int2 << 30, (-1)::int2 >> 20, 1 << 31, 1 << 32, 1::int8 << 63, 1::int8 << 64;
 
 -- Escapes of regular expressions.
@@ -18,7 +18,7 @@ SELECT nullif('a'::char(3), 'a'), nullif(1.0, 1), nullif(date '2020-01-01', time
 SELECT @(1.5::float4), @(-1.5::float8), @(-3), abs('-0'::float4);
 SELECT true, false, (SELECT true), (SELECT 1)::int8, (SELECT 1 AS one), (SELECT 2)::text, true::int;
 
--- A NULL of a type does not convert to every other.
+-- A typed NULL cannot be cast to every other type.
 SELECT NULL::int8::timestamptz;
 SELECT CAST(NULL::uuid AS int);
 SELECT NULL::int::bool, NULL::text::date, NULL::int4::int8, NULL::varchar(3)::int;
@@ -28,13 +28,13 @@ INSERT INTO nulls SELECT NULL, NULL, NULL;
 SELECT a FROM nulls UNION SELECT NULL;
 SELECT CASE WHEN a IS NULL THEN NULL ELSE 1 END FROM nulls LIMIT 1;
 
--- The digits of a standard deviation.
+-- The scale of a standard deviation.
 SELECT stddev(x), variance(x), stddev_pop(x), var_pop(x) FROM (VALUES (1), (2), (4)) v (x);
 SELECT stddev(x), variance(x), stddev_pop(x), var_pop(x) FROM (VALUES (1::int8), (2469135780246)) v (x);
 SELECT stddev(x), variance(x), stddev_pop(x), var_pop(x) FROM (VALUES (1::int2), (32767)) v (x);
 SELECT stddev(x), stddev_pop(x) FROM (VALUES (0.001), (0.002), (0.0030)) v (x);
 
--- There is no age of the infinite past.
+-- age() of an infinite timestamp.
 SELECT age('infinity'::timestamp, '2020-01-01'::timestamp);
 SELECT age('-infinity'::timestamptz, '2020-01-01'::timestamptz);
 
@@ -42,5 +42,5 @@ SELECT age('-infinity'::timestamptz, '2020-01-01'::timestamptz);
 CREATE TABLE documents (a xml);
 SELECT '(1,2)'::point;
 
--- The least numbers have no negative of their type.
+-- Negating the minimum value of an integer type overflows that type.
 SELECT - -9223372036854775808, pg_typeof(- -2147483648), pg_typeof(-2147483648), - - -5;

@@ -1,4 +1,5 @@
--- What a role learns of rows that are not its own, and whose rights count where it changes them.
+-- What errors reveal about rows that a role cannot read, and whose privileges foreign key actions
+-- use.
 CREATE ROLE ann;
 CREATE ROLE bob;
 GRANT USAGE, CREATE ON SCHEMA public TO ann, bob;
@@ -6,7 +7,7 @@ CREATE TABLE parent (id int PRIMARY KEY, code text UNIQUE, pay int CHECK (pay > 
 CREATE TABLE child (id int, parent int REFERENCES parent, code text REFERENCES parent (code));
 INSERT INTO parent VALUES (1, 'a', 1, 'hush'), (2, 'b', 2, 'hush');
 INSERT INTO child VALUES (1, 1, NULL), (2, NULL, 'b');
--- Errors tell only of columns that it may read.
+-- Error details show only the columns that the role may read.
 GRANT SELECT (id, pay), UPDATE (pay, code), DELETE ON parent TO ann;
 GRANT INSERT ON child TO ann;
 SET ROLE ann;
@@ -16,7 +17,7 @@ DELETE FROM parent WHERE id = 1;
 DELETE FROM parent WHERE id = 2;
 INSERT INTO child VALUES (3, 9, NULL);
 RESET ROLE;
--- And of none where policies hold rows back.
+-- They show no columns if row security applies.
 GRANT ALL ON parent, child TO ann;
 SET ROLE ann;
 INSERT INTO child VALUES (3, 9, NULL);
@@ -29,7 +30,7 @@ SET ROLE ann;
 DELETE FROM parent WHERE id = 1;
 INSERT INTO child VALUES (3, 9, NULL);
 RESET ROLE;
--- Rows that refer to what goes are changed as their table's owner.
+-- Foreign key actions run as the owner of the referencing table.
 CREATE TABLE above (id int PRIMARY KEY);
 INSERT INTO above VALUES (1), (2), (3);
 GRANT REFERENCES ON above TO ann, bob;
@@ -51,14 +52,14 @@ DELETE FROM above WHERE id = 1;
 UPDATE above SET id = 4 WHERE id = 2;
 --! differs: AFTER triggers run as the role that queued them, as in PostgreSQL 18
 SELECT * FROM told ORDER BY 1, 2, 3;
--- It cannot take the other's role, and who has called is the same afterwards.
+-- The trigger cannot switch to the other role, and the caller's role is unchanged afterwards.
 CREATE OR REPLACE FUNCTION tell() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN SET ROLE postgres; RETURN OLD; END $$;
 DO $$ BEGIN DELETE FROM above WHERE id = 3; EXCEPTION WHEN insufficient_privilege THEN RAISE NOTICE '%: %', current_user, SQLERRM; END $$;
 SELECT current_user;
 SET client_min_messages = warning;
 DROP OWNED BY ann, bob CASCADE;
 DROP ROLE ann, bob;
--- What stands in the way of dropping a role.
+-- Dependencies that prevent dropping a role.
 CREATE ROLE ann;
 CREATE TABLE owned (a int);
 ALTER TABLE owned OWNER TO ann;

@@ -18,5 +18,5 @@ SELECT (SELECT count(o) FROM i LIMIT 1), (SELECT count(o.*) FROM i LIMIT 1) FROM
 SELECT (SELECT sum((SELECT a)) FROM i LIMIT 1) FROM o;
 SELECT (SELECT sum(a + (SELECT b)) FROM i), (SELECT count(ROW(a, i)) FROM i) FROM o ORDER BY a;
 SELECT (SELECT sum((SELECT max(a) FROM o)) FROM i) FROM o;
---! cairn: PostgreSQL's answer depends on its minor version
+--! cairn: PostgreSQL's result depends on its minor version
 SELECT (WITH w AS MATERIALIZED (SELECT 1 AS n) SELECT sum(a + (SELECT n FROM w))) FROM o;

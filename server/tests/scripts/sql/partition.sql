@@ -1,4 +1,4 @@
--- Rows in partitions.
+-- Routing rows to partitions.
 CREATE TABLE m (id int, at date NOT NULL, v text) PARTITION BY RANGE (at);
 INSERT INTO m VALUES (1, '2024-01-01', 'a');
 CREATE TABLE m1 PARTITION OF m FOR VALUES FROM ('2024-01-01') TO ('2024-02-01');
@@ -15,7 +15,7 @@ SELECT tableoid::regclass, * FROM m ORDER BY id;
 SELECT * FROM ONLY m;
 SELECT * FROM m WHERE at = '2024-02-02' ORDER BY id DESC LIMIT 1;
 SELECT * FROM m WHERE at > '2024-02-15' AND at < '2024-04-01';
--- Rows that move.
+-- Updates that move rows between partitions.
 UPDATE m SET at = at + 31 WHERE id = 1 RETURNING *;
 UPDATE m SET at = at - 700 WHERE id = 3;
 UPDATE m2 SET at = '2024-03-03' WHERE id = 2;
@@ -34,7 +34,7 @@ COPY m (at, id) FROM STDIN;
 COPY m TO STDOUT;
 COPY (SELECT * FROM m ORDER BY id) TO STDOUT;
 SELECT count(*) FROM m3;
--- Lists, a default partition, partitions of partitions.
+-- List partitions, a default partition, and subpartitions.
 CREATE TABLE l (k text, n int, v int) PARTITION BY LIST (lower(k));
 CREATE TABLE la PARTITION OF l FOR VALUES IN ('a', NULL, 'b');
 CREATE TABLE lz PARTITION OF l FOR VALUES IN ('z') PARTITION BY RANGE (n, v);
@@ -59,7 +59,7 @@ SELECT * FROM l WHERE lower(k) IS NULL;
 SELECT relid, parentrelid, isleaf, level FROM pg_partition_tree('l') ORDER BY relid::text COLLATE "C";
 SELECT * FROM pg_partition_ancestors('lz1');
 SELECT pg_partition_root('lz1'), pg_partition_root('m'), pg_partition_root('pg_class');
--- Hashes.
+-- Hash partitions.
 CREATE TABLE h (a int, b text) PARTITION BY HASH (a, b);
 CREATE TABLE h0 PARTITION OF h FOR VALUES WITH (MODULUS 2, REMAINDER 0);
 CREATE TABLE h1 PARTITION OF h FOR VALUES WITH (MODULUS 4, REMAINDER 1);
@@ -69,13 +69,13 @@ INSERT INTO h VALUES (NULL, NULL), (1, NULL), (NULL, 'x');
 SELECT tableoid::regclass, count(*), sum(a) FROM h GROUP BY tableoid ORDER BY tableoid::regclass::text;
 SELECT tableoid::regclass, * FROM h WHERE a = 17 AND b = 'v17';
 SELECT tableoid::regclass, * FROM h WHERE a IS NULL OR b IS NULL ORDER BY a, b;
--- What is said of them.
+-- The catalog.
 SELECT relname, relkind, relispartition, pg_get_expr(relpartbound, oid) FROM pg_class WHERE relnamespace = 'public'::regnamespace AND relkind IN ('r', 'p') ORDER BY relname COLLATE "C";
 SELECT partrelid::regclass, partstrat, partnatts, partdefid::regclass, partattrs, pg_get_partkeydef(partrelid) FROM pg_partitioned_table ORDER BY partrelid::regclass::text COLLATE "C";
 SELECT relname, pg_get_partition_constraintdef(oid) FROM pg_class WHERE relname IN ('m1', 'm3', 'la', 'lz1', 'lz2', 'lq', 'm') ORDER BY relname;
 SELECT table_name, table_type, is_insertable_into FROM information_schema.tables WHERE table_schema = 'public' AND table_name LIKE 'm%' ORDER BY 1;
 SELECT attname, attislocal, attinhcount FROM pg_attribute WHERE attrelid = 'm3'::regclass AND attnum > 0 ORDER BY attnum;
--- Bounds that cannot be.
+-- Invalid bounds.
 CREATE TABLE x PARTITION OF m FOR VALUES FROM ('2024-02-20') TO ('2024-03-05');
 CREATE TABLE x PARTITION OF m FOR VALUES FROM ('2022-02-20') TO ('2022-02-20');
 CREATE TABLE x PARTITION OF m FOR VALUES IN ('2022-02-20');
@@ -110,7 +110,7 @@ ALTER TABLE n DROP COLUMN more, ALTER v TYPE varchar;
 ALTER TABLE m ATTACH PARTITION n FOR VALUES FROM ('2020-01-01') TO ('2022-01-01');
 ALTER TABLE l ATTACH PARTITION l DEFAULT;
 ALTER TABLE n DETACH PARTITION m1;
--- Changes of all partitions.
+-- Schema changes apply to all partitions.
 ALTER TABLE m ADD COLUMN w int DEFAULT 3;
 ALTER TABLE m RENAME v TO vv;
 ALTER TABLE m ALTER vv TYPE varchar(20);

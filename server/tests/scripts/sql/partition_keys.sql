@@ -40,7 +40,7 @@ ALTER TABLE p ADD PRIMARY KEY (a, b);
 DELETE FROM p WHERE c = 99;
 ALTER TABLE p ADD PRIMARY KEY (a, b);
 SELECT conrelid::regclass, conname, conislocal, coninhcount, conparentid <> 0 AS has_parent FROM pg_constraint WHERE contype = 'p' AND connamespace = 'public'::regnamespace ORDER BY conrelid::regclass::text COLLATE "C";
--- Foreign keys from them.
+-- Foreign keys from partitioned tables.
 CREATE TABLE r (id int PRIMARY KEY);
 INSERT INTO r VALUES (1), (2), (5), (6);
 CREATE TABLE f (a int, r int REFERENCES r ON DELETE CASCADE ON UPDATE SET NULL) PARTITION BY RANGE (a);
@@ -63,7 +63,7 @@ ALTER TABLE f DETACH PARTITION f1;
 INSERT INTO f1 VALUES (1, 99);
 DELETE FROM r WHERE id = 1;
 SELECT * FROM f1;
--- Foreign keys to them.
+-- Foreign keys to partitioned tables.
 CREATE TABLE t (a int, b text, FOREIGN KEY (a, b) REFERENCES p ON UPDATE CASCADE);
 INSERT INTO t VALUES (2, 'x'), (2, 'y'), (NULL, 'q');
 INSERT INTO t VALUES (2, 'nothing');
@@ -116,7 +116,7 @@ CREATE TABLE s (id int GENERATED ALWAYS AS IDENTITY, n serial, k int) PARTITION 
 CREATE TABLE s1 PARTITION OF s FOR VALUES IN (1);
 CREATE TABLE s2 PARTITION OF s DEFAULT;
 INSERT INTO s (k) VALUES (1), (2), (1) RETURNING tableoid::regclass, *;
--- Locks of rows.
+-- Row locks.
 SELECT k FROM s WHERE k = 1 ORDER BY id FOR UPDATE;
 CREATE VIEW sv AS SELECT k, id FROM s WHERE k < 5 WITH CHECK OPTION;
 INSERT INTO sv (k) VALUES (3) RETURNING *;
@@ -124,7 +124,7 @@ INSERT INTO sv (k) VALUES (7);
 UPDATE sv SET k = 1 WHERE k = 2;
 DELETE FROM sv WHERE k = 3;
 SELECT tableoid::regclass, k FROM s ORDER BY id;
--- An index that partitions lack holds back nothing.
+-- An index that the partitions lack enforces nothing.
 CREATE TABLE u (a int, b int) PARTITION BY LIST (a);
 CREATE TABLE u1 PARTITION OF u FOR VALUES IN (1);
 CREATE UNIQUE INDEX u_key ON ONLY u (a, b);

@@ -103,7 +103,7 @@ DO $$ DECLARE x int NOT NULL := 1; BEGIN x := NULL; END $$;
 DO $$ DECLARE r record; BEGIN RAISE NOTICE '%', r.x; END $$;
 DO $$ BEGIN RAISE NOTICE '% %', 1; END $$;
 DO LANGUAGE sql $$ SELECT 1 $$;
--- Rows of another shape than what was declared.
+-- Rows that do not match the declared row type.
 CREATE TYPE shape AS (a int, b text);
 CREATE FUNCTION short() RETURNS shape LANGUAGE plpgsql AS $$ BEGIN RETURN ROW(1); END $$;
 SELECT short();
@@ -116,7 +116,7 @@ DO $$ BEGIN ASSERT false; RAISE NOTICE 'went on'; END $$;
 RESET plpgsql.check_asserts;
 DO $$ BEGIN ASSERT false; END $$;
 DROP TYPE shape CASCADE;
--- Parts of parts.
+-- Assignment to nested fields and elements.
 CREATE TYPE inner_row AS (a int, b int[]);
 CREATE TYPE outer_row AS (x inner_row, y text);
 DO $$ DECLARE o outer_row; m int[] := '{{1,2},{3,4}}'; r record; j jsonb := '{"a": [1]}'; i int := 2; l inner_row[]; BEGIN o.x.a := 5; o.x.b[2] := '7'; o.y := 'z'; RAISE NOTICE '%', o; m[i][1] := 30; m[1:2][2:2] := '{{20},{40}}'; RAISE NOTICE '%', m; SELECT o AS p, m AS q INTO r; r.q[1][1] := 10; r.p.x.a := 6; RAISE NOTICE '%', r; j['a'][i] := '"x"'; RAISE NOTICE '%', j; l[i].a := 1; RAISE NOTICE '%', l; END $$;

@@ -1,4 +1,4 @@
--- A portal returns what was there when it was bound, however late its rows are fetched.
+-- A portal returns the data as of its Bind, however late its rows are fetched.
 CREATE TABLE t (id int PRIMARY KEY, v text);
 INSERT INTO t SELECT i, 'old' FROM generate_series(1, 6) i;
 BEGIN;
@@ -21,7 +21,7 @@ COMMIT;
 --! fetch
 p 0;
 SELECT id, v FROM t ORDER BY id;
--- It was bound before it is first fetched.
+-- The snapshot is taken at Bind, not at the first fetch.
 BEGIN;
 --! bind early
 SELECT id, v FROM t ORDER BY id;
@@ -34,14 +34,14 @@ early 0;
 --! fetch
 between 0;
 SELECT id, v FROM t ORDER BY id;
--- One row by its key.
+-- A point lookup.
 --! bind point
 SELECT v FROM t WHERE id = 1;
 UPDATE t SET v = 'newest' WHERE id = 1;
 --! fetch
 point 0;
 ROLLBACK;
--- A change begins when it is executed.
+-- A data-modifying statement starts at Execute.
 CREATE TABLE u (id int PRIMARY KEY, v text);
 INSERT INTO u VALUES (1, 'one'), (2, 'two'), (3, 'three');
 BEGIN;
@@ -55,7 +55,7 @@ UPDATE u SET v = 'second' WHERE id = 2;
 change 0;
 SELECT id, v FROM u ORDER BY id;
 ROLLBACK;
--- Rolling back to a savepoint takes nothing back that a portal from before it sees, and ends those from behind it.
+-- ROLLBACK TO does not affect portals bound before the savepoint, and closes those bound after it.
 BEGIN;
 UPDATE t SET v = 'before' WHERE id = 2;
 --! bind outer
@@ -77,7 +77,7 @@ inner 1;
 ROLLBACK TO s;
 SELECT id, v FROM t ORDER BY id;
 ROLLBACK;
--- A savepoint that is released does not.
+-- RELEASE does not close portals.
 BEGIN;
 SAVEPOINT s;
 UPDATE t SET v = 'kept' WHERE id = 2;
@@ -90,7 +90,7 @@ UPDATE t SET v = 'more';
 --! fetch
 inner 0;
 COMMIT;
--- An error behind the savepoint leaves it.
+-- An error after the savepoint leaves an earlier portal open.
 BEGIN;
 --! bind outer
 SELECT id, v FROM t ORDER BY id;
@@ -105,7 +105,7 @@ ROLLBACK TO s;
 --! fetch
 outer 1;
 COMMIT;
--- By an index, and sorted.
+-- Index scans and sorts.
 CREATE INDEX t_v ON t (v);
 BEGIN;
 --! bind indexed
@@ -136,7 +136,7 @@ joined 0;
 --! fetch
 sub 0;
 ROLLBACK;
--- At READ COMMITTED others' commits stay out of it, too.
+-- Under READ COMMITTED a portal does not see later commits either.
 BEGIN ISOLATION LEVEL READ COMMITTED;
 UPDATE t SET v = 'mine' WHERE id = 1;
 --! bind p
@@ -153,7 +153,7 @@ SELECT id, v FROM t ORDER BY id;
 p 0;
 SELECT id, v FROM t ORDER BY id;
 COMMIT;
--- Many rows, beyond what is read ahead, and a change that does not fit memory.
+-- More rows than are prefetched, and a change that does not fit into memory.
 CREATE TABLE big (id int PRIMARY KEY, v text);
 INSERT INTO big SELECT i, repeat('x', 500) FROM generate_series(1, 20000) i;
 BEGIN;
@@ -182,7 +182,7 @@ later 0;
 p 2;
 ROLLBACK;
 DROP TABLE t, u, big;
--- One of a failed transaction is there until that ends.
+-- A portal of a failed transaction exists until the transaction ends.
 BEGIN;
 --! bind p
 SELECT i FROM generate_series(1, 3) i;
@@ -192,7 +192,7 @@ SELECT 1 / 0;
 --! fetch
 p 1;
 ROLLBACK;
--- MOVE passes over the rows of a portal.
+-- MOVE skips rows of a portal.
 BEGIN;
 --! bind moved
 SELECT * FROM generate_series(1, 9);

@@ -1,4 +1,4 @@
--- EXECUTE: arguments, their conversion, what it returns.
+-- EXECUTE: arguments, their conversion, and results.
 CREATE TABLE t (a int PRIMARY KEY, b text, c numeric(6, 2));
 INSERT INTO t VALUES (1, 'one', 1.5), (2, 'two', 2.5), (3, NULL, NULL);
 PREPARE get (int) AS SELECT a, b, c FROM t WHERE a = $1;
@@ -21,7 +21,7 @@ EXECUTE get (sum(1));
 EXECUTE get ($1);
 EXECUTE nosuch (1);
 EXECUTE nosuch;
--- Types from the context, or unknown.
+-- Parameter types that are inferred or unknown.
 PREPARE put AS INSERT INTO t VALUES ($1, $2, $3);
 EXECUTE put (4, 'four', 4.555);
 EXECUTE put ('5', 5, 5);
@@ -42,7 +42,7 @@ PREPARE wrong AS SELECT nosuch;
 PREPARE wrong AS SET TimeZone = 'UTC';
 PREPARE wrong AS EXECUTE get (1);
 PREPARE get AS SELECT 1;
--- In a transaction; an error ends it.
+-- An error aborts the enclosing transaction.
 BEGIN;
 EXECUTE put (10, 'ten', NULL);
 EXECUTE get (10);
@@ -54,7 +54,7 @@ EXECUTE get (10);
 CREATE SEQUENCE s;
 EXECUTE put (nextval('s') + 100, 'next', nextval('s'));
 SELECT * FROM t WHERE a > 100;
--- The plan follows the table; the result may not.
+-- A statement is replanned after a schema change, but its result type must not change.
 PREPARE star AS SELECT * FROM t WHERE a = 4;
 PREPARE named AS SELECT a, b FROM t WHERE a = 4;
 EXECUTE star;
@@ -76,7 +76,7 @@ DROP SEQUENCE s;
 DEALLOCATE get;
 EXECUTE get (4);
 DEALLOCATE ALL;
--- Parameters stay what they were, whatever becomes of the columns.
+-- Parameter types do not change when the columns do.
 CREATE TABLE doc (a int PRIMARY KEY, b text);
 PREPARE keep AS INSERT INTO doc VALUES ($1, $2);
 PREPARE seek AS SELECT b FROM doc WHERE a = $1;
@@ -88,7 +88,7 @@ EXECUTE keep (2, '[]');
 SELECT a, b::text FROM doc;
 DEALLOCATE ALL;
 DROP TABLE doc;
--- What is prepared is shown.
+-- Listing prepared statements.
 DEALLOCATE ALL;
 PREPARE one AS SELECT a, b FROM t WHERE a = $1;
 PREPARE two (int, text) AS SELECT $1, $2;

@@ -1,4 +1,4 @@
--- Functions and operators by name and arguments.
+-- Looking up functions and operators by name and argument types.
 SELECT 'lower(text)'::regprocedure, 'array_in(cstring,oid,integer)'::regprocedure, 'pg_catalog.substr(text, int4, int)'::regprocedure;
 SELECT '+(int4,int4)'::regoperator, '-(NONE,int8)'::regoperator;
 SELECT typname FROM pg_type WHERE typinput = 'array_in(cstring,oid,integer)'::regprocedure AND typelem = 25;
@@ -9,7 +9,8 @@ SELECT 'nosuch(integer)'::regprocedure;
 SELECT 'lower(nosuch)'::regprocedure;
 SELECT '+(text,integer)'::regoperator;
 SELECT '+'::regoper;
--- Arguments may call functions, and what comes out goes to what stands there, by name, too.
+-- CALL arguments may call functions. Output values are assigned to the arguments, including named
+-- ones.
 CREATE FUNCTION next_one(int) RETURNS int LANGUAGE plpgsql AS $$ BEGIN RETURN $1 + 1; END $$;
 CREATE PROCEDURE gives(a int, OUT b int, INOUT c int) LANGUAGE plpgsql AS $$ BEGIN b := a * 2; c := c + a; END $$;
 CALL gives(next_one(1), NULL, next_one(2));

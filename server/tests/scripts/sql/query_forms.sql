@@ -15,7 +15,7 @@ SELECT b, count(*) FROM t GROUP BY b ORDER BY count(*) DESC FETCH FIRST 1 ROWS W
 SELECT a FROM t FETCH FIRST 2 ROWS WITH TIES;
 SELECT a FROM t ORDER BY a FETCH FIRST (SELECT 2) ROWS ONLY;
 SELECT a FROM t ORDER BY a LIMIT (SELECT count(*) FROM u WHERE u.a = 2) OFFSET (SELECT 1);
--- Samples.
+-- TABLESAMPLE.
 SELECT count(*) FROM t TABLESAMPLE bernoulli (100);
 SELECT count(*) FROM t AS x TABLESAMPLE system (0) REPEATABLE (5);
 SELECT (SELECT string_agg(a::text, ',') FROM t TABLESAMPLE bernoulli (50) REPEATABLE (3)) IS NOT DISTINCT FROM (SELECT string_agg(a::text, ',') FROM t TABLESAMPLE bernoulli (50) REPEATABLE (3)) AS same;
@@ -24,7 +24,7 @@ SELECT * FROM t TABLESAMPLE bernoulli (NULL);
 SELECT * FROM t TABLESAMPLE bernoulli (1, 2);
 SELECT * FROM t TABLESAMPLE other (1);
 WITH w AS (SELECT 1) SELECT * FROM w TABLESAMPLE bernoulli (1);
--- Rows compared with those of subqueries.
+-- Row comparisons with subqueries.
 SELECT a FROM t WHERE (a, c) IN (SELECT u.a, 'x' FROM u) ORDER BY a;
 SELECT a FROM t WHERE (a, b) NOT IN (SELECT x.a, x.b FROM t x WHERE x.b = 10) ORDER BY a;
 SELECT a, (a, 'one') IN (SELECT a, d FROM u) AS found FROM t ORDER BY a;
@@ -40,7 +40,7 @@ SELECT * FROM t JOIN u USING (a) AS j WHERE j.a = 2 ORDER BY d;
 SELECT j.*, t.b FROM t JOIN u USING (a) AS j ORDER BY 1, 2;
 SELECT t.a, u.a, a FROM t FULL JOIN u USING (a) ORDER BY a, u.d;
 SELECT q.x, q.d FROM (t JOIN u ON t.a = u.a) AS q (x, y, z, w) ORDER BY x, d;
---! differs: another wording
+--! differs: the message is worded differently
 SELECT t.a FROM (t JOIN u USING (a)) AS q;
 SELECT * FROM (t CROSS JOIN u) AS q (a1, a2, a3, a4, a5, a6);
 SELECT a, s.n FROM t, LATERAL (SELECT count(*) AS n FROM u WHERE u.a = t.a) s ORDER BY a;
@@ -89,6 +89,6 @@ WITH RECURSIVE r AS (SELECT 1 AS n UNION ALL SELECT n + 1 FROM r) CYCLE m SET ag
 WITH RECURSIVE r AS (SELECT 1 AS n UNION ALL SELECT 2 FROM r) CYCLE n SET n USING way SELECT * FROM r;
 WITH RECURSIVE r AS (SELECT 1 AS n UNION ALL SELECT n + 1 FROM r) CYCLE n SET way USING way SELECT * FROM r;
 WITH r AS (SELECT 1 AS n) SEARCH DEPTH FIRST BY n SET way SELECT * FROM r;
--- Once for each group, and only where it is asked for.
+-- Evaluation happens once per group, and only if the value is needed.
 SELECT count(*) FROM (SELECT 1 FROM generate_series(1, 1000) GROUP BY floor(random() * 3)) s WHERE false;
 SELECT a FROM t WHERE b BETWEEN 70 AND (SELECT a FROM u);

@@ -1,4 +1,4 @@
--- What lies in several ranges answers as if it lay in one.
+-- A table split into several ranges returns the same results as a table in one range.
 CREATE TABLE accounts (id int PRIMARY KEY, owner text, balance int);
 CREATE INDEX by_owner ON accounts (owner, balance DESC);
 INSERT INTO accounts SELECT i, 'o' || i % 3, 100 FROM generate_series(1, 9) i;
@@ -12,7 +12,7 @@ ALTER INDEX by_owner SPLIT AT VALUES ('o1'), ('o1', 50);
 SHOW RANGES FROM TABLE accounts;
 --! cairn: PostgreSQL has no ranges
 SHOW RANGES FROM INDEX by_owner;
---! cairn: it is split there already
+--! cairn: the table is already split at this key
 ALTER TABLE accounts SPLIT AT VALUES (4);
 UPDATE accounts SET balance = balance - 10 WHERE id = 1;
 BEGIN;
@@ -65,7 +65,7 @@ ALTER RANGE 1 RELOCATE LEASE TO 1;
 ALTER RANGE 1 RELOCATE LEASE TO 2;
 --! cairn: PostgreSQL has no ranges
 ALTER RANGE 2 RELOCATE LEASE TO 1;
--- Ranges begin with keys of rows, which policies may hide.
+-- Range boundaries are row keys, which row security policies may hide.
 CREATE ROLE ranges_reader;
 GRANT USAGE ON SCHEMA public TO ranges_reader;
 GRANT SELECT ON accounts TO ranges_reader;

@@ -1,4 +1,4 @@
--- A foreign key has another name for each partition that it refers to.
+-- A foreign key has a separately named constraint for each partition that it references.
 
 CREATE TABLE rooms (id int PRIMARY KEY) PARTITION BY RANGE (id);
 

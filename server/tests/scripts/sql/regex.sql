@@ -5,13 +5,13 @@ SELECT substring('teapot' from 'a.o'), substring('teapot' from 'a(.)o'), substri
 SELECT regexp_match('xyz123', '(x|xyz)([0-9]*)'), regexp_match('mnopqrs', '(?:m|mn|mno)(?:pqr|p)?');
 SELECT regexp_match('ontheseashore', '(sea)(shore)'), regexp_match('abc', '(a)|(b)'), regexp_match('', 'x*');
 SELECT regexp_match('abab', '(a|ab)(bab|b)?'), regexp_match('abc', 'b()'), substring('abab' from '(ab)*');
---! differs: of several ways to the same match PostgreSQL takes the one with the longest first group
+--! differs: if a match is ambiguous, PostgreSQL prefers the longest first group
 SELECT regexp_match('xabcd', '(a|ab)(c|bcd)(d*)');
 -- Non-greedy quantifiers.
 SELECT substring('aaab' from 'a+?'), substring('aaab' from 'a*?b');
 SELECT regexp_match('row 907, seat', '(?:(.*?)(\d+)(.*)){1,1}');
 SELECT regexp_match('row 907, seat', '(.*?)(\d+)(.*)'), substring('No98765a' from 'o*?([0-9]{1,3})');
--- Letters and their cases are those of Unicode, one character for one.
+-- Character classes and case folding follow Unicode, with one-to-one case mappings.
 SELECT 'É' ~* 'é', 'É' ILIKE 'é', 'E' ~* 'e', 'é' ~* '[É]', 'q' ~* '[A-P]', 'Q' ~* '[^a-p]', 'Q' ~* '[^A-Z]', 'a' ~* '[[:upper:]]';
 SELECT 'ſ' ~* 's', 'ß' ~* 'SS', 'é' ~ '\w', 'é' ~ '[[:alpha:]]', 'Aé' ILIKE 'aé', 'aÉ' ILIKE 'Aé', 'a-b' ~* '[-B]-[B-]', 'A' ~* '\x61';
 SELECT lower('ÀÉÎß'), upper('straße ᾳ ŉ'), initcap('élan VITAL ça-va x1Y'), lower('İI');
@@ -37,7 +37,7 @@ SELECT regexp_replace('a', 'a', 'b', 'z');
 SELECT 'abc' SIMILAR TO 'a%', 'abc' SIMILAR TO 'a', 'abc' SIMILAR TO '(a|x)b_', 'a.c' SIMILAR TO 'a.c', 'abc' SIMILAR TO 'a.c', 'a%' SIMILAR TO 'a\%', 'ab' SIMILAR TO 'a\%';
 SELECT 'a%' SIMILAR TO 'a!%' ESCAPE '!', 'abc' NOT SIMILAR TO '[a-c]+', 'abd' SIMILAR TO '[^x]{3}', 'x' SIMILAR TO NULL;
 
--- References, look-around, and quantifiers of both kinds.
+-- Back references, lookaround, and mixed greedy and non-greedy quantifiers.
 SELECT 'abcabc' ~ '^(abc)\1$', 'xyx' ~ '(.)y\1', 'foobar' ~ 'foo(?=bar)', 'foobaz' ~ 'foo(?!bar)', 'price: 42' ~ '(?<=: )\d+';
 SELECT regexp_match('abc01234xyz', '(.*?)(\d+)(.*)'), regexp_match('abc01234xyz', '(?:(.*?)(\d+)(.*)){1,1}'), substring('XY1234Z', 'Y*?([0-9]{1,3})');
 SELECT regexp_matches('foobarbequebaz', 'ba.', 'g'), regexp_replace('A PostgreSQL function', 'a|e|i|o|u', 'X', 1, 3, 'i'), regexp_count('ABCABCAXYaxy', 'A.', 1, 'i');

@@ -1,4 +1,4 @@
--- What triggers and foreign keys do can be switched off: for a table, and for a session that takes over what others have done.
+-- Triggers and foreign keys can be disabled per table, and per session by session_replication_role.
 CREATE TABLE parent (id int PRIMARY KEY);
 CREATE TABLE child (id int PRIMARY KEY, parent int REFERENCES parent ON DELETE CASCADE);
 CREATE TABLE log (k serial, line text);
@@ -9,7 +9,7 @@ CREATE TRIGGER always AFTER INSERT ON child FOR EACH ROW EXECUTE FUNCTION note()
 ALTER TABLE child ENABLE REPLICA TRIGGER replica;
 ALTER TABLE child ENABLE ALWAYS TRIGGER always;
 INSERT INTO child VALUES (1, 1);
--- ALL means foreign keys, too, at the table that is named.
+-- DISABLE TRIGGER ALL also disables foreign key checks on the named table.
 ALTER TABLE child DISABLE TRIGGER ALL;
 INSERT INTO child VALUES (1, 1);
 SELECT * FROM child;
@@ -33,7 +33,7 @@ TRUNCATE log;
 ALTER TABLE child DISABLE TRIGGER USER;
 INSERT INTO child VALUES (5, 5);
 ALTER TABLE child ENABLE TRIGGER USER;
--- A whole session.
+-- session_replication_role.
 SHOW session_replication_role;
 ALTER TABLE child ENABLE REPLICA TRIGGER replica;
 ALTER TABLE child ENABLE ALWAYS TRIGGER always;

@@ -49,7 +49,7 @@ ALTER SYSTEM SET autovacuum_naptime = 0;
 BEGIN;
 ALTER SYSTEM RESET work_mem;
 ROLLBACK;
---! cairn: the prefix is Cairn's
+--! cairn: the prefix is specific to Cairn
 SET cairn.retry_conflict = off;
 --! cairn: a value that would have no effect is refused
 SET lo_compat_privileges = on;

@@ -1,4 +1,4 @@
--- What a function in FROM returns is taken apart only where it is a row, and only as the row that it declares.
+-- A function result in FROM is expanded only if it is a row, and only as the declared row type.
 CREATE TYPE pair AS (i int, j int);
 CREATE DOMAIN rising AS pair CHECK ((VALUE).i <= (VALUE).j);
 CREATE TABLE spot (x int, y int);
@@ -10,7 +10,7 @@ CREATE FUNCTION price(OUT pieces int, OUT amount numeric) LANGUAGE sql AS 'SELEC
 SELECT * FROM price();
 CREATE OR REPLACE FUNCTION price(OUT pieces int, OUT amount numeric) LANGUAGE sql AS 'SELECT (5, 7)';
 DO 'BEGIN PERFORM * FROM price(); EXCEPTION WHEN datatype_mismatch THEN RAISE NOTICE ''refused''; END';
--- A record of which nothing is declared comes with all its fields.
+-- A record without a declared type keeps all its fields.
 CREATE FUNCTION anything() RETURNS record LANGUAGE sql AS 'SELECT (1, ''two''::text, 3.5)';
 SELECT anything()::text;
 SELECT * FROM anything() AS a (i int, t text, n numeric);

@@ -1,4 +1,4 @@
--- Roles and what they may do. Everything is dropped in the end: roles belong to no schema.
+-- Roles and their attributes. The script drops all its roles, because they belong to no schema.
 CREATE ROLE reader;
 CREATE ROLE reader;
 CREATE USER ann WITH PASSWORD 'secret' VALID UNTIL '2100-01-01 00:00:00+00' CONNECTION LIMIT 3 IN ROLE reader;
@@ -11,7 +11,7 @@ SELECT rolname, rolpassword, rolconfig FROM pg_roles WHERE rolname IN ('ann', 'c
 SELECT usename, usesuper, passwd FROM pg_user WHERE usename IN ('reader', 'ann', 'boss') ORDER BY usename;
 SELECT usename, substr(passwd, 1, 13) FROM pg_shadow WHERE usename IN ('reader', 'ann', 'boss') ORDER BY usename;
 SELECT roleid::regrole, member::regrole, grantor::regrole, admin_option FROM pg_auth_members WHERE roleid IN ('reader'::regrole, 'crew'::regrole) ORDER BY roleid::regrole::text, member::regrole::text;
--- Names and options that there cannot be.
+-- Invalid names and options.
 CREATE ROLE pg_mine;
 CREATE ROLE "public";
 CREATE ROLE none;
@@ -26,18 +26,18 @@ CREATE ROLE x IN ROLE nobody;
 CREATE ROLE x IN ROLE x;
 CREATE ROLE a.b;
 SELECT count(*) FROM pg_roles WHERE rolname = 'x';
--- A password, given or taken away.
+-- Setting and removing a password.
 ALTER ROLE reader PASSWORD 'SCRAM-SHA-256$4096:W22ZaJ0SNY7soEsUEjb6gQ==$WG5d8oPm3OtcPnkdi4Uo7BkeZkBFzpcXkuLmtbsT4qY=:wfPLwcE6nTWhTAmQ7tl2KeoiWGPlZqQxSrmfPwDl2dU=';
 SELECT rolpassword FROM pg_authid WHERE rolname = 'reader';
 ALTER ROLE reader PASSWORD '';
 SELECT rolpassword FROM pg_authid WHERE rolname = 'reader';
---! differs: with a password of that kind nobody could log in
+--! differs: MD5 passwords cannot be used to log in
 ALTER ROLE reader PASSWORD 'md53175bce1d3201d16594cebf9d7eb3f9d';
 ALTER ROLE reader PASSWORD NULL VALID UNTIL 'infinity';
 SELECT rolpassword, rolvaliduntil FROM pg_authid WHERE rolname = 'reader';
 ALTER ROLE nobody LOGIN;
 ALTER ROLE reader;
--- Changes belong to their transaction.
+-- Role changes are transactional.
 BEGIN;
 CREATE ROLE passing;
 ALTER ROLE passing LOGIN;
@@ -51,7 +51,7 @@ SELECT current_user, session_user;
 ROLLBACK;
 SELECT current_user;
 SELECT count(*) FROM pg_roles WHERE rolname = 'passing';
--- Members.
+-- Membership.
 GRANT reader TO crew;
 GRANT reader TO crew;
 GRANT crew TO reader;
@@ -64,7 +64,7 @@ REVOKE reader FROM ann;
 SELECT pg_has_role('ann', 'reader', 'MEMBER');
 REVOKE reader FROM crew;
 SELECT pg_has_role('ann', 'reader', 'MEMBER');
--- Who is not a superuser may not do everything.
+-- Restrictions on non-superusers.
 SET ROLE admin;
 SELECT current_user, session_user, current_role, user;
 SHOW role;
@@ -116,7 +116,7 @@ ALTER ROLE boss RENAME TO y;
 DROP ROLE boss;
 RESET SESSION AUTHORIZATION;
 SELECT current_user, session_user;
--- Each name once.
+-- Role names are unique.
 ALTER ROLE reader RENAME TO ann;
 ALTER ROLE reader RENAME TO pg_reader;
 ALTER ROLE reader RENAME TO readers;
@@ -133,7 +133,7 @@ DROP ROLE readers, ann, admin, crew, boss;
 SELECT count(*) FROM pg_auth_members WHERE grantor = 'postgres'::regrole AND roleid > 16384;
 --! differs: there are no foreign servers
 CREATE USER MAPPING FOR postgres SERVER x;
--- Roles that are there from the beginning.
+-- Predefined roles.
 --! differs: Cairn adds roles for historical reads and range placement
 SELECT rolname, rolcanlogin, rolinherit FROM pg_roles WHERE rolname LIKE 'pg\_%' ORDER BY 1;
 CREATE TABLE counted (n int);

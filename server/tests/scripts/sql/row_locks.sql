@@ -1,4 +1,4 @@
--- The four strengths, between two sessions; a foreign key refers to the table.
+-- The four row lock strengths between two sessions, on a table that a foreign key references.
 CREATE TABLE p (id int PRIMARY KEY, v int);
 CREATE TABLE c (id int PRIMARY KEY, p int REFERENCES p);
 INSERT INTO p VALUES (1, 1), (2, 2);
@@ -13,11 +13,11 @@ SELECT * FROM p WHERE id = 1 FOR SHARE;
 SELECT * FROM p WHERE id = 1 FOR NO KEY UPDATE;
 INSERT INTO c VALUES (1, 1);
 DELETE FROM c;
---! differs: there are no tuples to name
+--! differs: the error context names no tuple
 SELECT * FROM p WHERE id = 1 FOR UPDATE;
---! differs: there are no tuples to name
+--! differs: the error context names no tuple
 DELETE FROM p WHERE id = 1;
---! differs: there are no tuples to name
+--! differs: the error context names no tuple
 UPDATE p SET id = 3 WHERE id = 1;
 UPDATE p SET v = 3 WHERE id = 1;
 --! session main
@@ -29,9 +29,9 @@ SELECT * FROM p WHERE id = 1 FOR KEY SHARE;
 SELECT * FROM p WHERE id = 1 FOR SHARE;
 INSERT INTO c VALUES (1, 1);
 DELETE FROM c;
---! differs: there are no tuples to name
+--! differs: the error context names no tuple
 SELECT * FROM p WHERE id = 1 FOR NO KEY UPDATE;
---! differs: there are no tuples to name
+--! differs: the error context names no tuple
 UPDATE p SET v = 4 WHERE id = 1;
 --! session main
 ROLLBACK;
@@ -41,26 +41,26 @@ SELECT * FROM p WHERE id = 1 FOR NO KEY UPDATE;
 SELECT * FROM p WHERE id = 1 FOR KEY SHARE;
 INSERT INTO c VALUES (1, 1);
 DELETE FROM c;
---! differs: there are no tuples to name
+--! differs: the error context names no tuple
 SELECT * FROM p WHERE id = 1 FOR SHARE;
 --! session main
 ROLLBACK;
 BEGIN;
 SELECT * FROM p WHERE id = 1 FOR UPDATE;
 --! session other
---! differs: there are no tuples to name
+--! differs: the error context names no tuple
 SELECT * FROM p WHERE id = 1 FOR KEY SHARE;
---! differs: there are no tuples to name
+--! differs: the error context names no tuple
 INSERT INTO c VALUES (1, 1);
 INSERT INTO c VALUES (2, 2);
 --! session main
 ROLLBACK;
--- A row that refers keeps the other from going, until its transaction ends.
+-- Writing a referencing row blocks deletion of the referenced row until the transaction ends.
 BEGIN;
 INSERT INTO c VALUES (1, 1);
 --! session other
 UPDATE p SET v = 5 WHERE id = 1;
---! differs: there are no tuples to name
+--! differs: the error context names no tuple
 DELETE FROM p WHERE id = 1;
 --! session main
 COMMIT;

@@ -1,4 +1,4 @@
--- Policies say which rows a role sees and writes.
+-- Policies determine which rows a role can read and write.
 GRANT USAGE, CREATE ON SCHEMA public TO PUBLIC;
 CREATE ROLE ann;
 CREATE ROLE bob;
@@ -27,12 +27,12 @@ SELECT * FROM notes ORDER BY id;
 SELECT count(*), max(id) FROM notes;
 COPY notes TO STDOUT;
 SELECT id FROM notes WHERE id IN (1, 3, 4) ORDER BY id;
--- What the query asks is not asked of hidden rows: it may tell of them.
+-- The query's conditions are not evaluated on hidden rows, because they could leak their contents.
 SET ROLE ann;
 SELECT id FROM notes WHERE 1 / (id - 4) > -5;
 SELECT id FROM notes WHERE text::int = 1 AND id = 4;
 SELECT n.id FROM (VALUES (1), (4)) v (i) JOIN notes n ON n.id = v.i AND 1 / (n.id - 4) < 9;
--- Rows that are written.
+-- Checks on new rows.
 INSERT INTO notes VALUES (5, 'ann', 'more');
 INSERT INTO notes VALUES (6, 'bob', 'for bob');
 INSERT INTO notes (id, text) VALUES (6, 'by default') RETURNING owner;
@@ -60,7 +60,7 @@ SELECT id, text FROM notes ORDER BY id;
 -- COPY.
 COPY notes FROM STDIN;
 \.
--- Who is not held, and who would be but asks not to be.
+-- Roles that bypass policies, and row_security = off for roles that do not.
 SET row_security = off;
 SELECT * FROM notes;
 RESET ROLE;
@@ -80,7 +80,7 @@ SET row_security = off;
 SELECT count(*) FROM notes;
 RESET row_security;
 ALTER TABLE notes NO FORCE ROW LEVEL SECURITY;
--- A view shows what its owner sees, unless it runs as who asks.
+-- A view uses its owner's policies, unless it is a security_invoker view.
 CREATE VIEW all_notes AS SELECT * FROM notes;
 CREATE VIEW own_notes WITH (security_invoker = true) AS SELECT * FROM notes;
 GRANT SELECT, UPDATE ON all_notes, own_notes TO bob;
@@ -90,7 +90,7 @@ SELECT count(*) FROM own_notes;
 UPDATE own_notes SET text = 'by a view' WHERE id IN (1, 2);
 UPDATE all_notes SET text = 'by a view' WHERE id = 1;
 RESET ROLE;
--- Functions run as who calls them, or as their owner.
+-- Functions run as their caller or as their owner.
 CREATE FUNCTION counted() RETURNS bigint LANGUAGE sql AS 'SELECT count(*) FROM notes';
 CREATE FUNCTION counted_by_owner() RETURNS bigint LANGUAGE sql SECURITY DEFINER AS 'SELECT count(*) FROM notes';
 SET ROLE bob;
@@ -133,19 +133,19 @@ ALTER TABLE friends ENABLE ROW LEVEL SECURITY;
 SET ROLE bob;
 SELECT * FROM friends;
 RESET ROLE;
--- Without policies nothing is seen.
+-- Without policies no rows are visible.
 DROP POLICY again ON friends;
 SET ROLE bob;
 SELECT * FROM friends;
 RESET ROLE;
--- Foreign keys find what their users do not see.
+-- Foreign keys see rows that are hidden from the user.
 CREATE TABLE tags (note int REFERENCES notes ON DELETE CASCADE, tag text);
 GRANT ALL ON tags TO bob;
 SET ROLE bob;
 INSERT INTO tags VALUES (4, 'hidden');
 INSERT INTO tags VALUES (99, 'missing');
 RESET ROLE;
--- What can be said of policies.
+-- Policy definitions.
 CREATE POLICY own ON notes USING (true);
 CREATE POLICY p ON notes FOR SELECT WITH CHECK (true);
 CREATE POLICY p ON notes FOR INSERT USING (true);
@@ -180,7 +180,7 @@ SELECT policyname FROM pg_policies ORDER BY 1;
 DROP TABLE notes CASCADE;
 DROP TABLE tags, friends;
 DROP FUNCTION counted, counted_by_owner;
--- A policy's functions are not those of who asks.
+-- The caller cannot substitute its own functions for those of a policy.
 CREATE TABLE held (owner varchar(5), x int);
 INSERT INTO held VALUES ('ANN', 1), ('EVE', 2);
 ALTER TABLE held ENABLE ROW LEVEL SECURITY;

@@ -1,4 +1,4 @@
--- Rules: what is done besides a change, or instead of it.
+-- DO ALSO and DO INSTEAD rules.
 CREATE TABLE t (a int PRIMARY KEY, b text DEFAULT 'dflt');
 CREATE TABLE log (what text, a int, b text, old_b text);
 CREATE RULE ins AS ON INSERT TO t DO ALSO INSERT INTO log VALUES ('ins', new.a, new.b);
@@ -12,7 +12,7 @@ DELETE FROM t WHERE a = 4;
 SELECT * FROM log ORDER BY what, a;
 SELECT * FROM t ORDER BY a;
 INSERT INTO t VALUES (9) RETURNING *;
--- Instead, under a condition.
+-- A conditional INSTEAD rule.
 CREATE RULE few AS ON INSERT TO t WHERE new.a > 100 DO INSTEAD NOTHING;
 INSERT INTO t VALUES (50, 'a'), (101, 'b'), (102, 'c');
 SELECT * FROM t WHERE a >= 50;
@@ -22,7 +22,7 @@ DROP RULE few ON t;
 DROP RULE IF EXISTS few ON t;
 CREATE RULE ins AS ON INSERT TO t DO ALSO NOTHING;
 CREATE OR REPLACE RULE ins AS ON INSERT TO t DO ALSO NOTHING;
--- Nothing is left of the statement.
+-- An unconditional INSTEAD NOTHING rule.
 CREATE RULE keep AS ON DELETE TO t DO INSTEAD NOTHING;
 DELETE FROM t;
 DELETE FROM t RETURNING *;
@@ -47,14 +47,14 @@ SELECT * FROM u;
 PREPARE p(int, text) AS UPDATE v SET b = $2 WHERE a = $1;
 EXECUTE p(20, 'prepared');
 SELECT b FROM t WHERE a = 20;
--- Each command sees what those before it have done.
+-- Each command sees the effects of the previous ones.
 CREATE TABLE x (a int);
 CREATE TABLE seen (a int, rows bigint);
 CREATE RULE r AS ON INSERT TO x DO ALSO INSERT INTO seen SELECT new.a, (SELECT count(*) FROM x);
 INSERT INTO x VALUES (1), (2);
 INSERT INTO x VALUES (3);
 SELECT * FROM seen ORDER BY a;
--- One leads to another, or around.
+-- Chained and recursive rules.
 CREATE TABLE w (a int);
 CREATE RULE w1 AS ON INSERT TO w DO ALSO INSERT INTO t VALUES (new.a);
 INSERT INTO w VALUES (30);
@@ -73,7 +73,7 @@ ALTER RULE first ON w RENAME TO third;
 ALTER RULE first ON w RENAME TO fourth;
 SELECT rulename FROM pg_rules WHERE tablename = 'w' ORDER BY 1;
 DROP TABLE w;
--- A condition names columns without NEW where there is no OLD.
+-- A condition may omit NEW if there is no OLD.
 CREATE TABLE file (kind int, name text);
 CREATE TABLE picture (kind int, name text);
 CREATE RULE pictures AS ON INSERT TO file WHERE kind = 2 DO INSTEAD INSERT INTO picture VALUES (new.kind, new.name);

@@ -1,4 +1,4 @@
--- What a definition says is done, or refused.
+-- Every option of a definition either takes effect or is rejected.
 CREATE TABLE first (id int PRIMARY KEY, body text CONSTRAINT short CHECK (length(body) < 9));
 CREATE INDEX by_body ON first (lower(body));
 ALTER TABLE first ALTER body SET STORAGE external, ALTER body SET COMPRESSION pglz;
@@ -22,7 +22,7 @@ COMMENT ON CONSTRAINT two ON DOMAIN code IS 'not two';
 SELECT conname, obj_description(oid, 'pg_constraint') FROM pg_constraint WHERE contypid = 'code'::regtype ORDER BY 1;
 ALTER DOMAIN code DROP CONSTRAINT one;
 SELECT conname, obj_description(oid, 'pg_constraint') FROM pg_constraint WHERE contypid = 'code'::regtype ORDER BY 1;
--- The rows of a table are a type of its name.
+-- A table has a row type of the same name.
 ALTER TABLE third RENAME TO code;
 CREATE VIEW seen AS SELECT 1;
 ALTER DOMAIN code RENAME TO seen;
@@ -39,14 +39,14 @@ ALTER FUNCTION plain SET work_mem TO DEFAULT;
 SELECT proconfig FROM pg_proc WHERE proname = 'plain';
 ALTER FUNCTION plain SET LOCAL work_mem TO '1MB';
 DO 'DECLARE c refcursor; n int; BEGIN FETCH 5 FROM c INTO n; END';
--- Keys over columns that get other types.
+-- Changing the type of key columns.
 CREATE EXTENSION btree_gist;
 CREATE TABLE spans (r int4range, tags int[], EXCLUDE USING gist (r WITH &&));
 CREATE INDEX ON spans USING gin (tags);
 ALTER TABLE spans ALTER r TYPE int USING 1;
 ALTER TABLE spans ALTER tags TYPE text;
 ALTER TABLE spans ALTER r TYPE int8range USING int8range(lower(r), upper(r)), ALTER tags TYPE text[];
--- Exclusion of neighbours, and of what differs.
+-- Exclusion constraints with the adjacency and inequality operators.
 CREATE TABLE apart (r int4range, CONSTRAINT gaps EXCLUDE USING gist (r WITH -|-));
 INSERT INTO apart VALUES ('[1,5)'), ('[2,4)'), ('[6,9)'), (NULL);
 INSERT INTO apart VALUES ('[9,12)');
@@ -56,29 +56,29 @@ ALTER TABLE cages ADD CONSTRAINT peace EXCLUDE USING gist (cage WITH =, animal W
 INSERT INTO cages VALUES (1, 'zebra'), (3, 'lion');
 INSERT INTO cages VALUES (2, 'zebra');
 SELECT pg_get_constraintdef(oid) FROM pg_constraint WHERE conname IN ('gaps', 'peace') ORDER BY conname;
--- The system's relations are there for whoever names them.
+-- Commands that name system relations.
 VACUUM ANALYZE pg_catalog.pg_class;
 BEGIN;
---! differs: their rows are made when they are read
+--! differs: the rows of system relations are generated on read
 SELECT relname FROM pg_class WHERE relname = 'cages' FOR UPDATE;
 ROLLBACK;
 SELECT cage FROM cages c JOIN pg_class ON relname = 'cages' WHERE cage = 3 AND EXISTS (SELECT FROM pg_type) FOR UPDATE OF c;
 SELECT cage FROM cages WHERE cage = 3 AND EXISTS (SELECT FROM pg_type) FOR UPDATE;
 SELECT count(*) > 0 FROM (SELECT FROM pg_settings FOR UPDATE) s WHERE false;
 BEGIN;
---! differs: likewise
+--! differs: the rows of system relations are generated on read
 LOCK pg_class IN ACCESS SHARE MODE;
 ROLLBACK;
 BEGIN;
---! differs: they have no lists of rights
+--! differs: system relations have no ACLs
 REVOKE SELECT ON pg_stat_activity FROM PUBLIC;
 ROLLBACK;
 --! differs: there is no type xml
 SELECT xmlelement(name a);
--- Plans as documents.
---! cairn: its own plan
+-- Structured EXPLAIN formats.
+--! cairn: plans are specific to Cairn
 EXPLAIN (FORMAT yaml, COSTS off, VERBOSE) SELECT DISTINCT cage FROM cages WHERE animal < 'x' ORDER BY cage;
---! cairn: likewise, and as text
+--! cairn: plans are specific to Cairn, and the result has type text
 EXPLAIN (FORMAT xml, COSTS off, VERBOSE) SELECT DISTINCT cage FROM cages WHERE animal < 'x' ORDER BY cage;
 EXPLAIN (FORMAT html) SELECT 1;
 SELECT DISTINCT proname, proretset FROM pg_proc WHERE proname IN ('generate_series', 'jsonb_each', 'unnest') ORDER BY 1;

@@ -52,7 +52,7 @@ SELECT column_name, data_type, udt_schema, udt_name FROM information_schema.colu
 SELECT 'red'::color;
 SELECT 'red'::b.color, pg_typeof('red'::b.color);
 INSERT INTO b.colored VALUES ('red', '{red}') RETURNING *;
--- Plans do not outlive the path that they were made for.
+-- Changing the search path invalidates cached plans.
 PREPARE p AS SELECT * FROM t;
 EXECUTE p;
 SET search_path = a;
@@ -99,7 +99,7 @@ SELECT * FROM s.t;
 SELECT * FROM postgres.public.t WHERE false;
 SELECT * FROM elsewhere.public.t;
 DROP TABLE t, u;
--- Elements: they may name one another in any order.
+-- The elements of CREATE SCHEMA may reference each other in any order.
 CREATE SCHEMA AUTHORIZATION postgres CREATE VIEW seen AS SELECT a FROM held CREATE TABLE held (a int PRIMARY KEY, b int REFERENCES kept) CREATE INDEX on_b ON held (b) CREATE TABLE kept (id int PRIMARY KEY);
 CREATE SCHEMA parts CREATE VIEW seen AS SELECT a FROM held CREATE TABLE held (a int PRIMARY KEY, b int) CREATE INDEX on_b ON held (b) CREATE SEQUENCE counted CREATE TABLE kept (id int REFERENCES held);
 SELECT relname, relkind FROM pg_class WHERE relnamespace = 'parts'::regnamespace ORDER BY 1;
@@ -109,7 +109,7 @@ CREATE SCHEMA other CREATE TABLE more (a int) CREATE TABLE more (a int);
 SELECT count(*) FROM pg_namespace WHERE nspname = 'other';
 DROP SCHEMA parts CASCADE;
 
--- Types are visible or not like tables.
+-- Types follow the same visibility rules as tables.
 CREATE SCHEMA aside;
 CREATE TYPE aside.mood AS ENUM ('sad');
 CREATE TABLE aside.t (m aside.mood);

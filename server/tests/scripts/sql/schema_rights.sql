@@ -1,4 +1,4 @@
--- Who may not use a schema reaches nothing in it, whatever rights there are on that.
+-- Without USAGE on a schema a role cannot access its objects, whatever privileges it has on them.
 CREATE ROLE ann;
 GRANT USAGE, CREATE ON SCHEMA public TO ann;
 CREATE SCHEMA vault;
@@ -39,11 +39,11 @@ ROLLBACK;
 CREATE TRIGGER fires BEFORE INSERT ON own FOR EACH ROW EXECUTE FUNCTION vault.fired();
 CREATE AGGREGATE mine(int) (sfunc = vault.plus, stype = int);
 TRUNCATE vault.t;
---! cairn: stored texts name by OID, which leads no further
+--! cairn: stored SQL names objects by OID, which must not bypass the check
 DO $$ BEGIN EXECUTE format('SELECT pg_proc."%s"()', (SELECT oid FROM pg_proc WHERE proname = 'f')); EXCEPTION WHEN insufficient_privilege THEN RAISE NOTICE '%', SQLERRM; END $$;
---! cairn: likewise
+--! cairn: stored SQL names objects by OID, which must not bypass the check
 DO $$ BEGIN EXECUTE format('TABLE pg_class."%s"', (SELECT oid FROM pg_class WHERE relname = 't')); EXCEPTION WHEN insufficient_privilege THEN RAISE NOTICE '%', SQLERRM; END $$;
--- What others have defined with it works.
+-- Objects that other roles have defined on top of the schema still work.
 SELECT * FROM shown;
 INSERT INTO filled (b) VALUES (1) RETURNING *;
 SELECT pg_get_viewdef('shown');
@@ -62,14 +62,14 @@ SET ROLE ann;
 CREATE TABLE alike (LIKE indexed INCLUDING INDEXES);
 SELECT indexdef FROM pg_indexes WHERE tablename = 'alike' ORDER BY 1;
 SELECT returned(), counted();
--- A body that is a string is read when it is called, by who calls it.
+-- A string body is resolved at call time, with the caller's privileges.
 DO $$ BEGIN PERFORM quoted(); EXCEPTION WHEN insufficient_privilege THEN RAISE NOTICE '%', SQLERRM; END $$;
 DO $$ BEGIN PERFORM around(); EXCEPTION WHEN insufficient_privilege THEN RAISE NOTICE '%', SQLERRM; END $$;
 SET check_function_bodies = off;
 DO $$ BEGIN CREATE FUNCTION unchecked() RETURNS int RETURN vault.f(); PERFORM unchecked(); EXCEPTION WHEN insufficient_privilege THEN RAISE NOTICE '%', SQLERRM; END $$;
 RESET check_function_bodies;
 RESET ROLE;
--- Nor does an owner reach what is there.
+-- The owner of an object also needs USAGE on its schema.
 CREATE INDEX by_a ON vault.t (a);
 ALTER TABLE vault.t OWNER TO ann;
 ALTER SEQUENCE vault.numbers OWNER TO ann;
@@ -93,7 +93,7 @@ REVOKE EXECUTE ON FUNCTION vault.fired() FROM PUBLIC;
 ALTER SEQUENCE vault.numbers CACHE 2;
 ALTER INDEX vault.by_a RENAME TO other;
 RESET ROLE;
--- A plan does not outlast the right.
+-- A cached plan fails after the privilege is revoked.
 GRANT USAGE ON SCHEMA vault TO ann;
 SET ROLE ann;
 CREATE FUNCTION asks() RETURNS text LANGUAGE plpgsql AS 'BEGIN RETURN (SELECT vault.f() FROM shown); EXCEPTION WHEN insufficient_privilege THEN RETURN SQLERRM; END';
@@ -103,14 +103,14 @@ REVOKE USAGE ON SCHEMA vault FROM ann;
 SET ROLE ann;
 SELECT asks();
 RESET ROLE;
--- LIKE reads a table's definition, and a new name is made in the schema.
+-- LIKE needs a privilege on the source table, and a new name needs CREATE on the schema.
 CREATE TABLE closed (a int);
 REVOKE CREATE ON SCHEMA public FROM ann;
 SET ROLE ann;
 CREATE TEMP TABLE copied (LIKE closed);
 ALTER TABLE own RENAME TO other;
 RESET ROLE;
--- Who may not change something waits for no lock on it.
+-- A role that may not alter an object fails without waiting for a lock on it.
 CREATE SEQUENCE counter;
 GRANT SELECT ON closed TO ann;
 BEGIN;

@@ -1,8 +1,8 @@
--- After setseed, random() has PostgreSQL's numbers.
+-- After setseed, random() returns the same numbers as in PostgreSQL.
 CREATE TABLE samples (id serial, value float8);
 SELECT setseed(0.42);
 SELECT random(), gen_random_uuid() IS NOT NULL AS apart, random();
--- Also where a statement begins anew, as for values of a sequence.
+-- This also holds if the statement is retried, for example to fetch sequence values.
 INSERT INTO samples (value) SELECT random() FROM generate_series(1, 100);
 SELECT min(value), max(value), random() FROM samples;
 SELECT setseed(-1);

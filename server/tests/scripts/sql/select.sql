@@ -97,7 +97,7 @@ SELECT a FROM l ORDER BY a LIMIT (SELECT 1);
 SELECT a FROM l ORDER BY a LIMIT -1;
 SELECT a FROM l ORDER BY a OFFSET -1;
 SELECT a FROM l ORDER BY a LIMIT 'x';
---! differs: another wording
+--! differs: the message is worded differently
 SELECT a FROM l ORDER BY a LIMIT a;
 SELECT DISTINCT b FROM l ORDER BY b;
 SELECT DISTINCT b, b IS NULL FROM l ORDER BY b DESC;
@@ -113,7 +113,7 @@ SELECT nosuch.* FROM l;
 SELECT *;
 SELECT 1 AS "Quoted Name", 2 one, 3 AS select, 'x' || 'y', length('abc'), now() IS NOT NULL, NULL, CASE WHEN true THEN 1 END, 1::int8, l.a, coalesce(1) FROM l LIMIT 1;
 SELECT l FROM l ORDER BY a LIMIT 1;
---! differs: another wording
+--! differs: the message is worded differently
 SELECT a.b.c.d FROM l;
 VALUES (1, 'x'), (2, 'y') ORDER BY 1 DESC;
 VALUES (1, 'x'), (2);

@@ -1,4 +1,4 @@
--- ALTER SEQUENCE and what rollback takes back.
+-- ALTER SEQUENCE and the effect of a rollback.
 CREATE SEQUENCE q;
 SELECT nextval('q'), nextval('q');
 ALTER SEQUENCE q INCREMENT 10;
@@ -27,7 +27,7 @@ ALTER SEQUENCE new MAXVALUE 5;
 ALTER SEQUENCE new START 1 MINVALUE 1 MAXVALUE 5;
 ALTER SEQUENCE new MAXVALUE 14 CYCLE CACHE 7 START 2;
 SELECT nextval('new'), nextval('new'), nextval('new');
---! differs: a session's cache counts as handed out
+--! differs: values in a session's cache count as used
 SELECT * FROM pg_sequences ORDER BY sequencename;
 SELECT seqtypid::regtype, seqstart, seqincrement, seqmax, seqmin, seqcache, seqcycle FROM pg_sequence
 WHERE seqrelid = 'new'::regclass;
@@ -76,7 +76,7 @@ BEGIN READ ONLY;
 SELECT setval('q', 9);
 ROLLBACK;
 DROP SEQUENCE q;
--- A transaction that has failed does not keep others from a sequence.
+-- A failed transaction does not block other sessions' use of a sequence.
 CREATE SEQUENCE left_alone;
 SELECT nextval('left_alone');
 --! session another
@@ -89,7 +89,7 @@ SELECT nextval('left_alone');
 ROLLBACK;
 --! session main
 DROP SEQUENCE left_alone;
--- Read like a table, as pg_dump does.
+-- Reading a sequence as a table, as pg_dump does.
 CREATE SEQUENCE seen START 5;
 SELECT last_value, is_called FROM seen;
 SELECT nextval('seen'), nextval('seen');

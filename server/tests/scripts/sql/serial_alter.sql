@@ -90,7 +90,7 @@ INSERT INTO t (a, b) VALUES (6, 5) RETURNING *;
 ALTER TABLE t RENAME COLUMN b TO bee;
 SELECT bee FROM t ORDER BY a LIMIT 1;
 SELECT b FROM t;
---! differs: another wording
+--! differs: the message is worded differently
 ALTER TABLE t RENAME COLUMN nosuch TO x;
 ALTER TABLE t RENAME COLUMN a TO bee;
 ALTER TABLE t RENAME TO u;
@@ -121,7 +121,7 @@ ALTER INDEX nosuch RENAME TO x;
 CREATE INDEX u_e ON u (e);
 ALTER INDEX u_e RENAME TO u_e2;
 DROP INDEX u_e2;
--- Keys of tables that got and lost columns.
+-- Keys on tables with added and dropped columns.
 CREATE TABLE w (a int, b int, c int);
 INSERT INTO w SELECT i, i, i FROM generate_series(1, 10) AS g(i);
 ALTER TABLE w DROP COLUMN a;

@@ -1,4 +1,4 @@
--- A setting belongs to the transaction that set it.
+-- SET is transactional.
 SET application_name = 'session';
 SET LOCAL application_name = 'alone';
 SHOW application_name;
@@ -37,7 +37,7 @@ SET application_name = 'lost';
 SELECT 1 / 0;
 COMMIT;
 SHOW application_name;
--- A list is split where it is one, and is one name where SET quotes it.
+-- A list value is split into items, unless SET quotes it as one name.
 SELECT set_config('search_path', '"$user", public', false);
 CREATE TABLE found (a int);
 SELECT set_config('search_path', 'nowhere, public', false), current_schemas(false);
@@ -71,7 +71,7 @@ INSERT INTO found VALUES (3); ANALYZE found; SELECT 1 / 0;
 SELECT * FROM found;
 --! simple
 SELECT 1 AS one; SAVEPOINT a;
--- Modes are the transaction's own settings.
+-- Transaction modes are settings local to the transaction.
 SET TRANSACTION READ ONLY;
 SHOW transaction_read_only;
 --! simple
@@ -124,7 +124,7 @@ BEGIN;
 SELECT count(*) FROM found;
 SAVEPOINT a;
 SET LOCAL lock_timeout = '20ms';
---! differs: no row has a place to name
+--! differs: the error context names no tuple
 UPDATE found SET a = 8;
 ROLLBACK TO a;
 SHOW lock_timeout;

@@ -1,4 +1,4 @@
--- Functions that return sets in the select list: in step, the shorter ones filled with NULL.
+-- Set-returning functions in the select list run in lockstep. Shorter results are padded with NULL.
 SELECT generate_series(1, 3), 'x';
 SELECT generate_series(1, 2) AS a, generate_series(1, 4) AS b;
 SELECT generate_series(1, 0);
@@ -25,7 +25,7 @@ INSERT INTO t (id, v) SELECT generate_series(10, 12), 0;
 INSERT INTO t (id, v) VALUES (generate_series(20, 21), 1) RETURNING id, v;
 SELECT generate_series(1, 2) UNION ALL SELECT 7 ORDER BY 1;
 SELECT id FROM t ORDER BY generate_series(1, 2), id LIMIT 3;
--- In FROM: ordinals, several in step, columns of tables before them.
+-- In FROM: WITH ORDINALITY, several functions in lockstep, and lateral references.
 SELECT * FROM generate_series(5, 7) WITH ORDINALITY;
 SELECT * FROM unnest(ARRAY['x', 'y']) WITH ORDINALITY AS u(v, n);
 SELECT * FROM unnest(ARRAY[1, 2, 3], ARRAY['a', 'b']) AS u(n, t);
@@ -36,7 +36,7 @@ SELECT t.id, u.tag, u.n FROM t, unnest(t.tags) WITH ORDINALITY AS u(tag, n) ORDE
 SELECT t.id, u.tag FROM t LEFT JOIN LATERAL unnest(t.tags) AS u(tag) ON true WHERE t.id < 4 ORDER BY 1, 2;
 SELECT u.* FROM generate_series(1, 2) WITH ORDINALITY AS u;
 SELECT * FROM now() WITH ORDINALITY AS f(t, n) WHERE t IS NULL;
--- Where there is no place for a set.
+-- Contexts that do not allow set-returning functions.
 SELECT id FROM t WHERE generate_series(1, 2) = 1;
 SELECT count(*) FROM t HAVING generate_series(1, 2) = 1;
 SELECT sum(generate_series(1, 2));
@@ -46,7 +46,7 @@ SELECT id FROM t LIMIT generate_series(1, 2);
 UPDATE t SET v = generate_series(1, 2);
 INSERT INTO t (id) VALUES (generate_series(30, 31)), (40);
 SELECT generate_series(1, 0) IS NULL;
--- Also what is called by words.
+-- Functions with special SQL syntax are allowed in FROM too.
 SELECT * FROM trim(' a ') t, substring('abc' FROM 2), position('a' IN 'ba'), extract(year FROM date '2020-01-01') AS y (year);
 SELECT d IS NULL, u = current_user FROM current_date d, current_user u;
 SELECT * FROM ROWS FROM (localtime, generate_series(1, 2)) t (at, n) WHERE at IS NULL;

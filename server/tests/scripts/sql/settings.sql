@@ -24,20 +24,20 @@ SHOW random_page_cost;
 SET seq_page_cost = -1;
 SET cursor_tuple_fraction = 2;
 SET seq_page_cost TO DEFAULT;
--- Not heard at this level: notices.
+-- Notices are suppressed at this level.
 DROP TABLE IF EXISTS nosuch;
 COMMIT;
 SET client_min_messages = error;
 COMMIT;
 RESET client_min_messages;
--- What would have no effect is refused.
---! differs: there is one way
+-- Values that would have no effect are rejected.
+--! differs: only one value is supported
 SET synchronize_seqscans = on;
---! differs: there is one way
+--! differs: only one value is supported
 SET jit = on;
---! differs: there is one way
+--! differs: only one value is supported
 SET lc_time = 'en_US.UTF-8';
---! differs: there is one way
+--! differs: only one value is supported
 SET quote_all_identifiers = on;
 --! differs: commits are durable
 SET synchronous_commit = off;
@@ -51,14 +51,14 @@ SET client_min_messages = debug; SHOW client_min_messages; RESET client_min_mess
 SET client_min_messages = info;
 SHOW client_min_messages;
 RESET client_min_messages;
---! differs: there is one way
+--! differs: only one value is supported
 SELECT set_config('xmloption', 'document', false);
---! differs: another error
+--! differs: the error is different
 SET default_tablespace = 'nosuch';
---! differs: another error
+--! differs: the error is different
 SET default_table_access_method = 'nosuch';
 SET nosuch = 1;
--- Offsets with a colon, and behind a name, count west of Greenwich; a number alone counts east.
+-- Offsets with a colon or after a name count west of Greenwich. A plain number counts east.
 SET timezone = '+05:30';
 SHOW timezone;
 SELECT '2020-01-01 00:00+00'::timestamptz;
@@ -67,7 +67,7 @@ SELECT '2020-01-01 00:00+00'::timestamptz;
 SET timezone = '+05';
 SELECT '2020-01-01 00:00+00'::timestamptz;
 RESET timezone;
--- What only steers PostgreSQL's own machinery may have any value that is one.
+-- Settings that only tune PostgreSQL's internals accept any valid value.
 SET join_collapse_limit = 1;
 SHOW join_collapse_limit;
 SET join_collapse_limit = 0;

@@ -16,7 +16,7 @@ SELECT nextval('q');
 CREATE TABLE t (a int DEFAULT nextval('q'), b int8);
 INSERT INTO t (b) VALUES (setval('q', 50)), (NULL);
 SELECT min(a) > 40, max(a) > 40, count(b) FROM t;
--- What a failed statement or transaction did stays.
+-- The effects of a failed statement or transaction on a sequence persist.
 SELECT setval('q', 200), 1 / (nextval('q') - 201);
 SELECT nextval('q');
 BEGIN;

@@ -21,7 +21,7 @@ SELECT q.name, j.id FROM queues q JOIN jobs j ON j.id = q.first ORDER BY q.name 
 SELECT count(*) FROM (SELECT 1 FROM jobs FOR KEY SHARE SKIP LOCKED) s;
 SELECT count(*) FROM (SELECT 1 FROM jobs FOR SHARE SKIP LOCKED) s;
 --! session one
--- What others have locked or changed is not there; what this session has locked is.
+-- Rows that other sessions have locked or changed are skipped. This session's own locks are not.
 SELECT id, state FROM jobs ORDER BY id FOR UPDATE SKIP LOCKED;
 SELECT id FROM jobs WHERE id = 3 FOR UPDATE SKIP LOCKED;
 SELECT id FROM jobs WHERE id = 6 FOR KEY SHARE NOWAIT;
@@ -41,7 +41,7 @@ EXECUTE take(-1);
 SELECT id FROM jobs ORDER BY id FETCH FIRST 1 ROW WITH TIES FOR UPDATE SKIP LOCKED;
 --! session one
 COMMIT;
--- Locks go with the savepoint.
+-- ROLLBACK TO releases the locks.
 BEGIN;
 SELECT id FROM jobs WHERE id = 1 FOR KEY SHARE;
 SAVEPOINT s;
@@ -56,7 +56,7 @@ SELECT id FROM jobs WHERE id = 1 FOR UPDATE SKIP LOCKED;
 --! session one
 COMMIT;
 --! session one
--- What ON CONFLICT DO NOTHING finds is nobody's.
+-- ON CONFLICT DO NOTHING does not lock the conflicting row.
 BEGIN;
 INSERT INTO queues VALUES ('a', 9), ('c', 9) ON CONFLICT DO NOTHING;
 --! session two

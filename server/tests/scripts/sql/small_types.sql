@@ -1,4 +1,4 @@
--- Types that few tables have: money, places in the log, transactions' ids and snapshots, hardware addresses, figures.
+-- Less common types: money, pg_lsn, transaction IDs and snapshots, MAC addresses, geometric types.
 CREATE TABLE amounts (id int PRIMARY KEY, m money);
 INSERT INTO amounts VALUES (1, '$1,234.567'), (2, '-5'), (3, '($0.10)'), (4, 100);
 CREATE INDEX ON amounts (m);

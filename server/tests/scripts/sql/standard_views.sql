@@ -1,4 +1,4 @@
--- What the standard's views tell of types, of what uses what, and of rights.
+-- information_schema views on types, dependencies and privileges.
 CREATE SCHEMA store;
 SET search_path = store, public;
 CREATE DOMAIN code AS varchar(8) DEFAULT 'x' NOT NULL CONSTRAINT long_enough CHECK (length(VALUE) > 1);
@@ -39,7 +39,7 @@ SELECT trigger_name, event_object_table, event_object_column FROM information_sc
 SELECT collation_schema, pad_attribute FROM information_schema.collations WHERE collation_name = 'C';
 SELECT character_set_name, character_repertoire, form_of_use FROM information_schema.character_sets;
 
--- Everybody sees what they have a right to.
+-- Each role sees the objects on which it has a privilege.
 CREATE ROLE clerk;
 CREATE ROLE chief;
 GRANT chief TO clerk WITH ADMIN OPTION;
@@ -91,5 +91,5 @@ SELECT obj_description(oid, 'pg_extension') FROM pg_extension WHERE extname = 'p
 DROP SCHEMA store CASCADE;
 DROP ROLE clerk, chief;
 
--- What monitoring asks first.
+-- Common queries of monitoring tools.
 SELECT pg_conf_load_time() <= now(), mxid_age('1'::xid) >= 0, pg_stat_clear_snapshot();

@@ -1,4 +1,5 @@
--- Who asks to see conflicts fails where PostgreSQL does, and no more often.
+-- With automatic retries off, a transaction fails in exactly the cases in which it does in
+-- PostgreSQL.
 CREATE TABLE accounts (id int PRIMARY KEY, balance int);
 CREATE TABLE cards (account int REFERENCES accounts);
 CREATE TABLE parts (id int PRIMARY KEY) PARTITION BY RANGE (id);
@@ -8,7 +9,7 @@ INSERT INTO accounts VALUES (1, 600), (2, 600), (3, 0);
 SET cairn.retry_conflicts = off;
 --! session other
 SET cairn.retry_conflicts = off;
--- What is committed behind the first statement is not seen, though that has read nothing.
+-- Commits after the first statement are not visible, even if that statement read nothing.
 --! session main
 BEGIN ISOLATION LEVEL SERIALIZABLE;
 SELECT true;
@@ -19,16 +20,17 @@ COMMIT;
 --! session main
 SELECT sum(balance) FROM accounts;
 COMMIT;
--- The snapshot does not move past a row that is to be changed.
+-- The snapshot does not advance past a concurrent change to a row that the transaction updates.
 BEGIN ISOLATION LEVEL SERIALIZABLE;
 SELECT true;
 --! session other
 UPDATE accounts SET balance = 600 WHERE id = 1;
 --! session main
---! differs: it says which row, and who has changed it
+--! differs: the error names the row and the transaction that changed it
 UPDATE accounts SET balance = balance + 1 WHERE id = 1;
 ROLLBACK;
--- A key that was taken meanwhile is taken, and nothing to refer to, unless it is of a partitioned table.
+-- A concurrently inserted key counts as a duplicate, but cannot be referenced unless its table is
+-- partitioned.
 BEGIN ISOLATION LEVEL REPEATABLE READ;
 SELECT true;
 --! session other
@@ -41,13 +43,13 @@ INSERT INTO accounts VALUES (4, 0);
 ROLLBACK TO s;
 INSERT INTO cards VALUES (4);
 ROLLBACK;
--- One that was given up meanwhile is a conflict for who refers to it, and free for who wants it.
+-- A concurrently deleted key is a conflict for a referencing row, but can be inserted again.
 BEGIN ISOLATION LEVEL REPEATABLE READ;
 SELECT true;
 --! session other
 DELETE FROM accounts WHERE id = 4;
 --! session main
---! differs: no statement looks for the key
+--! differs: the check is not run as a statement, so the context names none
 INSERT INTO cards VALUES (4);
 ROLLBACK;
 BEGIN ISOLATION LEVEL REPEATABLE READ;

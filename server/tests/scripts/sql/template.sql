@@ -1,4 +1,4 @@
--- A database as the copy of another one, as test suites make one for each of their processes.
+-- CREATE DATABASE with TEMPLATE, which test suites use to create a database per process.
 CREATE ROLE reader;
 CREATE DATABASE origin;
 --! session maker@origin
@@ -46,10 +46,10 @@ SELECT lo_from_bytea(77, 'large');
 CREATE FUNCTION announce() RETURNS event_trigger LANGUAGE plpgsql AS $$ BEGIN RAISE NOTICE '%', TG_TAG; END $$;
 CREATE EVENT TRIGGER announce ON ddl_command_end WHEN TAG IN ('CREATE TABLE') EXECUTE FUNCTION announce();
 CREATE DATABASE twin TEMPLATE origin;
--- Each goes its own way.
+-- The copy is independent of the template.
 DELETE FROM shop.buyers;
 CREATE TABLE watched AS SELECT 'log'::regclass AS what;
---! differs: the copy's row would name the table of the template
+--! differs: a row in the copy would refer to the template's table
 CREATE DATABASE third TEMPLATE origin;
 --! session user@twin
 SELECT id, name::text, home, former FROM shop.buyers WHERE tags @> '{new}' AND name = 'ANN';

@@ -24,7 +24,7 @@ TRUNCATE tt;
 SELECT count(*) FROM tt;
 DROP TABLE tt;
 SELECT * FROM tt;
--- Transactions take them back.
+-- Temporary tables are transactional.
 BEGIN;
 CREATE TEMP TABLE gone (a int);
 INSERT INTO gone VALUES (1);
@@ -57,7 +57,7 @@ COMMIT;
 SELECT * FROM x;
 CREATE TABLE no (a int) ON COMMIT DROP;
 CREATE TEMP TABLE public.no (a int);
--- Of a query, and over others.
+-- Temporary objects created from a query or on top of other objects.
 CREATE TEMP TABLE q AS SELECT g AS n, g * 2 AS m FROM generate_series(1, 3000) g;
 SELECT count(*), sum(m) FROM q;
 CREATE TEMP TABLE q AS SELECT 1;
@@ -84,7 +84,7 @@ CREATE TEMP TABLE own (id int PRIMARY KEY, up int REFERENCES own);
 INSERT INTO own VALUES (1, 1), (2, 1);
 INSERT INTO own VALUES (3, 4);
 DROP TABLE own;
--- Functions, which are called by their schema.
+-- Temporary functions must be called with their schema.
 CREATE FUNCTION pg_temp.twice(int) RETURNS int LANGUAGE sql AS 'SELECT $1 * 2';
 SELECT pg_temp.twice(4);
 SELECT twice(4);

@@ -1,4 +1,4 @@
--- A temporary table that inherits from a permanent one is a part of it for its own session.
+-- A temporary child of a permanent table is part of the parent only in its own session.
 
 CREATE TABLE notes (id int, body text CHECK (body <> ''));
 
@@ -41,11 +41,11 @@ INSERT INTO drafts (id) VALUES (5);
 SELECT * FROM notes;
 
 --! session other
---! differs: nobody knows of another session's temporary tables
+--! differs: a session cannot see the temporary tables of other sessions
 ALTER TABLE notes ALTER id TYPE text;
 
 --! session main
---! differs: so its own session is told
+--! differs: the session that owns the child gets the error instead
 SELECT * FROM notes;
 
 DROP TABLE drafts;

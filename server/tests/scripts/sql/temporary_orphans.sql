@@ -1,4 +1,4 @@
--- What is temporary goes with what it needs, also where another session drops that.
+-- A temporary object is dropped with its dependencies, even if another session drops them.
 CREATE TABLE notes (id int, body text);
 CREATE TABLE lists (id int, title text);
 CREATE TYPE mood AS ENUM ('calm');
@@ -34,7 +34,7 @@ CREATE TEMP TABLE drafts (again int);
 SELECT * FROM drafts;
 DISCARD TEMP;
 SELECT count(*) FROM pg_class WHERE relpersistence = 't';
--- A function that takes the row of a temporary table goes with that.
+-- A function that takes a temporary table's row type is dropped with the table.
 CREATE TEMP TABLE points (x int, y int);
 INSERT INTO points VALUES (3, 4);
 CREATE FUNCTION far(p points) RETURNS int LANGUAGE sql AS 'SELECT p.x + p.y';

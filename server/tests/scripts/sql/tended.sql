@@ -1,4 +1,4 @@
--- What VACUUM and CLUSTER leave behind.
+-- The effects of VACUUM and CLUSTER.
 
 CREATE TABLE visits (day int, who text);
 
@@ -58,7 +58,7 @@ CLUSTER halves USING by_b;
 
 SELECT * FROM halves;
 
--- By the primary key they are in order already.
+-- Rows are already in primary key order.
 
 CREATE TABLE keyed (a int PRIMARY KEY);
 

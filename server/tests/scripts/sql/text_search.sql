@@ -42,10 +42,10 @@ SELECT id FROM articles WHERE found @@ to_tsquery('english', 'dogs');
 DROP TABLE articles;
 SELECT numnode(plainto_tsquery('simple', repeat('cat ', 3000)));
 
--- Options stand in quotes of either kind.
+-- Option values may be in single or double quotes.
 SELECT ts_headline('english', 'a fat cat, a thin cat', 'cat', $$StartSel='<i class="x">', StopSel = "</i>", MaxWords=9, MinWords=2$$), ts_headline('english', 'a fat cat', 'cat', 'StartSel=''''''[''''''');
 SELECT ts_headline('english', 'a fat cat', 'cat', 'StartSel=< >');
--- Order goes by size first.
+-- Values sort by size first.
 CREATE TABLE sorted (v tsvector, q tsquery);
 CREATE INDEX ON sorted (v);
 INSERT INTO sorted VALUES ('b', 'b'), ('a b', 'a'), ('zz', 'c'), ('a:1', 'zz'), ('a:2', '!a'), ('a:2A', 'a & b'), ('a:1,2', 'b & a'), ('abcd', 'a | b'), ('', 'a <-> b'),

@@ -74,7 +74,7 @@ CREATE TABLE v (id int PRIMARY KEY, u int REFERENCES u ON DELETE CASCADE);
 CREATE FUNCTION gone() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE NOTICE 'gone %', OLD; RETURN OLD; END $$;
 CREATE TRIGGER g BEFORE DELETE ON v FOR EACH ROW EXECUTE FUNCTION gone();
 INSERT INTO v VALUES (1, 5), (2, 6);
---! differs: foreign keys do not act by statements
+--! differs: foreign key actions are not run as statements
 DELETE FROM u WHERE id = 5;
 SELECT * FROM v;
 CREATE FUNCTION selfmod() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN UPDATE v SET u = 7 WHERE id = NEW.id; RETURN NEW; END $$;
@@ -93,7 +93,7 @@ DELETE FROM t;
 SELECT op, was, is_now FROM audit ORDER BY k;
 DROP TABLE t, audit;
 DROP FUNCTION audit;
--- What a trigger makes of a row is held against foreign keys, whatever the statement sets.
+-- Foreign keys check the row as modified by a trigger, whichever columns the statement sets.
 CREATE TABLE p (id int PRIMARY KEY);
 CREATE TABLE c (id int PRIMARY KEY, p int REFERENCES p, note text);
 INSERT INTO p VALUES (1);
@@ -103,7 +103,7 @@ CREATE TRIGGER astray BEFORE UPDATE ON c FOR EACH ROW EXECUTE FUNCTION astray();
 UPDATE c SET note = 'x';
 DROP TABLE c, p;
 DROP FUNCTION astray;
--- A function that the statement calls changes its row.
+-- A function called by the statement changes the statement's current row.
 CREATE TABLE t (id int PRIMARY KEY, a int, b int);
 CREATE INDEX ON t (a);
 INSERT INTO t VALUES (1, 1, 1);
@@ -113,7 +113,7 @@ DELETE FROM t WHERE bump(id) = 5;
 SELECT * FROM t WHERE a = 1;
 DROP TABLE t;
 DROP FUNCTION bump;
--- UPDATE OF, where foreign keys may change the table, too.
+-- UPDATE OF on a table that foreign key actions can also change.
 CREATE TABLE tree (id int PRIMARY KEY, up int REFERENCES tree ON DELETE SET NULL);
 CREATE FUNCTION moved() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE NOTICE 'moved %', NEW.id; RETURN NULL; END $$;
 CREATE TRIGGER moved AFTER UPDATE OF up ON tree FOR EACH ROW EXECUTE FUNCTION moved();
@@ -122,7 +122,7 @@ UPDATE tree SET id = 3 WHERE id = 2;
 UPDATE tree SET up = 1 WHERE id = 3;
 DROP TABLE tree;
 DROP FUNCTION moved;
--- Other names.
+-- Renaming.
 CREATE TABLE named (a int);
 CREATE FUNCTION says() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE NOTICE '%', TG_NAME; RETURN NEW; END $$;
 CREATE TRIGGER one BEFORE INSERT ON named FOR EACH ROW EXECUTE FUNCTION says();
@@ -133,7 +133,7 @@ ALTER TRIGGER one ON named RENAME TO none;
 INSERT INTO named VALUES (1);
 DROP TABLE named;
 DROP FUNCTION says;
--- Conditions, as they are written back.
+-- Deparsing of WHEN conditions.
 CREATE TABLE t (id int PRIMARY KEY, a int, b text, "Odd" bool);
 CREATE FUNCTION noted() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RETURN NEW; END $$;
 CREATE TRIGGER t1 BEFORE UPDATE ON t FOR EACH ROW WHEN (OLD.* IS DISTINCT FROM NEW.*) EXECUTE FUNCTION noted();

@@ -1,4 +1,4 @@
--- Which type an expression has.
+-- Result types of expressions.
 CREATE TABLE measured (r real, i int, n numeric(6,2), s smallint, d date, t time);
 INSERT INTO measured VALUES (0.1, 3, 2.50, 7, '2024-02-28', '22:30'), (16777216, 1, 1, 1, '2024-01-31', '00:00');
 SELECT r * i, r + n, r - s, i / r, r * r, r < 0.1, r = 0.1, r + 1 = 16777217 FROM measured ORDER BY r;
@@ -9,7 +9,7 @@ SELECT '()'::date;
 SELECT array_agg(ARRAY[i]) FROM measured;
 SELECT ARRAY[ARRAY[1], ARRAY[2]];
 
--- Defaults are stored as text, and read back as what they were.
+-- Defaults are stored as text and keep their meaning when parsed again.
 CREATE TABLE filled (id int PRIMARY KEY, y numeric DEFAULT extract(year FROM date '2024-02-29'), h int DEFAULT extract(century FROM current_date), t time DEFAULT LOCALTIME,
   p text DEFAULT position('b' IN current_user::text) || 'x', c text DEFAULT CASE length(current_user::text) WHEN 0 THEN 'none' ELSE 'some' END,
   b bool DEFAULT (now() BETWEEN '2000-01-01' AND '2999-01-01'), v varchar(3) DEFAULT left(md5('x'), 3), l int DEFAULT length('ab '::char(5)), k int DEFAULT (ARRAY[4, 5])[2]);

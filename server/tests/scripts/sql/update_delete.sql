@@ -94,7 +94,7 @@ SELECT * FROM s WHERE v = 1;
 TRUNCATE nosuch;
 TRUNCATE t, nosuch;
 SELECT count(*) FROM t;
--- Each row counts once, also where nothing of the other table is wanted.
+-- Each row is counted once, even if no column of the joined table is used.
 CREATE TABLE once (a int PRIMARY KEY, b int);
 INSERT INTO once VALUES (1, 1), (2, 2);
 CREATE TABLE often (a int);

@@ -1,4 +1,4 @@
--- What rules name stays as long as they do.
+-- Objects that a rule references cannot be dropped while the rule exists.
 CREATE TABLE t (id int, note text, other int);
 CREATE TABLE log (id int, note text, spare int);
 CREATE SEQUENCE counter;
@@ -27,7 +27,7 @@ ROLLBACK;
 BEGIN;
 ALTER SCHEMA public RENAME TO elsewhere;
 ROLLBACK;
--- pg_depend has rules, triggers and policies.
+-- pg_depend lists rules, triggers and policies.
 CREATE FUNCTION fired() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END';
 CREATE TRIGGER fires BEFORE UPDATE OF id ON u FOR EACH ROW EXECUTE FUNCTION fired();
 CREATE POLICY some_rows ON u USING (loud(note) IN (SELECT note FROM log));
@@ -36,21 +36,21 @@ DROP POLICY some_rows ON u;
 DROP TABLE log CASCADE;
 INSERT INTO u VALUES (2, 'b');
 SELECT count(*) FROM pg_rules WHERE tablename = 'u';
--- So does what extensions have.
+-- Objects of extensions are tracked too.
 CREATE EXTENSION citext;
 CREATE EXTENSION "uuid-ossp";
 CREATE EXTENSION pg_trgm;
 CREATE EXTENSION pgcrypto;
 CREATE TABLE people (id uuid DEFAULT uuid_generate_v4(), other uuid DEFAULT gen_random_uuid(), mail citext, name text);
 CREATE INDEX ON people USING gin (name gin_trgm_ops);
---! differs: what an extension has is no object of its own
+--! differs: the members of an extension are not separate objects
 DROP EXTENSION citext;
 DROP EXTENSION pgcrypto;
 DROP EXTENSION citext CASCADE;
 DROP EXTENSION "uuid-ossp" CASCADE;
 DROP EXTENSION pg_trgm CASCADE;
 SELECT column_name, column_default FROM information_schema.columns WHERE table_name = 'people' ORDER BY ordinal_position;
--- Definitions have the names of now.
+-- Definitions show the current names of objects.
 CREATE TYPE mood AS ENUM ('calm', 'wild');
 CREATE TABLE moods (m mood);
 CREATE INDEX wild ON moods (m) WHERE m = 'wild';

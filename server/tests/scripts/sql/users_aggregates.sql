@@ -9,10 +9,10 @@ SELECT newavg(n), newsum(n), newcnt(*), oldcnt(*), newcnt(g), newcnt(n) FROM t;
 SELECT g, newavg(n), newsum(n), newcnt(*) FROM t GROUP BY g ORDER BY g;
 SELECT newsum(DISTINCT n), newsum(n) FILTER (WHERE g = 'b'), newcnt(DISTINCT g) FROM t;
 SELECT newsum(n), newcnt(*) FROM t WHERE false;
--- The first value is the first state; a state that became NULL stays so.
+-- The first value becomes the initial state. A state that has become NULL stays NULL.
 CREATE AGGREGATE least_of (int4) (sfunc = int4smaller, stype = int4, sortop = <);
 SELECT least_of(n), least_of(n) FILTER (WHERE n > 5) FROM t;
--- Functions of users, in SQL and in PL/pgSQL.
+-- User-defined transition functions in SQL and PL/pgSQL.
 CREATE FUNCTION join_up(a text, b text) RETURNS text LANGUAGE sql AS $$ SELECT concat_ws('-', a, b) $$;
 CREATE AGGREGATE joined (text) (sfunc = join_up, stype = text);
 SELECT joined(g ORDER BY id DESC), joined(n::text ORDER BY n, id) FROM t;
@@ -22,7 +22,7 @@ CREATE FUNCTION whole(s int[], factor int) RETURNS text LANGUAGE plpgsql AS $$ B
 CREATE AGGREGATE grown (int, int) (sfunc = grow, stype = int[], initcond = '{}');
 SELECT grown(n, id ORDER BY id) FROM t;
 SELECT g, grown(n, id ORDER BY id), count(*) FROM t GROUP BY g HAVING cardinality(grown(n, id)) > 1 ORDER BY g;
--- Names, defaults of VARIADIC, polymorphic ones.
+-- Named arguments, VARIADIC and polymorphic aggregates.
 CREATE FUNCTION first_of(anyelement, anyelement) RETURNS anyelement LANGUAGE sql IMMUTABLE STRICT AS 'SELECT $1';
 CREATE AGGREGATE first (anyelement) (sfunc = first_of, stype = anyelement);
 SELECT first(g ORDER BY id), first(n ORDER BY id DESC), pg_typeof(first(f)) FROM t;
@@ -38,7 +38,7 @@ CREATE AGGREGATE nth (int ORDER BY int) (sfunc = push, stype = int[], finalfunc 
 SELECT nth(1) WITHIN GROUP (ORDER BY n), nth(2) WITHIN GROUP (ORDER BY n) FROM t WHERE id = 3;
 SELECT nth(2) FROM t;
 SELECT newsum(n) WITHIN GROUP (ORDER BY n) FROM t;
--- Over windows.
+-- As window functions.
 SELECT id, newsum(n) OVER (ORDER BY id), newcnt(*) OVER (PARTITION BY g), joined(g) OVER (ORDER BY id ROWS 1 PRECEDING) FROM t ORDER BY id;
 SELECT id, grown(n, 1) OVER (ORDER BY id ROWS BETWEEN 1 PRECEDING AND 1 FOLLOWING EXCLUDE CURRENT ROW) FROM t ORDER BY id;
 CREATE FUNCTION log_in(text, anyelement) RETURNS text LANGUAGE sql IMMUTABLE AS 'SELECT coalesce($1, '''') || ''+'' || coalesce($2::text, ''-'')';
@@ -47,7 +47,7 @@ CREATE AGGREGATE logged (anyelement) (stype = text, sfunc = log_in, mstype = tex
 SELECT id, logged(n) OVER (ORDER BY id ROWS BETWEEN 1 PRECEDING AND CURRENT ROW), logged(n) OVER (ORDER BY id) FROM t ORDER BY id;
 SELECT id, logged(n) FILTER (WHERE n > 1) OVER (ORDER BY id ROWS BETWEEN 2 PRECEDING AND CURRENT ROW) FROM t ORDER BY id;
 SELECT nth(1) WITHIN GROUP (ORDER BY n) OVER () FROM t;
--- One that its own function calls, and a function that its own default calls.
+-- An aggregate called by its own transition function, and a function called by its own default.
 CREATE FUNCTION sum_again(int, int) RETURNS int LANGUAGE sql AS 'SELECT $1 + $2';
 CREATE AGGREGATE again (int) (sfunc = sum_again, stype = int, initcond = '0');
 CREATE OR REPLACE FUNCTION sum_again(int, int) RETURNS int LANGUAGE sql AS 'SELECT again($2) + $1';
@@ -57,7 +57,7 @@ CREATE OR REPLACE FUNCTION asks(a int DEFAULT asks()) RETURNS int LANGUAGE sql A
 DO $$ BEGIN PERFORM asks(); EXCEPTION WHEN statement_too_complex THEN RAISE NOTICE 'without end'; END $$;
 DROP AGGREGATE again (int);
 DROP FUNCTION sum_again, asks;
--- What is wrong with definitions.
+-- Invalid definitions.
 CREATE AGGREGATE bad (int) (sfunc = int4pl);
 CREATE AGGREGATE bad (int) (stype = int4);
 CREATE AGGREGATE bad (sfunc = int4pl, stype = int4);
@@ -79,7 +79,7 @@ CREATE OR REPLACE AGGREGATE newsum (int4) (sfunc = int4larger, stype = int4);
 SELECT newsum(n) FROM t;
 CREATE OR REPLACE AGGREGATE newsum (int4) (sfunc = int4_sum, stype = int8);
 CREATE OR REPLACE FUNCTION newsum (int4) RETURNS int4 LANGUAGE sql AS 'SELECT 1';
--- What the catalog says.
+-- The catalog.
 SELECT p.proname, p.prokind, a.aggkind, a.aggnumdirectargs, a.aggtransfn, a.aggfinalfn, a.aggtranstype::regtype, a.agginitval, a.aggmtransfn, a.aggminvtransfn, a.aggfinalmodify, a.aggsortop::regoperator, p.prosrc, p.provolatile, p.proparallel, pg_get_function_arguments(p.oid)
   FROM pg_aggregate a JOIN pg_proc p ON a.aggfnoid = p.oid WHERE p.pronamespace = 'public'::regnamespace ORDER BY p.proname, pg_get_function_arguments(p.oid);
 SELECT pg_get_functiondef('newavg'::regproc);

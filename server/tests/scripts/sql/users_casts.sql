@@ -17,23 +17,23 @@ CREATE CAST (int AS color) WITH FUNCTION color_of AS IMPLICIT;
 SELECT * FROM t WHERE c = 2;
 CREATE FUNCTION shown(color) RETURNS text LANGUAGE sql AS $$ SELECT 'the color ' || $1 $$;
 SELECT shown(1), shown('blue');
--- A function in PL/pgSQL, over rows.
+-- A PL/pgSQL cast function on a composite type.
 CREATE FUNCTION sum_of(pair) RETURNS int LANGUAGE plpgsql AS 'BEGIN RETURN $1.a + $1.b; END';
 CREATE CAST (pair AS int) WITH FUNCTION sum_of(pair) AS IMPLICIT;
 SELECT row(1, 2)::pair::int, row(3, 4)::pair + 1, abs(row(-3, 1)::pair);
--- By way of the text.
+-- WITH INOUT.
 CREATE CAST (pair AS point) WITH INOUT;
 SELECT row(1, 2)::pair::point;
 CREATE CAST (text AS pair) WITH INOUT AS IMPLICIT;
 SELECT '(5,6)'::text::pair, sum_of('(7,8)'::text);
--- With the modifier.
+-- With a type modifier.
 CREATE FUNCTION code(pair, int, bool) RETURNS varchar LANGUAGE sql AS $$ SELECT ($1).a || '/' || $2 || '/' || $3 $$;
 CREATE CAST (pair AS varchar) WITH FUNCTION code(pair, int, bool) AS ASSIGNMENT;
 SELECT row(1, 2)::pair::varchar, row(1, 2)::pair::varchar(20);
 -- Without a function.
 CREATE CAST (pair AS int8) WITHOUT FUNCTION;
 CREATE CAST (color AS oid) WITHOUT FUNCTION;
--- What is wrong with definitions.
+-- Invalid definitions.
 CREATE CAST (int AS int8) WITH INOUT;
 CREATE CAST (int AS color) WITH INOUT;
 CREATE CAST (anyelement AS int) WITH INOUT;
@@ -41,18 +41,18 @@ CREATE CAST (text AS color) WITH FUNCTION color_of(int);
 CREATE CAST (int AS pair) WITH FUNCTION color_of(int);
 CREATE CAST (int AS pair) WITH FUNCTION nosuch(int);
 CREATE CAST (pair AS pair) WITH INOUT;
--- What tables keep of their rows by way of a cast.
+-- Stored values that were computed with a cast.
 CREATE FUNCTION number_of(color) RETURNS int LANGUAGE sql IMMUTABLE AS $$ SELECT CASE $1 WHEN 'red' THEN 1 ELSE 2 END $$;
 CREATE CAST (color AS int) WITH FUNCTION number_of(color);
 CREATE INDEX t_number ON t ((c::int));
 BEGIN;
---! differs: PostgreSQL goes on with what the old one came to
+--! differs: PostgreSQL keeps the values computed by the old definition
 DROP CAST (color AS int);
 ROLLBACK;
 DROP INDEX t_number;
 DROP CAST (color AS int);
 DROP FUNCTION number_of(color);
--- What the catalog says.
+-- The catalog.
 SELECT castsource::regtype, casttarget::regtype, castfunc::regprocedure, castcontext, castmethod FROM pg_cast WHERE oid >= 16384 ORDER BY castsource::regtype::text, casttarget::regtype::text;
 COMMENT ON CAST (int AS color) IS 'by number';
 COMMENT ON CAST (int AS bytea) IS 'nothing';
@@ -62,7 +62,7 @@ SET ROLE cast_tester;
 CREATE CAST (int AS point) WITH INOUT;
 RESET ROLE;
 DROP ROLE cast_tester;
--- What needs a cast's function or type.
+-- Dependencies on a cast's function and types.
 DROP FUNCTION color_of(int);
 DROP CAST (int AS int8);
 DROP CAST (int AS bytea);

@@ -9,12 +9,12 @@ CREATE TABLE t (a int, b int);
 INSERT INTO t SELECT i, i * i FROM generate_series(1, 5) i;
 SELECT * FROM t WHERE a <~> b ORDER BY a;
 SELECT x.a, y.a FROM t x JOIN t y ON x.b <!~> y.b AND x.a < y.a ORDER BY 1, 2;
--- One operand.
+-- Prefix operators.
 CREATE OPERATOR !+ (rightarg = int, function = int4abs);
 CREATE OPERATOR !+ (rightarg = int8, function = int8abs);
 SELECT !+ (-5)::int8, !+ (-5);
 CREATE OPERATOR !+ (leftarg = int8, function = int8inc);
--- Over a type of one's own, and over the same symbol as a built-in one.
+-- Operators on a user-defined type, and overloads of a built-in operator.
 CREATE TYPE money_of AS (amount numeric, currency text);
 CREATE FUNCTION add_up(a money_of, b money_of) RETURNS money_of LANGUAGE sql AS $$ SELECT CASE WHEN (a).currency = (b).currency THEN row((a).amount + (b).amount, (a).currency)::money_of END $$;
 CREATE OPERATOR + (leftarg = money_of, rightarg = money_of, function = add_up, commutator = +);
@@ -24,7 +24,7 @@ CREATE AGGREGATE sum (money_of) (sfunc = add_up, stype = money_of);
 CREATE FUNCTION add_up_strict(a money_of, b money_of) RETURNS money_of LANGUAGE sql STRICT AS 'SELECT a + b';
 CREATE OR REPLACE AGGREGATE sum (money_of) (sfunc = add_up_strict, stype = money_of);
 SELECT sum(row(a, 'EUR')::money_of), sum(a) FROM t;
--- What is wrong with definitions.
+-- Invalid definitions.
 CREATE OPERATOR <~> (leftarg = int, rightarg = int, function = near);
 CREATE OPERATOR #%# (leftarg = int);
 CREATE OPERATOR #%# (function = near);
@@ -37,13 +37,13 @@ CREATE OPERATOR #%# (leftarg = int, rightarg = int, function = int4pl, hashes);
 CREATE OPERATOR #%# (leftarg = int, rightarg = int, function = near, negator = #%#);
 CREATE OPERATOR #%# (leftarg = int, rightarg = int, function = near, restrict = nosuch);
 CREATE OPERATOR #%# (leftarg = int, rightarg = int, function = near, "Leftarg" = int, invalid_att = int);
--- What the catalog says.
+-- The catalog.
 SELECT oprname, oprkind, oprleft::regtype, oprright::regtype, oprresult::regtype, oprcom::regoperator, oprnegate::regoperator, oprcode, oprrest, oprjoin, oprcanhash, oprcanmerge FROM pg_operator WHERE oprnamespace = 'public'::regnamespace ORDER BY oprname, oprleft::regtype::text;
 SELECT '<~>(int,int)'::regoperator, '<~>'::regoper, 'public.<!~>(int4,int4)'::regoperator;
 COMMENT ON OPERATOR <~> (int, int) IS 'nearly';
 COMMENT ON OPERATOR <~> (int, text) IS 'nothing';
 SELECT obj_description('<~>'::regoper, 'pg_operator');
--- In what is stored.
+-- Operators in stored definitions.
 CREATE VIEW v AS SELECT a, b FROM t WHERE a <~> b AND NOT a <!~> b + 0;
 SELECT pg_get_viewdef('v');
 ALTER TABLE t ADD CONSTRAINT c CHECK (a <~> b OR b > 0);

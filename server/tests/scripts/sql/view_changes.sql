@@ -11,7 +11,7 @@ UPDATE v SET bb = bb || '!' WHERE d > 1 RETURNING a, bb, d;
 UPDATE v SET d = 1;
 UPDATE v SET bb = 'k' FROM t WHERE t.a = v.a AND t.a = 1 RETURNING v.*, t.c;
 DELETE FROM v WHERE a = 4 RETURNING *;
--- Rows that the view does not show stay.
+-- Rows that are not visible through the view are not changed.
 INSERT INTO t VALUES (20, 'far', 1);
 UPDATE v SET bb = 'near';
 DELETE FROM v;
@@ -31,7 +31,7 @@ INSERT INTO vl (a) SELECT g FROM generate_series(100, 3000) g;
 INSERT INTO vl (a) SELECT g FROM generate_series(-2000, 0) g;
 SELECT count(*) FROM t;
 SELECT table_name, check_option, is_updatable, is_insertable_into FROM information_schema.views WHERE table_schema = 'public' ORDER BY 1;
--- What cannot be changed, and why.
+-- Views that are not updatable, and the reasons reported.
 CREATE VIEW g AS SELECT count(*) FROM t;
 INSERT INTO g VALUES (1);
 UPDATE g SET count = 1;
@@ -64,7 +64,7 @@ TRUNCATE v;
 SELECT pg_relation_is_updatable('v'::regclass, false), pg_relation_is_updatable('u1'::regclass, false), pg_relation_is_updatable('u10'::regclass, false);
 SELECT table_name, column_name, is_updatable FROM information_schema.columns WHERE table_name IN ('v', 'u10') ORDER BY 1, 2;
 SELECT table_name, is_insertable_into FROM information_schema.tables WHERE table_schema = 'public' ORDER BY 1;
--- Defaults of a view come first.
+-- A view's defaults take precedence over the table's.
 DELETE FROM t;
 ALTER VIEW v ALTER COLUMN bb SET DEFAULT 'vdef';
 INSERT INTO v (a) VALUES (6) RETURNING bb;

@@ -1,4 +1,4 @@
--- INSTEAD OF triggers: what is done to a view that cannot be changed itself.
+-- INSTEAD OF triggers on views that are not automatically updatable.
 CREATE TABLE base (id serial PRIMARY KEY, v text, n int DEFAULT 5);
 INSERT INTO base (v) VALUES ('a'), ('b'), ('c');
 CREATE VIEW agg AS SELECT v, sum(n) AS total, min(id) AS id FROM base GROUP BY v;

@@ -1,4 +1,4 @@
--- A view is its query in place: rows, names, types.
+-- A view has the rows, column names and types of its query.
 CREATE TABLE t (a int PRIMARY KEY, b text, c varchar(10), d numeric(6,2), arr int[], ts timestamptz, dt date);
 
 CREATE TABLE u (a int, x text);
@@ -20,7 +20,7 @@ CREATE VIEW named (p, q) AS SELECT DISTINCT ON (a) a, b FROM t;
 
 SELECT q, p FROM named WHERE p = 2;
 
--- Text like PostgreSQL's, with all parentheses and with few.
+-- Definitions are deparsed as in PostgreSQL, with and without pretty-printing.
 CREATE VIEW joined AS
   SELECT *, b AS bb2 FROM t JOIN u USING (a)
   WHERE c IN ('x', 'y') AND t.a IN (1, 2) AND t.a NOT IN (3, 4) AND t.a BETWEEN 1 AND 5 AND t.a NOT BETWEEN 7 AND 9
@@ -110,7 +110,7 @@ SELECT sum(n) FROM counted;
 
 SELECT pg_get_viewdef('counted');
 
--- What the catalogs say.
+-- The catalog.
 SELECT relname, relkind, relnatts, relhasrules, reloptions FROM pg_class WHERE relname IN ('plain', 'named') ORDER BY 1;
 
 SELECT attname, atttypid::regtype, atttypmod, attnum FROM pg_attribute WHERE attrelid = 'joined'::regclass AND attnum > 0 ORDER BY attnum;
@@ -121,7 +121,7 @@ SELECT table_name, view_definition, check_option FROM information_schema.views W
 
 SELECT table_name, table_type FROM information_schema.tables WHERE table_name IN ('t', 'plain') ORDER BY 1;
 
--- Names may change: a view shows what it showed.
+-- Renaming the underlying objects does not change a view's result.
 ALTER TABLE t RENAME COLUMN b TO bee;
 
 ALTER TABLE t RENAME TO tea;
@@ -200,7 +200,7 @@ CREATE INDEX ON w2 (z);
 
 COPY w2 TO STDOUT;
 
--- A circle is found when it is walked.
+-- A cycle of views is detected when it is queried.
 CREATE VIEW c1 AS SELECT 1 AS a;
 
 CREATE VIEW c2 AS SELECT * FROM c1;
@@ -240,7 +240,7 @@ DROP TABLE base CASCADE;
 
 DROP VIEW w2, v;
 
--- Types by their names of now.
+-- Definitions show the current names of types.
 CREATE TYPE mood AS ENUM ('sad', 'ok');
 
 CREATE TABLE person (name text, m mood);
@@ -259,7 +259,7 @@ SELECT pg_get_viewdef('happy');
 
 DROP TYPE feeling;
 
--- Locks go through to the tables.
+-- Locks propagate to the underlying tables.
 BEGIN;
 
 SELECT * FROM happy FOR UPDATE;
@@ -275,7 +275,7 @@ INSERT INTO twice VALUES (3, 'x');
 UPDATE twice SET again = -3;
 SELECT * FROM twice;
 DROP TABLE under CASCADE;
--- Functions of users in FROM.
+-- User-defined functions in FROM.
 CREATE FUNCTION one(int) RETURNS int LANGUAGE sql AS $$ SELECT $1 $$;
 CREATE FUNCTION several(int) RETURNS TABLE (a int, b text) LANGUAGE sql AS $$ SELECT $1, 'x' $$;
 CREATE VIEW of_one AS SELECT * FROM one(1);
@@ -285,7 +285,7 @@ SELECT * FROM of_one, of_several, of_both;
 SELECT pg_get_viewdef('of_one'), pg_get_viewdef('of_both');
 DROP FUNCTION one, several CASCADE;
 
--- Columns are renamed by the word of any relation.
+-- RENAME COLUMN accepts the keyword of any relation kind.
 CREATE TABLE worded (a int, b int);
 CREATE MATERIALIZED VIEW worded_kept AS SELECT a, b FROM worded;
 ALTER VIEW worded_kept RENAME a TO x;

@@ -1,4 +1,4 @@
--- Who waits for whom, where no row is concerned. Whoever would have to gives up at once.
+-- Locks on objects other than rows. A short lock timeout turns each wait into an error.
 
 CREATE SEQUENCE tickets;
 
@@ -7,7 +7,7 @@ CREATE TABLE queue (id serial PRIMARY KEY, what text);
 --! session other
 SET lock_timeout = '50ms';
 
--- A sequence stays as it is for who has drawn from it.
+-- A sequence cannot be altered while another transaction has used it.
 
 --! session main
 BEGIN;
@@ -30,7 +30,7 @@ COMMIT;
 
 ALTER SEQUENCE tickets RESTART;
 
--- Who holds a partition against schema changes does not hold the others.
+-- A lock that blocks schema changes on one partition does not cover the other partitions.
 
 CREATE TABLE years (year int) PARTITION BY LIST (year);
 
@@ -59,7 +59,7 @@ INSERT INTO years VALUES (1);
 --! session main
 COMMIT;
 
--- PREPARE holds the tables of its statement.
+-- PREPARE locks the tables of its statement.
 
 BEGIN;
 

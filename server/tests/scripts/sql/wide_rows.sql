@@ -1,4 +1,4 @@
--- Rows and pairs of rows that go in batches by their size.
+-- Batches of wide rows and joined rows are limited by size.
 CREATE TABLE wide (id int PRIMARY KEY, t text);
 INSERT INTO wide SELECT g, repeat(md5(g::text), 40000) FROM generate_series(1, 12) g;
 SELECT count(*), sum(length(t)), min(id), max(id) FROM wide;
@@ -8,7 +8,7 @@ SELECT count(*), sum(length(t)), sum(g) FROM wide, generate_series(1, 10) g;
 SELECT count(*), sum(length(t)), sum(g) FROM wide JOIN generate_series(1, 120) g ON id = g % 12 + 1;
 SELECT count(*), sum(length(a.t)), sum(length(b.t)) FROM wide a LEFT JOIN wide b ON a.id <= b.id AND a.t <> b.t;
 SELECT count(*), sum(length(a.t)), sum(length(b.t)) FROM wide a FULL JOIN wide b ON a.id = b.id + 6 AND a.t <> b.t;
--- Keys that many rows share: more pairs than one look-up holds.
+-- Keys shared by many rows produce more matches than one lookup batch holds.
 CREATE TABLE many (k int, v int);
 INSERT INTO many SELECT g % 2, g FROM generate_series(1, 1500) g;
 SELECT count(*), sum(a.v), sum(b.v) FROM many a JOIN many b ON a.k = b.k;

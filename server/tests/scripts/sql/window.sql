@@ -1,4 +1,4 @@
--- Functions that number rows.
+-- Ranking window functions.
 CREATE TABLE t (id int PRIMARY KEY, g text, v int);
 INSERT INTO t VALUES (1, 'a', 10), (2, 'a', 20), (3, 'a', 20), (4, 'b', 5), (5, 'b', NULL), (6, NULL, 7), (7, 'a', 30);
 SELECT id, row_number() OVER (ORDER BY id DESC) FROM t ORDER BY id;

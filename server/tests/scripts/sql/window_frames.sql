@@ -1,4 +1,4 @@
--- Aggregates and values of other rows over frames.
+-- Aggregates and value functions over window frames.
 CREATE TABLE t (id int PRIMARY KEY, g text, v int, d date, x numeric);
 INSERT INTO t VALUES (1, 'a', 10, '2024-01-01', 1.5), (2, 'a', 20, '2024-01-03', 2.25), (3, 'a', 20, '2024-01-03', 0.5), (4, 'b', 5, '2024-02-01', 7), (5, 'b', NULL, NULL, NULL), (6, 'b', 8, '2024-02-10', 3), (7, 'a', 30, '2024-01-31', 4);
 SELECT id, sum(v) OVER (ORDER BY id), count(*) OVER (), avg(v) OVER (PARTITION BY g) FROM t ORDER BY id;
@@ -9,7 +9,7 @@ SELECT id, lag(v) OVER w, lead(v) OVER w, lag(v, 2, -1) OVER w, lead(v, 0) OVER 
 SELECT id, first_value(v) OVER w, last_value(v) OVER w, nth_value(v, 2) OVER w, nth_value(v, 9) OVER w FROM t WINDOW w AS (PARTITION BY g ORDER BY id) ORDER BY id;
 SELECT id, last_value(id) OVER (PARTITION BY g ORDER BY id RANGE BETWEEN UNBOUNDED PRECEDING AND UNBOUNDED FOLLOWING), first_value(id) OVER (ORDER BY id ROWS BETWEEN 1 FOLLOWING AND 2 FOLLOWING) FROM t ORDER BY id;
 SELECT id, ntile(3) OVER (ORDER BY id), ntile(10) OVER (ORDER BY id), percent_rank() OVER (ORDER BY v), cume_dist() OVER (ORDER BY v), cume_dist() OVER (PARTITION BY g ORDER BY v DESC) FROM t ORDER BY id;
--- RANGE with distances.
+-- RANGE with offsets.
 SELECT id, v, array_agg(v) OVER (ORDER BY v RANGE BETWEEN 5 PRECEDING AND 2 FOLLOWING) FROM t ORDER BY v, id;
 SELECT id, v, count(*) OVER (ORDER BY v DESC RANGE BETWEEN 10 PRECEDING AND CURRENT ROW), count(*) OVER (ORDER BY v NULLS FIRST RANGE BETWEEN 10 FOLLOWING AND UNBOUNDED FOLLOWING) FROM t ORDER BY v, id;
 SELECT id, x, sum(x) OVER (ORDER BY x RANGE BETWEEN 1.25 PRECEDING AND 1 FOLLOWING) FROM t ORDER BY x;
@@ -23,7 +23,7 @@ SELECT id, v, array_agg(id) OVER (ORDER BY v GROUPS BETWEEN 1 PRECEDING AND 1 FO
 -- EXCLUDE.
 SELECT id, sum(id) OVER (ORDER BY v RANGE UNBOUNDED PRECEDING EXCLUDE CURRENT ROW), sum(id) OVER (ORDER BY v RANGE UNBOUNDED PRECEDING EXCLUDE GROUP), sum(id) OVER (ORDER BY v RANGE UNBOUNDED PRECEDING EXCLUDE TIES), sum(id) OVER (ORDER BY v RANGE UNBOUNDED PRECEDING EXCLUDE NO OTHERS) FROM t ORDER BY id;
 SELECT id, array_agg(id) OVER (ORDER BY id ROWS BETWEEN 1 PRECEDING AND 1 FOLLOWING EXCLUDE CURRENT ROW), first_value(id) OVER (ORDER BY id ROWS BETWEEN CURRENT ROW AND 1 FOLLOWING EXCLUDE CURRENT ROW), nth_value(id, 2) OVER (ORDER BY id ROWS BETWEEN 1 PRECEDING AND 1 FOLLOWING EXCLUDE CURRENT ROW) FROM t ORDER BY id;
--- Named windows, and such that go on from them.
+-- Named windows, and windows that extend them.
 SELECT id, count(*) OVER w, row_number() OVER (w ORDER BY id), sum(v) OVER (w2 ROWS 1 PRECEDING) FROM t WINDOW w AS (PARTITION BY g), w2 AS (w ORDER BY id) ORDER BY id;
 -- Filters, expressions, groups, several windows.
 SELECT id, count(*) FILTER (WHERE v > 9) OVER (ORDER BY id), sum(v) FILTER (WHERE g = 'b') OVER (ORDER BY id ROWS 2 PRECEDING) FROM t ORDER BY id;
@@ -35,7 +35,7 @@ SELECT * FROM (SELECT id, g, sum(v) OVER (PARTITION BY g ORDER BY id) AS s FROM 
 SELECT string_agg(g, ',') OVER (ORDER BY id), bool_or(v > 15) OVER (ORDER BY id ROWS 1 PRECEDING), bit_or(v) OVER (ORDER BY id ROWS 1 PRECEDING), stddev(v) OVER (ORDER BY id) FROM t ORDER BY id;
 SELECT id, sum(d - '2024-01-01'::date) OVER (ORDER BY id ROWS 1 PRECEDING), sum(x::float8) OVER (ORDER BY id ROWS 1 PRECEDING), sum(x) OVER (ORDER BY id ROWS 1 PRECEDING), avg(v) OVER (ORDER BY id ROWS 1 PRECEDING) FROM t ORDER BY id;
 SELECT count(*) OVER () FROM t WHERE false;
--- What is wrong.
+-- Errors.
 SELECT sum(v) OVER (ORDER BY id ROWS BETWEEN UNBOUNDED FOLLOWING AND CURRENT ROW) FROM t;
 SELECT sum(v) OVER (ORDER BY id ROWS BETWEEN CURRENT ROW AND 1 PRECEDING) FROM t;
 SELECT sum(v) OVER (ORDER BY id ROWS 1 FOLLOWING) FROM t;

@@ -1,4 +1,4 @@
--- WITH RECURSIVE: counting, walking a tree and a graph with circles.
+-- WITH RECURSIVE: counting, and traversing a tree and a cyclic graph.
 WITH RECURSIVE t(n) AS (VALUES (1) UNION ALL SELECT n + 1 FROM t WHERE n < 5) SELECT n FROM t;
 WITH RECURSIVE t(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM t WHERE n < 2000) SELECT count(*), sum(n) FROM t;
 WITH RECURSIVE t(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM t) SELECT n FROM t LIMIT 4;
@@ -22,6 +22,6 @@ SELECT s, m FROM r, q ORDER BY s;
 SELECT id, (WITH RECURSIVE c(n) AS (SELECT part.id UNION ALL SELECT n - 1 FROM c WHERE n > 1) SELECT sum(n) FROM c) FROM part WHERE id < 5 ORDER BY id;
 -- RECURSIVE without recursion.
 WITH RECURSIVE a AS (SELECT 1 AS x UNION ALL SELECT 2 ORDER BY x DESC LIMIT 1), b AS (SELECT x FROM a) SELECT * FROM b;
--- What is refused.
+-- Errors.
 WITH RECURSIVE t(n) AS (SELECT 1 UNION ALL SELECT n + 1.5 FROM t WHERE n < 3) SELECT n FROM t;
 WITH RECURSIVE t(n) AS (SELECT 1 UNION ALL SELECT n, n FROM t) SELECT n FROM t;

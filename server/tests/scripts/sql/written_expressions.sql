@@ -1,4 +1,5 @@
--- Tools compare expressions of tables with what they had written, and change the tables where the text is another one.
+-- Stored expressions must deparse as in PostgreSQL, because migration tools compare the text with
+-- their own and alter the table if it differs.
 CREATE TYPE mood AS ENUM ('sad', 'ok');
 create table d (
  a1 int default -1, a2 int default 1+1, a3 bigint default 0, a4 numeric(12,2) default 0, a5 numeric default 0.0, a6 numeric(5,1) default '0', a7 float8 default 1.5, a8 float8 default 0, a9 real default -2.5,
@@ -17,7 +18,7 @@ create function fd(a int default 1, b numeric default 0, c varchar default 'x', 
 create domain dd as varchar(10) default 'q' check (value <> '' and length(value) > 1);
 create domain de as numeric default 0 constraint de_c check (value between 0 and 10);
 SELECT attname, pg_get_expr(adbin, adrelid), pg_get_expr(adbin, adrelid, true) FROM pg_attrdef JOIN pg_attribute ON attrelid = adrelid AND attnum = adnum WHERE adrelid = 'd'::regclass AND attname NOT IN ('c17', 'e18') ORDER BY adnum;
---! differs: the text does not tell that the column has another type, before which PostgreSQL has parentheses
+--! differs: PostgreSQL parenthesizes an implicit cast to the column's type, which the stored text does not record
 SELECT attname, pg_get_expr(adbin, adrelid), pg_get_expr(adbin, adrelid, true) FROM pg_attrdef JOIN pg_attribute ON attrelid = adrelid AND attnum = adnum WHERE adrelid = 'd'::regclass AND attname IN ('c17', 'e18') ORDER BY adnum;
 SELECT attname, pg_get_expr(adbin, adrelid) FROM pg_attrdef JOIN pg_attribute ON attrelid = adrelid AND attnum = adnum WHERE adrelid = 'k'::regclass ORDER BY adnum;
 SELECT conname, pg_get_constraintdef(oid) FROM pg_constraint WHERE conrelid = 'k'::regclass ORDER BY 1;
@@ -27,19 +28,19 @@ SELECT pg_get_function_arguments('fd'::regproc);
 SELECT conname, pg_get_constraintdef(c.oid), pg_get_constraintdef(c.oid, true) FROM pg_constraint c JOIN pg_type t ON t.oid = contypid WHERE typname IN ('dd', 'de') ORDER BY 1;
 SELECT typname, typdefault FROM pg_type WHERE typname IN ('dd', 'de') ORDER BY 1;
 SELECT column_name, column_default, generation_expression FROM information_schema.columns WHERE table_name = 'k' ORDER BY ordinal_position;
--- They hold as they did.
+-- The expressions still evaluate correctly.
 INSERT INTO d (a1) VALUES (5) RETURNING a2, a4, b2, b4, c16 = current_date + 7, e1, e3, e18, e19, e21;
 ALTER TABLE k RENAME COLUMN a TO z;
 ALTER TABLE k ALTER COLUMN b TYPE varchar(50);
 SELECT conname, pg_get_constraintdef(oid) FROM pg_constraint WHERE conrelid = 'k'::regclass AND conname IN ('k01', 'k02', 'k22') ORDER BY 1;
--- What SQL has a syntax for.
+-- Functions with special SQL syntax.
 CREATE TABLE forms (x varchar(9), c char(3), a date, t timestamp);
 CREATE VIEW formed AS SELECT x IS NORMALIZED f1, (x || 'a') IS NFC NORMALIZED f2, x IS NOT NFKD NORMALIZED f3, normalize(x) f4,
   normalize(x || 'b', NFKC) f5, (a, t) OVERLAPS (t, a) f6, (a, interval '1 day') OVERLAPS (a, interval '1 day') f7,
   overlay(x PLACING c FROM 2) f8, position(x IN c) f9, substring(x FROM 2 FOR 3) f10, substring(x FROM 'a') f11, trim(c FROM x) f12,
   (a + 1) AT TIME ZONE x f13, extract(hour FROM a) f14, current_time f15, current_time(2) f16 FROM forms;
 SELECT pg_get_viewdef('formed'), pg_get_viewdef('formed', true);
--- Words for a moment mean the one when they are stored.
+-- Literals such as 'today' are evaluated when the default is stored.
 CREATE TABLE moments (a date DEFAULT 'today', b date DEFAULT 'tomorrow'::date, c timestamptz DEFAULT 'now', d date DEFAULT 'now'::text::date,
   e date CHECK (e > 'yesterday'));
 SELECT attnum, replace(pg_get_expr(adbin, adrelid), (current_date + attnum - 1)::text, 'THAT DAY')
